@@ -52,9 +52,9 @@ for ((run = 1; run <= runs; run++)); do
     for count in $groups; do
       for thread in $threads; do
         name=$work/$engine-$count-$thread-$run
-        divided=()
-        [ "$count" = 0 ] || divided=(--groups "$count")
-        start_quorate "$engine" "${divided[@]}" --group-threads "$thread"
+        sharding=()
+        [ "$count" = 0 ] || sharding=(--groups "$count")
+        start_quorate "$engine" "${sharding[@]}" --group-threads "$thread"
         # Meanwhile the groups reach their feature level, from which they share syncs.
         load --workload put --fill --pipeline 16 --seconds 2 >/dev/null
         echo "$(syncs) $(clocks)" >"$name.counts"

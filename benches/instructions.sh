@@ -6,7 +6,7 @@
 # it does not matter which of them leads.
 #
 # Arguments: two programs to compare, the older one first. With none: that of this checkout alone.
-# Environment: WORKLOAD (put or get), ENGINE, SHARD_GROUPS (to divide the store), BATCH, BATCHES (for each node), ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
+# Environment: WORKLOAD (put or get), ENGINE, SHARD_GROUPS (to shard the store), BATCH, BATCHES (for each node), ROWS, DIR (where the data goes), KEEP=1, SKIP_BUILD=1.
 set -euo pipefail
 programs=()
 measured=()

@@ -3,7 +3,7 @@
 # is a member in full again, and answers linearizable reads out of its own state.
 #
 #   Quorate, each engine: `quorate node` with an empty directory, and nothing else. It is whole when the group's
-#     newest configuration rules alone and names its new life a voter, it has applied as much as the others,
+#     newest configuration rules alone and names its new generation a voter, it has applied as much as the others,
 #     and on Paxos its acceptor counts (it has heard `Intact`).
 #   etcd: a member whose directory is gone cannot come back by itself. An operator has to remove the old member, add
 #     a new one, and start it with --initial-cluster-state existing; the time runs from the removal, as if the operator

@@ -205,7 +205,7 @@ impl<'a> Replicas<'a> {
                 Ok(status) => {
                     replicas.add(&status.groups, (url, None));
                     named.push(status.node);
-                    relay = relay.or(status.is_divided().then_some(url));
+                    relay = relay.or(status.is_sharded().then_some(url));
                 }
                 Err(error) => replicas.silent.push(error.to_string()),
             }
@@ -240,25 +240,25 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         return Err(AttemptError::Transient(Failure::unreachable(text)));
     }
     let known: Vec<u32> = routes.keys().copied().collect();
-    // All groups capture their state at one moment, the cut.
-    let cut = OsRng.try_next_u64().map_err(|error| {
+    // The id names a consistent snapshot: all groups capture their state at one moment.
+    let snapshot_id = OsRng.try_next_u64().map_err(|error| {
         AttemptError::Final(Failure::refused(format!("no random number: {error}")))
     })?;
-    // One group makes the cut for all. If each tried, they would compete for the locks of all keys.
+    // One group takes the snapshot for all. If each tried, they would compete for the locks of all keys.
     let mut opened = vec![];
     if let Some((group, routes)) = serving.and_then(|group| routes.remove_entry(&group)) {
-        let first = open(group, cut, &routes).map_err(|error| {
+        let first = open(group, snapshot_id, &routes).map_err(|error| {
             let text = [&[format!("g{group}: {error}")], &absent[..]].concat().join("; ");
             AttemptError::Transient(Failure::refused(text))
         })?;
         opened.push((group, Ok(first)));
     }
-    // Older versions ignore the cut. So open the others concurrently, and fewer shards move between
+    // Older versions ignore the id. So open the others concurrently, and fewer shards move between
     // their captures.
     std::thread::scope(|scope| {
         let asked: Vec<_> = routes
             .iter()
-            .map(|(group, routes)| (*group, scope.spawn(move || open(*group, cut, routes))))
+            .map(|(group, routes)| (*group, scope.spawn(move || open(*group, snapshot_id, routes))))
             .collect();
         opened.extend(asked.into_iter().map(|(group, thread)| {
             (group, thread.join().unwrap_or_else(|_| Err(Failure::refused("the request failed"))))
@@ -294,11 +294,12 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, cut: u64, routes: &[Route<'_>]) -> Result<GroupStream, Failure> {
+fn open(group: u32, snapshot_id: u64, routes: &[Route<'_>]) -> Result<GroupStream, Failure> {
     let mut failures = vec![];
     for (url, node) in routes {
         let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
-        let opened = http::stream(url, &format!("/debug/backup?group={group}&cut={cut}{node}"));
+        let opened =
+            http::stream(url, &format!("/debug/backup?group={group}&cut={snapshot_id}{node}"));
         let begun = opened.map_err(Failure::unreachable).and_then(|stream| {
             Decoder::begin(stream)
                 .map_err(|error| Failure::refused(format!("the stream from {url}: {error}")))

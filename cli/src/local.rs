@@ -498,7 +498,7 @@ impl<'a> Cluster<'a> {
         if states.is_empty() {
             return ELSEWHERE.into();
         }
-        let what = match home.divided() {
+        let what = match home.shard_layout() {
             Some(_) => "not every group has a majority, and the keys of those without",
             None => "no majority of the members is up, and reads and writes",
         };

@@ -63,7 +63,7 @@ enum Action {
     Pause,
     /// End a pause, and the effect of join, leave and move
     Resume,
-    /// Change a setting of a divided store
+    /// Change a setting of a sharded store
     Set {
         /// The setting
         setting: Setting,

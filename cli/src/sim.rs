@@ -58,7 +58,7 @@ pub(crate) struct Args {
     /// run in three
     #[arg(long, value_parser = clap::value_parser!(u32).range(0..=16))]
     groups: Option<u32>,
-    /// Begin undivided on three servers, while others join and leave. By default a soak does so in
+    /// Begin unsharded on three servers, while others join and leave. By default a soak does so in
     /// one run in three
     #[arg(long, conflicts_with = "groups")]
     grow: bool,
@@ -421,7 +421,7 @@ fn command(args: &Args, schedule: &Schedule) -> String {
     words.extend(args.servers.map(|servers| format!("--servers {servers}")));
     // Only a soak shards by default, so a single run needs the flag.
     words.extend(schedule.growth.map(|_| "--grow".to_string()));
-    words.extend(schedule.divided.map(|divided| format!("--groups {}", divided.groups)));
+    words.extend(schedule.divided.map(|layout| format!("--groups {}", layout.groups)));
     words.join(" ")
 }
 

@@ -24,7 +24,7 @@ const NOTICED: Duration = Duration::from_secs(1);
 /// `quorate status`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// Debug URLs of the nodes; in a divided store, one answers for all [default: the `quorate local`
+    /// Debug URLs of the nodes; in a sharded store, one answers for all [default: the `quorate local`
     /// cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
@@ -85,10 +85,10 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Returns the other nodes of a divided store, as a named one reaches them.
+/// Returns the other nodes of a sharded store, as a named one reaches them.
 fn unnamed(rows: &[Row]) -> Vec<Row> {
     let named = || rows.iter().filter_map(|row| Some((row, row.answer.as_ref().ok()?.as_ref()?)));
-    let Some((via, _)) = named().find(|(_, status)| status.is_divided()) else { return vec![] };
+    let Some((via, _)) = named().find(|(_, status)| status.is_sharded()) else { return vec![] };
     let mut nodes = match overview::replicas(&via.address) {
         Ok(nodes) if nodes.len() > rows.len() => nodes,
         Ok(_) => return vec![],

@@ -135,7 +135,7 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
         None if hub.encryption.as_ref().is_some_and(|encryption| encryption.is_required) => {
             Err(Refusal::NotEncrypted { at, from })
         }
-        Some(certificate) if !is_for(certificate, from.node.home()) => {
+        Some(certificate) if !is_for(certificate, from.node.machine()) => {
             Err(Refusal::OtherCertificate { at, from })
         }
         _ => Ok(()),
@@ -233,7 +233,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                     // HANDSHAKE-1. Only a founder may use its plain node number as a member id.
                     let poses_as_founder =
                         !guest.founder && from.role.is_of_engine() && from.node == peer;
-                    if from.node.home() != peer || poses_as_founder {
+                    if from.node.machine() != peer || poses_as_founder {
                         hub.counters.of(peer).drop_one(DropReason::ForeignSender);
                         let text = format!(
                             "{peer} sends in the name of {from}, which is not its own: its \

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A founder's directory was created when the cluster was formed. Its node promises and votes under
-//! its plain number (`NodeId::life` 0), so each number may have only one such directory. Pins
+//! its plain number (`NodeId::generation` 0), so each number may have only one such directory. Pins
 //! enforce this. A later directory starts empty and gets a unique name from its group, so it needs
 //! no pin.
 //!
@@ -179,7 +179,7 @@ impl fmt::Display for Refusal {
                 f,
                 "{at} received a certificate that does not belong to {}: it must have the name {}",
                 from.node,
-                quorate_tls::name_of(from.node.home())
+                quorate_tls::name_of(from.node.machine())
             ),
             Refusal::Garbled { at, what } => write!(f, "{at} expected a handshake: {what}"),
         }
@@ -277,7 +277,7 @@ pub fn judge_hello(
     if !known(hello.from.node) {
         return Err(Refusal::UnknownNode { at, from: hello.from });
     }
-    right_life(at, pins, hello.from, hello.founder)
+    check_incarnation(at, pins, hello.from, hello.founder)
 }
 
 /// Validates a Welcome on the dialling side. `wanted` is the node that was dialled.
@@ -291,7 +291,7 @@ pub fn judge_welcome(
     if welcome.from.node != wanted {
         return Err(Refusal::OtherNode { found: welcome.from.node, wanted });
     }
-    right_life(identity.me.node, pins, welcome.from, welcome.founder)
+    check_incarnation(identity.me.node, pins, welcome.from, welcome.founder)
 }
 
 fn same_cluster(identity: &Identity, theirs: &str, from: Member) -> Result<(), Refusal> {
@@ -306,7 +306,7 @@ fn same_cluster(identity: &Identity, theirs: &str, from: Member) -> Result<(), R
     })
 }
 
-fn right_life(
+fn check_incarnation(
     at: NodeId,
     pins: &mut Pins,
     from: Member,

@@ -152,7 +152,7 @@ impl Hub {
 
     /// Sends an envelope from a local actor.
     pub(crate) fn post(&self, envelope: Envelope) {
-        let (from, to) = (envelope.from.node.home(), envelope.to.node.home());
+        let (from, to) = (envelope.from.node.machine(), envelope.to.node.machine());
         let counters = self.counters.of(to);
         if from != self.me() {
             let what =
@@ -174,7 +174,7 @@ impl Hub {
     }
 
     fn post_faulty(&self, queue: &Queue, envelope: Envelope, verdict: Verdict) {
-        let counters = self.counters.of(envelope.to.node.home());
+        let counters = self.counters.of(envelope.to.node.machine());
         if let Verdict::Lost(loss) = verdict {
             return counters.drop_one(loss.into());
         }
@@ -200,12 +200,12 @@ impl Hub {
     pub(crate) fn release(&self, delayed: Delayed) {
         match delayed {
             Delayed::Out(envelope) => {
-                if let Some(queue) = self.queue(envelope.to.node.home()) {
+                if let Some(queue) = self.queue(envelope.to.node.machine()) {
                     queue.push(envelope);
                 }
             }
             Delayed::In { from, to, body } => {
-                self.deliver(from.node.home(), from, to, &body);
+                self.deliver(from.node.machine(), from, to, &body);
             }
         }
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_learner::Timing as LearnerTiming;
-use quorate_migrator::{Config as MigratorConfig, PIECE_BYTES};
+use quorate_migrator::{CHUNK_BYTES, Config as MigratorConfig};
 use quorate_persistence::Room;
 use quorate_proposer::{Limits, Timing};
 use quorate_protocol::{
@@ -103,7 +103,7 @@ impl GroupConfig {
             transfers: 32,
             transfer_bytes: 1 << 20,
             pieces: 4,
-            piece_bytes: PIECE_BYTES,
+            piece_bytes: CHUNK_BYTES,
         };
         GroupConfig {
             group,

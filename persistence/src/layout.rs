@@ -6,7 +6,7 @@
 //! <dir>/peers                    the accepted incarnations of the other nodes
 //! <dir>/lineage                  this directory's runs and the peers' last known positions
 //! <dir>/members                  the last known members and their addresses
-//! <dir>/replicas                 the groups that this node has replicas of, once the store is divided
+//! <dir>/replicas                 the groups that this node has replicas of, once the store is sharded
 //! <dir>/journal-g<N>-<first>-<last>   the segments that the journal of group N must have
 //! <dir>/journal-shared-<first>-<last> the same for the shared journal
 //! <dir>/journal/                 the shared journal: the newest records of groups that synced together
@@ -48,7 +48,7 @@ pub const IDENTITY_FORMAT_SHARED: u32 = 3;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
-/// The file that lists a node's replicas in a divided store.
+/// The file that lists a node's replicas in a sharded store.
 pub const REPLICAS_FILE: &str = "replicas";
 
 /// The owner of a data directory. Only [`DataDir::fork`] changes the owner.

@@ -124,9 +124,9 @@ impl fmt::Display for Change {
         match self {
             Change::Replace(member) => write!(f, "replace {member}"),
             Change::Add(member) => write!(f, "add {member}"),
-            Change::Remove(node) => write!(f, "remove {}", node.home()),
+            Change::Remove(node) => write!(f, "remove {}", node.machine()),
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
-            Change::Locate(node, address) => write!(f, "{} is at {address}", node.home()),
+            Change::Locate(node, address) => write!(f, "{} is at {address}", node.machine()),
             Change::Divide(_) => f.write_str("divide"),
             Change::Learn(member) => write!(f, "add {member} as a learner"),
             Change::Promote { learner, replaced: None } => write!(f, "promote {learner}"),
@@ -147,7 +147,7 @@ pub enum ChangeError {
 }
 
 fn next_generation(last: Option<&Generation>) -> Result<u16, ChangeError> {
-    let next = last.map_or(0, |life| life.number).checked_add(1);
+    let next = last.map_or(0, |generation| generation.number).checked_add(1);
     next.ok_or(ChangeError::Impossible("it has rejoined too many times"))
 }
 
@@ -172,8 +172,8 @@ impl Configuration {
         leader: Option<NodeId>,
         is_down: impl Fn(NodeId) -> bool,
     ) -> u32 {
-        let leader = leader.map(NodeId::home);
-        let turn = |node: NodeId| (Some(node.home()) <= leader, node.home());
+        let leader = leader.map(NodeId::machine);
+        let turn = |node: NodeId| (Some(node.machine()) <= leader, node.machine());
         let is_before = |node: &&NodeId| !is_down(**node) && turn(**node) < turn(me);
         self.voters.iter().filter(is_before).count() as u32
     }
@@ -199,12 +199,12 @@ impl Configuration {
 
     /// Returns a machine's member id. During a replacement, returns the latest generation.
     pub fn member_at(&self, machine: NodeId) -> Option<NodeId> {
-        self.members().into_iter().filter(|node| node.home() == machine.home()).max()
+        self.members().into_iter().filter(|node| node.machine() == machine.machine()).max()
     }
 
     /// Whether one of the voters is on this machine.
     pub fn has_voter_at(&self, machine: NodeId) -> bool {
-        self.voters.iter().any(|voter| voter.home() == machine.home())
+        self.voters.iter().any(|voter| voter.machine() == machine.machine())
     }
 
     /// Whether a member is a learner that waits for [`Change::Promote`], and does not replace a lost disk.
@@ -214,41 +214,47 @@ impl Configuration {
 
     /// Returns the latest generation assigned to a machine, or 0 if none was assigned since the
     /// group was formed.
+    pub fn last_generation(&self, machine: NodeId) -> u16 {
+        self.lives.get(&machine.machine()).map_or(0, |generation| generation.number)
+    }
+
+    /// The former name of [`Configuration::last_generation`].
     pub fn last_life(&self, machine: NodeId) -> u16 {
-        self.lives.get(&machine.home()).map_or(0, |life| life.number)
+        self.last_generation(machine)
     }
 
     /// Returns the member id assigned to this incarnation, if it is still a member.
     pub fn admitted(&self, member: Member) -> Option<NodeId> {
-        let life = self.lives.get(&member.node.home())?;
-        let node = member.node.in_life(life.number);
+        let generation = self.lives.get(&member.node.machine())?;
+        let node = member.node.in_generation(generation.number);
         let is_member = self.members().contains(&node);
-        (life.incarnation == member.incarnation && is_member).then_some(node)
+        (generation.incarnation == member.incarnation && is_member).then_some(node)
     }
 
     /// Whether a machine is not a member but may join on request.
     pub fn is_expected(&self, machine: NodeId) -> bool {
-        let life = self.lives.get(&machine.home());
-        life.is_some_and(|life| life.address.is_some()) && self.member_at(machine).is_none()
+        let generation = self.lives.get(&machine.machine());
+        generation.is_some_and(|generation| generation.address.is_some())
+            && self.member_at(machine).is_none()
     }
 
     /// The machine that is expected with this ticket.
     pub fn joined(&self, ticket: Incarnation) -> Option<NodeId> {
-        let own = |node: &NodeId, life: &Generation| {
-            life.incarnation == ticket && self.is_expected(*node)
+        let own = |node: &NodeId, generation: &Generation| {
+            generation.incarnation == ticket && self.is_expected(*node)
         };
-        self.lives.iter().find(|(node, life)| own(node, life)).map(|(node, _)| *node)
+        self.lives.iter().find(|(node, generation)| own(node, generation)).map(|(node, _)| *node)
     }
 
     /// Returns a lower bound on the number of changes made. It never decreases.
     pub fn changes(&self) -> u64 {
-        self.lives.values().map(|life| 1 + u64::from(life.number)).sum()
+        self.lives.values().map(|generation| 1 + u64::from(generation.number)).sum()
     }
 
     /// Returns one more than the highest node number ever used in this group.
     fn next_machine(&self) -> Result<NodeId, ChangeError> {
         let known = self.members().into_iter().chain(self.lives.keys().copied());
-        let last = known.map(NodeId::home).max().unwrap_or_default();
+        let last = known.map(NodeId::machine).max().unwrap_or_default();
         let number = last.0 + 1;
         match number > NodeId::NUMBER_MAX {
             true => Err(ChangeError::Impossible("there are no node numbers left")),
@@ -259,13 +265,16 @@ impl Configuration {
     /// Returns the change that gives a machine this address. It names the machine's next generation, so a copy that
     /// arrives after a removal does not bring the machine back. Generation 0, as older versions send it, is never stale.
     pub fn locate(&self, machine: NodeId, address: Address) -> Change {
-        Change::Locate(machine.in_life(self.last_life(machine).saturating_add(1)), address)
+        Change::Locate(
+            machine.in_generation(self.last_generation(machine).saturating_add(1)),
+            address,
+        )
     }
 
     /// Returns the change that removes a machine. It names the machine's next generation, so a copy that arrives after the
     /// machine has joined again does not remove it.
     pub fn removal(&self, machine: NodeId) -> Change {
-        Change::Remove(machine.in_life(self.last_life(machine).saturating_add(1)))
+        Change::Remove(machine.in_generation(self.last_generation(machine).saturating_add(1)))
     }
 
     /// Whether a machine is a member, or is expected.
@@ -281,16 +290,16 @@ impl Configuration {
         address: &Address,
     ) -> Result<Configuration, ChangeError> {
         let mut next = self.clone();
-        let number = self.last_life(machine);
+        let number = self.last_generation(machine);
         let present = self.lives.get(&machine);
         let is_known = self.awaits(machine);
         let incarnation = match (ticket, present) {
             (Some(ticket), _) => ticket,
-            (None, Some(life)) if is_known => life.incarnation,
+            (None, Some(generation)) if is_known => generation.incarnation,
             (None, _) => Incarnation(0),
         };
-        let life = Generation { number, incarnation, address: Some(address.clone()) };
-        if present == Some(&life) {
+        let generation = Generation { number, incarnation, address: Some(address.clone()) };
+        if present == Some(&generation) {
             return Err(ChangeError::AlreadySo);
         }
         let expected = self.lives.keys().filter(|node| self.is_expected(**node)).count();
@@ -299,7 +308,7 @@ impl Configuration {
                 "too many added nodes have not joined yet: remove some",
             ));
         }
-        next.lives.insert(machine, life);
+        next.lives.insert(machine, generation);
         Ok(next)
     }
 
@@ -314,7 +323,7 @@ impl Configuration {
         let is_member = self.member_at(member.node).is_some();
         let mut next =
             self.after(&if is_member { Change::Replace(member) } else { Change::Add(member) })?;
-        let node = member.node.in_life(next.last_life(member.node));
+        let node = member.node.in_generation(next.last_generation(member.node));
         next.voters.remove(&node);
         next.learners.insert(node);
         Ok(next)
@@ -350,11 +359,11 @@ impl Configuration {
         let mut next = self.clone();
         let founder = Generation { number: 0, incarnation: Incarnation(0), address: None };
         for voter in &self.voters {
-            next.lives.entry(voter.home()).or_insert_with(|| founder.clone());
+            next.lives.entry(voter.machine()).or_insert_with(|| founder.clone());
         }
         for (machine, address) in machines.iter().filter(|(at, _)| self.member_at(*at).is_none()) {
-            let life = next.lives.entry(machine.home()).or_insert_with(|| founder.clone());
-            life.address = Some(address.clone());
+            let generation = next.lives.entry(machine.machine()).or_insert_with(|| founder.clone());
+            generation.address = Some(address.clone());
         }
         let division = Division { voters: next.voters.clone(), lives: next.lives.clone() };
         Ok(Configuration { division: Some(Box::new(division)), ..next })
@@ -363,14 +372,17 @@ impl Configuration {
     /// Returns the first configuration of a new group on these machines. Each voter keeps its generation, so only its
     /// present directory is a founder.
     pub fn formation(&self, machines: &[NodeId]) -> Configuration {
-        let voters = self.voters.iter().copied().filter(|node| machines.contains(&node.home()));
-        let life = |node: &NodeId| {
-            let life = self.lives.get(&node.home()).filter(|_| node.life() > 0)?;
-            let is_its = life.number == node.life();
-            is_its.then(|| (node.home(), Generation { address: None, ..life.clone() }))
+        let voters = self.voters.iter().copied().filter(|node| machines.contains(&node.machine()));
+        let generation = |node: &NodeId| {
+            let generation = self.lives.get(&node.machine()).filter(|_| node.generation() > 0)?;
+            let is_its = generation.number == node.generation();
+            is_its.then(|| (node.machine(), Generation { address: None, ..generation.clone() }))
         };
         let formation = Configuration::of(voters);
-        Configuration { lives: formation.voters.iter().filter_map(life).collect(), ..formation }
+        Configuration {
+            lives: formation.voters.iter().filter_map(generation).collect(),
+            ..formation
+        }
     }
 
     /// Returns the final configuration after `change`, without the intermediate learner and joint
@@ -380,8 +392,8 @@ impl Configuration {
     /// The change is already applied, or is invalid.
     pub fn after(&self, change: &Change) -> Result<Configuration, ChangeError> {
         let machine = match change {
-            Change::Replace(member) | Change::Add(member) => member.node.home(),
-            Change::Remove(node) => node.home(),
+            Change::Replace(member) | Change::Add(member) => member.node.machine(),
+            Change::Remove(node) => node.machine(),
             Change::Join { ticket, address } => {
                 return match self.joined(*ticket) {
                     Some(machine) => self.located(machine, Some(*ticket), address),
@@ -389,10 +401,10 @@ impl Configuration {
                 };
             }
             Change::Locate(node, address) => {
-                let is_stale = (1..=self.last_life(*node)).contains(&node.life());
+                let is_stale = (1..=self.last_generation(*node)).contains(&node.generation());
                 return match is_stale && !self.awaits(*node) {
                     true => Err(ChangeError::Impossible("it was removed meanwhile: add it again")),
-                    false => self.located(node.home(), None, address),
+                    false => self.located(node.machine(), None, address),
                 };
             }
             Change::Divide(machines) => return self.divided(machines),
@@ -400,19 +412,19 @@ impl Configuration {
             Change::Promote { learner, replaced } => return self.promoted(*learner, *replaced),
         };
         let mut next = Configuration { outgoing: BTreeSet::new(), ..self.clone() };
-        let other = |node: &NodeId| node.home() != machine;
+        let other = |node: &NodeId| node.machine() != machine;
         next.voters.retain(other);
         next.learners.retain(other);
         match change {
             Change::Replace(member) | Change::Add(member) => {
                 let present = self.member_at(machine);
-                let last = self.last_life(machine);
+                let last = self.last_generation(machine);
                 let node = match (self.admitted(*member), change) {
                     (Some(node), _) if self.voters.contains(&node) && !self.is_joint() => {
                         return Err(ChangeError::AlreadySo);
                     }
                     (Some(node), _) => node,
-                    (None, _) if member.node.life() != last => {
+                    (None, _) if member.node.generation() != last => {
                         return Err(ChangeError::Impossible(
                             "another node has already replaced it",
                         ));
@@ -426,10 +438,12 @@ impl Configuration {
                     (None, _) => {
                         let number = next_generation(self.lives.get(&machine))?;
                         let incarnation = member.incarnation;
-                        let address =
-                            self.lives.get(&machine).and_then(|life| life.address.clone());
+                        let address = self
+                            .lives
+                            .get(&machine)
+                            .and_then(|generation| generation.address.clone());
                         next.lives.insert(machine, Generation { number, incarnation, address });
-                        machine.in_life(number)
+                        machine.in_generation(number)
                     }
                 };
                 next.voters.insert(node);
@@ -443,7 +457,7 @@ impl Configuration {
                 if !self.awaits(machine) {
                     return Err(ChangeError::AlreadySo);
                 }
-                if (1..self.last_life(machine)).contains(&node.life()) {
+                if (1..self.last_generation(machine)).contains(&node.generation()) {
                     return Err(ChangeError::Impossible("it has joined again meanwhile"));
                 }
                 if next.voters.is_empty() {
@@ -520,28 +534,31 @@ mod tests {
     #[test]
     fn each_generation_is_assigned_once_and_to_one_incarnation() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
-        assert_eq!(formed.admitted(member(3, 7)), None, "nobody was given a life yet");
+        assert_eq!(formed.admitted(member(3, 7)), None, "nobody was given a generation yet");
         let replaced = formed.after(&Change::Replace(member(3, 7))).unwrap();
-        let third = NodeId(3).in_life(1);
+        let third = NodeId(3).in_generation(1);
         assert_eq!(replaced.voters, [NodeId(1), NodeId(2), third].into());
         assert_eq!(replaced.admitted(member(3, 7)), Some(third));
         assert_eq!(replaced.admitted(member(3, 8)), None);
         assert_eq!(replaced.after(&Change::Replace(member(3, 7))), Err(ChangeError::AlreadySo));
         let late = replaced.after(&Change::Replace(member(3, 8)));
-        assert!(matches!(late, Err(ChangeError::Impossible(_))), "it knows of no life 1: {late:?}");
-        let in_place_of = |life, incarnation| {
+        assert!(
+            matches!(late, Err(ChangeError::Impossible(_))),
+            "it knows of no generation 1: {late:?}"
+        );
+        let in_place_of = |generation, incarnation| {
             let Member { node, incarnation } = member(3, incarnation);
-            Change::Replace(Member { node: node.in_life(life), incarnation })
+            Change::Replace(Member { node: node.in_generation(generation), incarnation })
         };
         let again = replaced.after(&in_place_of(1, 8)).unwrap();
-        assert_eq!(again.member_at(NodeId(3)), Some(NodeId(3).in_life(2)));
+        assert_eq!(again.member_at(NodeId(3)), Some(NodeId(3).in_generation(2)));
         assert_eq!(again.admitted(member(3, 7)), None, "that one is dead for ever");
         let removed = again.after(&Change::Remove(NodeId(3))).unwrap();
         assert_eq!(removed.voters, nodes(&[1, 2]));
         assert!(matches!(removed.after(&in_place_of(3, 9)), Err(ChangeError::Impossible(_))));
-        let add = |life, incarnation| {
+        let add = |generation, incarnation| {
             let Member { node, incarnation } = member(3, incarnation);
-            Change::Add(Member { node: node.in_life(life), incarnation })
+            Change::Add(Member { node: node.in_generation(generation), incarnation })
         };
         let late = removed.after(&add(2, 8));
         assert!(
@@ -551,8 +568,8 @@ mod tests {
         let back = removed.after(&add(3, 8)).unwrap();
         assert_eq!(
             back.member_at(NodeId(3)),
-            Some(NodeId(3).in_life(4)),
-            "a new life all the same"
+            Some(NodeId(3).in_generation(4)),
+            "a new generation all the same"
         );
         let fourth = back.after(&Change::Add(member(4, 1))).unwrap();
         assert_eq!(fourth.voters.len(), 4);
@@ -583,7 +600,7 @@ mod tests {
         let five = four.after(&join(8, 2)).unwrap();
         assert_eq!(five.joined(Incarnation(8)), Some(NodeId(5)));
         let taken_in = five.after(&Change::Add(member(4, 70))).unwrap();
-        assert_eq!(taken_in.admitted(member(4, 70)), Some(NodeId(4).in_life(1)));
+        assert_eq!(taken_in.admitted(member(4, 70)), Some(NodeId(4).in_generation(1)));
         assert_eq!(taken_in.lives[&NodeId(4)].address, Some(at(1)), "it is still there");
         assert!(!taken_in.is_expected(NodeId(4)));
         // The number of a node that was removed or never joined is not reused.
@@ -595,13 +612,13 @@ mod tests {
         // A manually added machine may join with any directory.
         let back = gone.after(&Change::Locate(NodeId(4), at(4))).unwrap();
         assert!(back.is_expected(NodeId(4)));
-        assert_eq!(back.last_life(NodeId(4)), 2, "and it is another life");
+        assert_eq!(back.last_generation(NodeId(4)), 2, "and it is another generation");
         // A member that has moved is the same member.
         let moved = taken_in.after(&Change::Locate(NodeId(4), at(5))).unwrap();
-        assert_eq!(moved.admitted(member(4, 70)), Some(NodeId(4).in_life(1)));
+        assert_eq!(moved.admitted(member(4, 70)), Some(NodeId(4).in_generation(1)));
         let founder = formed.after(&Change::Locate(NodeId(3), at(5))).unwrap();
         assert_eq!(
-            (founder.member_at(NodeId(3)), founder.last_life(NodeId(3))),
+            (founder.member_at(NodeId(3)), founder.last_generation(NodeId(3))),
             (Some(NodeId(3)), 0)
         );
         let ages = [&formed, &four, &elsewhere, &five, &taken_in, &gone, &back];
@@ -633,7 +650,7 @@ mod tests {
         let removal = formed.removal(third);
         let removed = formed.after(&removal).unwrap();
         let expected = removed.after(&removed.locate(third, at(1))).unwrap();
-        let add = Change::Add(Member { node: third.in_life(1), ..member(3, 7) });
+        let add = Change::Add(Member { node: third.in_generation(1), ..member(3, 7) });
         let back = expected.after(&add).unwrap();
         assert!(matches!(back.after(&removal), Err(ChangeError::Impossible(_))));
         assert_eq!(back.after(&back.removal(third)).unwrap().member_at(third), None);
@@ -662,8 +679,8 @@ mod tests {
         assert_eq!(members.voters, replaced.voters);
         assert!(members.is_expected(NodeId(4)) && !members.is_expected(NodeId(1)));
         let formation = members.formation(&[NodeId(2), NodeId(3)]);
-        assert_eq!(formation.voters, [NodeId(2), NodeId(3).in_life(1)].into());
-        assert_eq!(formation.admitted(member(3, 7)), Some(NodeId(3).in_life(1)));
+        assert_eq!(formation.voters, [NodeId(2), NodeId(3).in_generation(1)].into());
+        assert_eq!(formation.admitted(member(3, 7)), Some(NodeId(3).in_generation(1)));
         assert_eq!(formation.admitted(member(3, 8)), None, "another directory is no founder");
     }
 
@@ -671,7 +688,7 @@ mod tests {
     fn repeated_replace_promotes_the_new_generation_from_learner_to_voter() {
         let formed = Configuration::of(nodes(&[1, 2, 3]));
         let target = formed.after(&Change::Replace(member(3, 7))).unwrap();
-        let third = NodeId(3).in_life(1);
+        let third = NodeId(3).in_generation(1);
         let learners = [third].into();
         let half_way = Configuration { learners, lives: target.lives.clone(), ..formed.clone() };
         assert_eq!(half_way.admitted(member(3, 7)), Some(third));
@@ -679,7 +696,7 @@ mod tests {
         // Its disk is lost once more.
         let other = Member { node: third, ..member(3, 8) };
         let next = half_way.after(&Change::Replace(other)).unwrap();
-        assert_eq!(next.members(), [NodeId(1), NodeId(2), NodeId(3).in_life(2)].into());
+        assert_eq!(next.members(), [NodeId(1), NodeId(2), NodeId(3).in_generation(2)].into());
     }
 
     #[test]
@@ -688,18 +705,18 @@ mod tests {
         let learn = Change::Learn(member(4, 7));
         assert!(matches!(formed.after(&learn), Err(ChangeError::Impossible(_))), "not expected");
         let expected = formed.after(&formed.locate(NodeId(4), at(1))).unwrap();
-        let (learning, learner) = (expected.after(&learn).unwrap(), NodeId(4).in_life(1));
+        let (learning, learner) = (expected.after(&learn).unwrap(), NodeId(4).in_generation(1));
         assert_eq!((&learning.voters, &learning.learners), (&formed.voters, &[learner].into()));
         assert_eq!(learning.after(&learn), Err(ChangeError::AlreadySo));
         let swap = Change::Promote { learner, replaced: Some(NodeId(3)) };
         let swapped = learning.after(&swap).unwrap();
         assert_eq!(swapped.members(), [NodeId(1), NodeId(2), learner].into());
-        assert_eq!((swapped.voters.len(), swapped.last_life(NodeId(3))), (3, 1));
+        assert_eq!((swapped.voters.len(), swapped.last_generation(NodeId(3))), (3, 1));
         assert_eq!(swapped.after(&swap), Err(ChangeError::AlreadySo));
         // The learner loses its disk. A delayed swap must not give the lost directory a vote.
         let again = learning.after(&Change::Learn(Member { node: learner, ..member(4, 8) }));
         let again = again.unwrap();
-        assert_eq!(again.learners, [NodeId(4).in_life(2)].into());
+        assert_eq!(again.learners, [NodeId(4).in_generation(2)].into());
         assert!(matches!(again.after(&swap), Err(ChangeError::Impossible(_))));
     }
 

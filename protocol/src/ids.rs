@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 /// admits the node.
 ///
 /// Each generation is a distinct group member, and messages from an earlier generation never count
-/// for a later one. [`home`] identifies the machine itself, with its address, disk and clients.
+/// for a later one. [`machine`] identifies the machine itself, with its address, disk and clients.
 ///
-/// [`home`]: NodeId::home
+/// [`machine`]: NodeId::machine
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -22,27 +22,42 @@ impl NodeId {
     pub const NUMBER_MAX: u32 = 0xffff;
 
     /// Returns the machine's id, without the generation.
-    pub fn home(self) -> NodeId {
+    pub fn machine(self) -> NodeId {
         NodeId(self.0 & NodeId::NUMBER_MAX)
     }
 
     /// Returns the generation.
-    pub fn life(self) -> u16 {
+    pub fn generation(self) -> u16 {
         (self.0 >> 16) as u16
     }
 
     /// Returns the id of the same machine in the given generation.
-    pub fn in_life(self, life: u16) -> NodeId {
-        NodeId(self.home().0 | (u32::from(life) << 16))
+    pub fn in_generation(self, generation: u16) -> NodeId {
+        NodeId(self.machine().0 | (u32::from(generation) << 16))
+    }
+
+    /// The former name of [`NodeId::machine`].
+    pub fn home(self) -> NodeId {
+        self.machine()
+    }
+
+    /// The former name of [`NodeId::generation`].
+    pub fn life(self) -> u16 {
+        self.generation()
+    }
+
+    /// The former name of [`NodeId::in_generation`].
+    pub fn in_life(self, generation: u16) -> NodeId {
+        self.in_generation(generation)
     }
 }
 
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "n{}", self.home().0)?;
-        match self.life() {
+        write!(f, "n{}", self.machine().0)?;
+        match self.generation() {
             0 => Ok(()),
-            life => write!(f, ".{life}"),
+            generation => write!(f, ".{generation}"),
         }
     }
 }
@@ -57,7 +72,7 @@ impl Fenced {
     /// Fences `node` and its earlier generations.
     pub fn fence(&mut self, node: NodeId) {
         if !self.holds(node) {
-            self.0.retain(|other| other.home() != node.home());
+            self.0.retain(|other| other.machine() != node.machine());
             self.0.insert(node);
         }
     }
@@ -69,7 +84,7 @@ impl Fenced {
 
     /// Whether `node` is fenced.
     pub fn holds(&self, node: NodeId) -> bool {
-        self.0.iter().any(|last| last.home() == node.home() && node <= *last)
+        self.0.iter().any(|last| last.machine() == node.machine() && node <= *last)
     }
 
     /// Whether no member is fenced.
@@ -128,15 +143,17 @@ mod tests {
     fn fencing_a_member_also_fences_its_earlier_generations() {
         let mut fenced = Fenced::default();
         let node = NodeId(3);
-        fenced.fence(node.in_life(2));
-        fenced.fence(node.in_life(1));
+        fenced.fence(node.in_generation(2));
+        fenced.fence(node.in_generation(1));
         fenced.fence(NodeId(1));
-        assert!(fenced.holds(node) && fenced.holds(node.in_life(2)) && fenced.holds(NodeId(1)));
-        assert!(!fenced.holds(node.in_life(3)) && !fenced.holds(NodeId(2)));
+        assert!(
+            fenced.holds(node) && fenced.holds(node.in_generation(2)) && fenced.holds(NodeId(1))
+        );
+        assert!(!fenced.holds(node.in_generation(3)) && !fenced.holds(NodeId(2)));
         let mut others = Fenced::default();
-        others.fence(node.in_life(3));
+        others.fence(node.in_generation(3));
         fenced.fence_all(&others);
-        assert!(fenced.holds(node.in_life(3)));
+        assert!(fenced.holds(node.in_generation(3)));
         assert_eq!(fenced.0.len(), 2, "one of each machine");
     }
 }

@@ -36,6 +36,7 @@ pub use quorum::is_majority;
 pub use version::{FeatureLevel, Protocol};
 
 /// The former name of [`Generation`].
+#[deprecated(note = "use `Generation`")]
 pub type Life = Generation;
 
 /// The former name of [`ChangeError`].

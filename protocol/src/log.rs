@@ -68,7 +68,7 @@ impl fmt::Display for Position {
 }
 
 /// Identifies a proposal or a read barrier. It is never reused, because an rsm picks a random
-/// `life` when it starts proposing.
+/// epoch when it starts proposing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ProposalId {
     /// The originating node.

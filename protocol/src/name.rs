@@ -156,9 +156,9 @@ impl FromStr for Name {
             part.strip_prefix(letter).and_then(|digits| digits.parse().ok())
         };
         let node_of = |part: &str| {
-            let (machine, life) = part.split_once('.').unwrap_or((part, "0"));
+            let (machine, generation) = part.split_once('.').unwrap_or((part, "0"));
             let machine = number(machine, 'n').filter(|number| *number <= NodeId::NUMBER_MAX)?;
-            Some(NodeId(machine).in_life(life.parse().ok()?))
+            Some(NodeId(machine).in_generation(generation.parse().ok()?))
         };
         let parts: Vec<&str> = text.split('/').collect();
         let (node, group, role_text) = match parts[..] {
@@ -181,8 +181,8 @@ mod tests {
     #[test]
     fn actor_name_round_trips_through_its_string_form() {
         for (role, _) in ROLES {
-            for (group, life) in [(0, 0), (7, 0), (7, 2)] {
-                let name = Name::new(NodeId(3).in_life(life), GroupId(group), role);
+            for (group, generation) in [(0, 0), (7, 0), (7, 2)] {
+                let name = Name::new(NodeId(3).in_generation(generation), GroupId(group), role);
                 assert_eq!(name.to_string().parse(), Ok(name));
                 assert_eq!(name.released().parse(), Ok(name));
             }

@@ -166,7 +166,7 @@ impl<R: Sendable> PendingRequests<R> {
         if let Some(pending) = self.open.remove(&id) {
             self.done = self.done.max(pending.turn);
         }
-        if id.node.home() == self.me.home() {
+        if id.node.machine() == self.me.machine() {
             self.settled.push_back(id);
             if self.settled.len() > SETTLED_MAX {
                 self.settled.pop_front();

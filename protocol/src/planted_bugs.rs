@@ -276,11 +276,11 @@ bugs! {
     KeyLentTwice = "key-lent-twice",
     /// A lender stores the changes of a repeated return again.
     KeyReturnedTwice = "key-returned-twice",
-    /// The home executes an operation before all lenders have answered.
+    /// The coordinator executes an operation before all lenders have answered.
     CommitWithoutLender = "commit-without-lender",
-    /// A lender answers a read of a lent key, although the home may have committed a change.
+    /// A lender answers a read of a lent key, although the coordinator may have committed a change.
     LentKeyRead = "lent-key-read",
-    /// The home gives up an operation that another group may have executed.
+    /// The coordinator gives up an operation that another group may have executed.
     AbortedWhileExecuting = "aborted-while-executing",
     /// A group gives up a shard while keys of it are lent.
     LentShardMoves = "lent-shard-moves",

@@ -39,7 +39,7 @@ impl Protocol {
     pub const LINEAGE: Protocol = Protocol(11);
     /// The first protocol in which groups lend keys to each other.
     pub const LOANS: Protocol = Protocol(12);
-    /// The first protocol in which a store is divided, and its groups change, while it serves.
+    /// The first protocol in which a store is sharded, and its groups change, while it serves.
     pub const GROWTH: Protocol = Protocol(13);
     /// The first protocol in which the debug endpoints of nodes ask each other.
     pub const INSPECTION: Protocol = Protocol(14);
@@ -64,7 +64,7 @@ impl fmt::Display for Protocol {
 /// | 1 | 99b384f | times to live, transactions, databases, scripts, and versions that are never reused |
 /// | 2 | 1281da0 | commands encoded by number; fixes to commands that differed from Redis; scripts have the same permissions as in Redis |
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
-/// | 4 | 44caa65 | a store is divided, its groups change, and its shards move while it serves |
+/// | 4 | 44caa65 | a store is sharded, its groups change, and its shards move while it serves |
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -77,7 +77,7 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
     pub const NEWEST: FeatureLevel = FeatureLevel(5);
-    /// The first level at which a store is divided, and its groups change, while it serves.
+    /// The first level at which a store is sharded, and its groups change, while it serves.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
     pub const ONE_STORE: FeatureLevel = FeatureLevel(5);

@@ -163,7 +163,7 @@ pub(crate) fn describe_core(summary: impl FnOnce() -> String) {
 /// Identifies a message between two nodes. Its ends hold the numbers that tell it from others.
 pub(crate) fn fingerprint(from: Name, to: Name, body: &[u8]) -> u32 {
     let route =
-        [from.node.home().0, to.node.home().0, to.group.0, to.role as u32, body.len() as u32];
+        [from.node.machine().0, to.node.machine().0, to.group.0, to.role as u32, body.len() as u32];
     let ends = body.iter().take(48).chain(body.iter().rev().take(16)).map(|byte| u32::from(*byte));
     // FNV-1a.
     route

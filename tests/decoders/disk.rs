@@ -258,8 +258,8 @@ pub(super) fn checkpoints() -> Target {
     // Cover format 4, which is still readable, and the current format with its image table and
     // marks.
     let format = 4_u32.to_le_bytes().to_vec();
-    let [home, lender] = super::loans::exchange().midway;
-    let mut samples = [Machine::whole(), sharded(), home, lender].map(|machine| {
+    let [coordinator, lender] = super::loans::exchange().midway;
+    let mut samples = [Machine::whole(), sharded(), coordinator, lender].map(|machine| {
         let machine = StateMachine::snapshot(&machine).flatten().collect::<Vec<u8>>();
         [&format[..], &heading, &session(1), &session(1 << 60), &machine].concat()
     });

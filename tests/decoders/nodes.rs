@@ -227,10 +227,10 @@ pub(super) fn learners() -> Target {
 }
 
 pub(super) fn position() -> Position {
-    let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
+    let generation = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Configuration {
         division: None,
-        lives: [(NodeId(4), life)].into(),
+        lives: [(NodeId(4), generation)].into(),
         voters: [1, 2, 3].map(NodeId).into(),
         outgoing: [3, 4].map(NodeId).into(),
         learners: [NodeId(9)].into(),
@@ -341,7 +341,7 @@ pub(super) fn replies() -> Vec<Reply> {
 
 fn fenced() -> Fenced {
     let mut fenced = Fenced::default();
-    fenced.fence(NodeId(3).in_life(1));
+    fenced.fence(NodeId(3).in_generation(1));
     fenced
 }
 

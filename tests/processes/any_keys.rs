@@ -71,7 +71,7 @@ fn a_silent_lender_delays_only_the_commands_that_need_it() {
 
 #[test]
 fn pipelines_and_blocking_commands_work_across_groups() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 3);
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 3);
     let keys = start(&mut cluster);
     let (mut connection, [a, b, c]) = (cluster.connect(0), keys("key"));
     let mut pipeline = redis::pipe();

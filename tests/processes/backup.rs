@@ -182,8 +182,8 @@ fn restored_store_never_reuses_a_version_of_the_lost_store() {
     let mut given = ["later", "later", "saved"].map(|name| write_versions(&lost, name)).concat();
     lost.kill(0);
     // The second restore has the same backup, and follows the loss of the first.
-    for is_divided in [true, false] {
-        let mut new = if is_divided { Cluster::new(1).divided(2, 8) } else { Cluster::new(1) };
+    for is_sharded in [true, false] {
+        let mut new = if is_sharded { Cluster::new(1).sharded(2, 8) } else { Cluster::new(1) };
         new.start_all();
         let node = new.resp(0).to_string();
         let (code, report) = quorate_json(&["restore", text(&path), "--node", &node]);
@@ -195,7 +195,7 @@ fn restored_store_never_reuses_a_version_of_the_lost_store() {
         let script = "return redis.call('VPUT', KEYS[1], 'new', redis.call('VERSION', KEYS[1])[1])";
         assert_eq!(ask::<u64>(&new, 0, &["EVAL", script, "1", "saved"]), version + 1);
         let mut versions = write_versions(&new, "later");
-        if is_divided {
+        if is_sharded {
             ask::<()>(&new, 0, &["SHARDS", "LEAVE", "g1"]);
             crate::groups::settled(&new);
         }
@@ -366,8 +366,8 @@ fn change(
 }
 
 /// Each client increments counters of one shard, as in `count`, and tolerates shard migrations.
-fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
-    let mut old = Cluster::of(engine, 3).divided(3, 32);
+fn a_sharded_store_is_saved_once_while_its_shards_move(engine: Engine) {
+    let mut old = Cluster::of(engine, 3).sharded(3, 32);
     old.start_all();
     fill(&old);
     let stop = Arc::new(AtomicBool::new(false));
@@ -408,11 +408,11 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
     let (_, saved) = pairs_in(&path);
     assert_eq!(pairs_of(&old, 0, saved.keys()), saved);
     (0..3).for_each(|i| old.kill(i));
-    let mut divided = Cluster::of(engine, 3).divided(2, 16);
-    divided.start_all();
+    let mut sharded = Cluster::of(engine, 3).sharded(2, 16);
+    sharded.start_all();
     let mut whole = Cluster::of(engine, 3);
     whole.start_all();
-    for new in [divided, whole] {
+    for new in [sharded, whole] {
         let (code, report) = restore(&new, &path, &[]);
         assert_eq!((code, report["restored"].as_u64()), (0, Some(saved.len() as u64)), "{report}");
         restored_pairs(&new, 0, &saved);
@@ -421,17 +421,17 @@ fn a_divided_store_is_saved_once_while_its_shards_move(engine: Engine) {
 
 #[test]
 fn backup_holds_each_key_once_while_shards_move_on_paxos() {
-    a_divided_store_is_saved_once_while_its_shards_move(Engine::Paxos);
+    a_sharded_store_is_saved_once_while_its_shards_move(Engine::Paxos);
 }
 
 #[test]
 fn backup_holds_each_key_once_while_shards_move_on_raft() {
-    a_divided_store_is_saved_once_while_its_shards_move(Engine::Raft);
+    a_sharded_store_is_saved_once_while_its_shards_move(Engine::Raft);
 }
 
 #[test]
 fn backup_never_holds_half_of_a_cross_group_transfer() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(3, 32);
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 32);
     cluster.start_all();
     let (tellers, threads) = Tellers::start(8, &cluster, 1);
     for round in 0..10 {
@@ -518,10 +518,10 @@ fn checkpointed(cluster: &Cluster, i: usize) {
 }
 
 /// End-to-end recovery from a lost majority.
-fn what_one_survivor_has_serves_again(engine: Engine, divided: bool) {
+fn what_one_survivor_has_serves_again(engine: Engine, sharded: bool) {
     let mut old = Cluster::of(engine, 3).fixed("the survivors' directories");
-    if divided {
-        old = old.divided(2, 8);
+    if sharded {
+        old = old.sharded(2, 8);
     }
     for config in &mut old.configs {
         config.log_bytes_max = 64 * 1024;

@@ -16,7 +16,7 @@ fn absolute_deadline_expires_during_downtime_and_across_a_restore() {
     on_each_engine(|engine| {
         // The second node has no replica of the keys. It forwards its GET in an encoding without a
         // timestamp.
-        let mut cluster = Cluster::of(engine, 2).divided(1, 1);
+        let mut cluster = Cluster::of(engine, 2).sharded(1, 1);
         for config in &mut cluster.configs {
             config.sharding.as_mut().unwrap().groups[0].nodes = vec![1];
         }

@@ -67,7 +67,7 @@ fn every_client_library_command_works() {
 #[test]
 fn client_library_transactions_span_groups() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::of(engine, 3).divided(3, 3);
+        let mut cluster = Cluster::of(engine, 3).sharded(3, 3);
         cluster.start_all();
         run(async { transactions(&connected(&nodes(&cluster)).await).await.unwrap() });
     });

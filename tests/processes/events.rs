@@ -12,7 +12,7 @@ use crate::{
 #[test]
 fn restarted_node_repeats_no_old_keyspace_events() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::of(engine, 4).divided(1, 1);
+        let mut cluster = Cluster::of(engine, 4).sharded(1, 1);
         for config in &mut cluster.configs {
             config.sharding.as_mut().unwrap().groups[0].nodes = vec![1, 2, 3];
         }

@@ -133,7 +133,7 @@ pub(crate) fn settled(cluster: &Cluster) -> Duration {
 fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let seed = quorate_sim::seeds(1)[0];
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut cluster = Cluster::of(engine, NODES as u32).divided(GROUPS, SHARDS);
+    let mut cluster = Cluster::of(engine, NODES as u32).sharded(GROUPS, SHARDS);
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 4 << 20);
     cluster.start_all();
     let load = Load::new();
@@ -203,7 +203,7 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
 
 /// Invalid changes get specific errors, and the store keeps serving.
 fn what_cannot_be_done_is_refused(engine: Engine) {
-    let mut cluster = Cluster::of(engine, 3).divided(2, 16);
+    let mut cluster = Cluster::of(engine, 3).sharded(2, 16);
     cluster.start_all();
     let mut connection = cluster.connect(0);
     let mut call = |words: &[&str]| {
@@ -236,7 +236,7 @@ fn what_cannot_be_done_is_refused(engine: Engine) {
 
 /// Data and shard assignments survive a crash of all nodes.
 fn shards_survive_the_death_of_all(engine: Engine) {
-    let mut cluster = Cluster::of(engine, 3).divided(3, 64);
+    let mut cluster = Cluster::of(engine, 3).sharded(3, 64);
     cluster.start_all();
     let mut connection = cluster.connect(0);
     let mut fill = redis::pipe();

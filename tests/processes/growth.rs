@@ -55,7 +55,7 @@ pub(crate) fn operate(via: SocketAddr, words: &[&str]) -> String {
     out
 }
 
-/// Waits until every group of a node may be divided.
+/// Waits until every group of a node may be sharded.
 pub(crate) fn await_level(debug: SocketAddr) {
     wait_until("the feature level rises", || {
         let has_level =

@@ -71,7 +71,7 @@ fn heals(mut cluster: Cluster, file: &Path) {
     cluster.start(VICTIM);
     wait_until("it is a member in full", || is_whole(&cluster, VICTIM));
     let status = http_get(cluster.debug(VICTIM), "/debug/status").expect("it answers");
-    assert!(status.contains(r#""me":"n2.1""#), "in another life: {status}");
+    assert!(status.contains(r#""me":"n2.1""#), "in another generation: {status}");
     // Acknowledged data survives the loss of another node.
     cluster.kill(0);
     assert_eq!(ask::<String>(&cluster, VICTIM, &["GET", "k199"]), said);
@@ -85,16 +85,16 @@ fn deleted_journal_segment_is_detected_and_healed() {
         for (which, gone) in [("the first", 0..1), ("the last", 2..3), ("all", 0..3)] {
             let mut cluster = Cluster::of(engine, 3).fixed("one log's files").ready();
             // Each start of a node begins a new segment.
-            for life in 1..=3 {
-                put_many(&cluster, life);
+            for run in 1..=3 {
+                put_many(&cluster, run);
                 wait_until("it has written too", || {
                     // A sync is counted once the segment is durable and its existence is recorded.
                     let counts = http_get(cluster.debug(VICTIM), "/metrics")?;
                     let synced = metric(&counts, "quorate_journal_syncs_total", "") > 0.0;
-                    (synced && files(&cluster, "journal").len() == life).then_some(())
+                    (synced && files(&cluster, "journal").len() == run).then_some(())
                 });
                 cluster.kill(VICTIM);
-                if life < 3 {
+                if run < 3 {
                     cluster.start(VICTIM);
                     cluster.wait_ready();
                 }
@@ -125,12 +125,12 @@ fn flipped_bit_in_a_metadata_file_is_reported_and_healed_at_once() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("one log's files").ready();
     put_many(&cluster, 1);
     let names = [("identity", 1), ("groups/g1/member", 2), ("peers", 3), ("members", 3)];
-    for (name, life) in names {
+    for (name, generation) in names {
         cluster.kill(VICTIM);
         flip(&cluster.configs[VICTIM].dir.join(name));
         cluster.start(VICTIM);
-        let me = format!(r#""me":"n2.{life}""#);
-        wait_until(&format!("a member in life {life}"), || {
+        let me = format!(r#""me":"n2.{generation}""#);
+        wait_until(&format!("a member in generation {generation}"), || {
             let status = http_get(cluster.debug(VICTIM), "/debug/status")?;
             is_whole(&cluster, VICTIM).filter(|()| status.contains(&me))
         });

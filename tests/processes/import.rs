@@ -328,7 +328,7 @@ fn redis_cluster_is_imported_into_a_sharded_store() {
             &format!("CLUSTER MEET {ip} {} {}", masters[0].address.port(), buses[0]),
         );
     }
-    let mut cluster = Cluster::new(3).divided(3, 16);
+    let mut cluster = Cluster::new(3).sharded(3, 16);
     cluster.start_all();
     let is_up =
         |master: &Redis| call::<String>(&mut master.connect(), "CLUSTER INFO").contains("state:ok");
@@ -478,7 +478,7 @@ fn import_from_a_tls_source_with_a_login_copies_its_users() {
 #[test]
 fn rdb_snapshot_round_trips_through_import_and_export() {
     let (Some(redis), Some(mut back)) = (Redis::start(), Redis::start()) else { return };
-    let (mut cluster, source) = (Cluster::new(3).divided(2, 8), &mut redis.connect());
+    let (mut cluster, source) = (Cluster::new(3).sharded(2, 8), &mut redis.connect());
     cluster.start_all();
     fill(source, ACROSS_SLOTS);
     command("FUNCTION LOAD").arg(LIBRARY).exec(source).unwrap();

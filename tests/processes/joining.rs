@@ -41,7 +41,7 @@ fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
     cluster.kill(2);
     cluster.configs[2].feature_level_max = None;
     cluster.start(2);
-    let plan = wait_until("the store is divided", || {
+    let plan = wait_until("the store is sharded", || {
         // On a slow machine the join is refused before the level rises.
         if four.child.as_mut()?.try_wait().unwrap().is_some() {
             four.start(home);

@@ -88,7 +88,7 @@ fn has_one_holder(is_sharded: bool) {
     for engine in Engine::ALL {
         let mut cluster = Cluster::of(engine, 3).fixed("three nodes with wrong clocks");
         if is_sharded {
-            cluster = cluster.divided(3, groups::SHARDS);
+            cluster = cluster.sharded(3, groups::SHARDS);
         }
         for (i, days) in [-30, 0, 5000].into_iter().enumerate() {
             cluster.configs[i].request_deadline_ms = 1800;

@@ -471,7 +471,7 @@ fn a_node_is_known_by_the_name_that_it_advertises() {
 /// A sharded store refuses membership changes with a specific error, but lists its members.
 #[test]
 fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 8);
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 8);
     cluster.configs[0].feature_level_max = Some(quorate_protocol::FeatureLevel(3));
     cluster.start_all();
     let (code, said) = members(cluster.resp(0), &["remove", "3"]);

@@ -27,7 +27,7 @@ fn bytes_copied(cluster: &Cluster) -> Option<u64> {
 #[test]
 fn a_shard_is_served_while_it_is_copied_and_keeps_every_change() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::of(engine, 3).divided(2, 1);
+        let mut cluster = Cluster::of(engine, 3).sharded(2, 1);
         cluster.start_all();
         // Only a group of the newest feature level copies in rounds.
         for group in [1, 2] {

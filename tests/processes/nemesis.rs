@@ -135,7 +135,7 @@ fn strike(cluster: &mut Cluster, rng: &mut StdRng) {
 /// Clients move money between groups, while shards move too.
 fn everything_befalls_transfers(engine: Engine) {
     let seed = quorate_sim::seeds(1)[0];
-    let mut cluster = Cluster::of(engine, NODES as u32).divided(groups::GROUPS, groups::SHARDS);
+    let mut cluster = Cluster::of(engine, NODES as u32).sharded(groups::GROUPS, groups::SHARDS);
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
     cluster.start_all();
     let (tellers, threads) = Tellers::start(CLIENTS, &cluster, seed);

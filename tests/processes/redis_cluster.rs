@@ -36,7 +36,7 @@ const MOVED: ErrorKind = ErrorKind::Server(ServerErrorKind::Moved);
 /// Starts a cluster and waits until its nodes agree on the leaders.
 pub(crate) fn launch(mut cluster: Cluster, (redirect, groups): (Redirect, u32)) -> Cluster {
     if groups > 0 {
-        cluster = cluster.divided(groups, 64);
+        cluster = cluster.sharded(groups, 64);
     }
     for config in &mut cluster.configs {
         config.redirect = redirect;

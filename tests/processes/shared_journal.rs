@@ -23,7 +23,7 @@ fn has_tail(dir: &Path, group: u32) -> bool {
 #[test]
 fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::of(engine, 3).divided(GROUPS, 64);
+        let mut cluster = Cluster::of(engine, 3).sharded(GROUPS, 64);
         cluster.start_all();
         let dirs: Vec<_> = cluster.configs.iter().map(|config| config.dir.clone()).collect();
         let mut keys = vec![];

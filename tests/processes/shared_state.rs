@@ -34,7 +34,7 @@ fn await_common_level(cluster: &Cluster) {
 #[test]
 fn users_functions_and_settings_change_once_in_1024_shards() {
     on_each_engine(|engine| {
-        let mut cluster = Cluster::of(engine, 3).divided(3, 1024);
+        let mut cluster = Cluster::of(engine, 3).sharded(3, 1024);
         start(&mut cluster);
         await_common_level(&cluster);
         let admin = &mut cluster.connect(1);
@@ -69,7 +69,7 @@ fn users_functions_and_settings_change_once_in_1024_shards() {
 #[test]
 fn function_load_sent_to_every_node_succeeds_on_each() {
     // A client may take a node for a leader although that leads nothing.
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 12);
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 12);
     cluster.configs.iter_mut().for_each(|config| config.redirect = Redirect::Always);
     start(&mut cluster);
     await_common_level(&cluster);
@@ -86,7 +86,7 @@ fn function_load_sent_to_every_node_succeeds_on_each() {
 
 #[test]
 fn acl_changes_work_before_and_after_a_feature_level_upgrade() {
-    let mut cluster = Cluster::of(Engine::Paxos, 2).divided(2, 2);
+    let mut cluster = Cluster::of(Engine::Paxos, 2).sharded(2, 2);
     for config in &mut cluster.configs {
         let groups = &mut config.sharding.as_mut().unwrap().groups;
         groups.iter_mut().for_each(|group| group.nodes = vec![group.group]);

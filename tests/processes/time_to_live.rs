@@ -119,7 +119,7 @@ fn outage_with_writes(engine: Engine) {
 
 #[test]
 fn migrating_shard_keeps_its_ttls_after_a_leader_change() {
-    let mut cluster = Cluster::of(Engine::Raft, 3).divided(2, 1);
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 1);
     cluster.start_all();
     let move_to = |cluster: &Cluster, group| {
         ask::<()>(cluster, 0, &["SHARDS", "MOVE", "s0", group]);

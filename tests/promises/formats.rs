@@ -197,8 +197,8 @@ fn read_identity(file: &[u8]) -> Decoded {
     let expected = Expected { incarnation: 1, initial: false, ..ours() };
     let dir = DataDir::open(&disk, Path::new(DIR), &expected)?;
     let found = dir.identity();
-    let (founder, life) = (found.founder, found.incarnation);
-    Ok(format!("{} {} {life:x} founder={founder}", found.cluster_id, found.node))
+    let (founder, incarnation) = (found.founder, found.incarnation);
+    Ok(format!("{} {} {incarnation:x} founder={founder}", found.cluster_id, found.node))
 }
 
 fn member(node: u32) -> Member {
@@ -223,19 +223,24 @@ fn read_peers(file: &[u8]) -> Decoded {
 /// A configuration with a readmitted founder and with joined nodes.
 fn configuration() -> Members {
     let at = |port: u16| Address { peer: format!("h:{port}"), client: format!("h:{}", port + 1) };
-    let life = |number, incarnation, address| Generation {
+    let generation = |number, incarnation, address| Generation {
         number,
         incarnation: Incarnation(incarnation),
         address,
     };
     Members {
         lives: [
-            (NodeId(3), life(1, 0xfeed, None)),
-            (NodeId(4), life(1, 0xf00d, Some(at(4)))),
-            (NodeId(5), life(0, 7, Some(at(6)))),
+            (NodeId(3), generation(1, 0xfeed, None)),
+            (NodeId(4), generation(1, 0xf00d, Some(at(4)))),
+            (NodeId(5), generation(0, 7, Some(at(6)))),
         ]
         .into(),
-        ..Members::of([NodeId(1), NodeId(2), NodeId(3).in_life(1), NodeId(4).in_life(1)])
+        ..Members::of([
+            NodeId(1),
+            NodeId(2),
+            NodeId(3).in_generation(1),
+            NodeId(4).in_generation(1),
+        ])
     }
 }
 
@@ -283,10 +288,10 @@ fn proposal(seq: u64) -> Proposal {
 }
 
 fn position() -> Position {
-    let life = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
+    let generation = Generation { number: 2, incarnation: Incarnation(0xfeed), address: None };
     let configuration = Members {
         division: None,
-        lives: [(NodeId(4), life)].into(),
+        lives: [(NodeId(4), generation)].into(),
         voters: [1, 2, 3].map(NodeId).into(),
         outgoing: [3, 4].map(NodeId).into(),
         learners: [NodeId(9)].into(),

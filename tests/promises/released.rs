@@ -65,7 +65,7 @@ forms! {
     // Separately encoded payloads of messages.
     "acceptor::Known": quorate_acceptor::VoterState,
     "raft::Known": quorate_raft::VoterState,
-    "kvserver::Piece": quorate_kvserver::Piece,
+    "kvserver::Piece": quorate_kvserver::Chunk,
     // Records of journals.
     "acceptor::Record": quorate_acceptor::Record,
     "raft::Record": quorate_raft::Record,

@@ -37,7 +37,7 @@ fn raft_survives_a_swarm_of_faults() {
     swarm(Engine::Raft);
 }
 
-fn divided(engine: Engine) {
+fn sharded(engine: Engine) {
     for_each_seed(&format!("chaos of groups on {engine}"), 60, |seed| {
         let groups = 2 + (seed % 3) as u32;
         if let Err(failed) = play(&Schedule::draw(&Plan { groups, ..plan(engine, seed, "swarm") }))
@@ -50,13 +50,13 @@ fn divided(engine: Engine) {
 /// Multi-Paxos, while groups join and leave and shards move.
 #[test]
 fn sharded_paxos_survives_a_swarm_of_faults() {
-    divided(Engine::Paxos);
+    sharded(Engine::Paxos);
 }
 
 /// The same on Raft.
 #[test]
 fn sharded_raft_survives_a_swarm_of_faults() {
-    divided(Engine::Raft);
+    sharded(Engine::Raft);
 }
 
 /// Each kind of fault by itself, and all together.

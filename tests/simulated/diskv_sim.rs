@@ -113,11 +113,11 @@ impl Disks {
     }
 
     /// Returns a server's member generation.
-    fn life(&self, i: usize) -> u16 {
+    fn generation(&self, i: usize) -> u16 {
         let running = self.world().node(node(i));
         let roles = [Role::Raft, Role::Acceptor];
         let name = roles.into_iter().find_map(|role| running.actor(GROUP, role));
-        name.expect("it takes part").node.life()
+        name.expect("it takes part").node.generation()
     }
 
     fn get_in_background(&self, key: &'static str) -> JoinHandle<String> {
@@ -569,7 +569,7 @@ fn interrupted_rejoin_ends_with_the_first_assigned_generation() {
         assert!(interrupted > 10, "killed {interrupted} times");
         disks.pause(1000).await;
         disks.expect_voter(2);
-        assert_eq!(disks.life(2), 1, "one directory, one life");
+        assert_eq!(disks.generation(2), 1, "one directory, one generation");
         k.check_everywhere(&disks).await;
     });
 }
@@ -646,7 +646,7 @@ fn group_survives_losing_every_disk_in_turn() {
                 }
             }
             for i in 0..count as usize {
-                assert_eq!(disks.life(i), 2);
+                assert_eq!(disks.generation(i), 2);
             }
             k.check_everywhere(&disks).await;
         });

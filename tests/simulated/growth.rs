@@ -64,8 +64,9 @@ fn messages(engine: Engine, servers: u32) -> (u64, u64) {
         .iter()
         .filter(|line| (begin..begin + Duration::from_millis(1000 * GAP_MS)).contains(&line.at));
     let mut received: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for (from, to) in
-        during.filter_map(|line| line.way).map(|(from, to)| (from.node.home(), to.node.home()))
+    for (from, to) in during
+        .filter_map(|line| line.way)
+        .map(|(from, to)| (from.node.machine(), to.node.machine()))
     {
         if from != to && from.0.max(to.0) <= servers {
             *received.entry(to).or_default() += 1;

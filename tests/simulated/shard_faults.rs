@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, Cursor, Load, Op, Phase, Piece, PieceExtras, Reply, View};
+use quorate_kvserver::{Chunk, ChunkExtras, Command, Cursor, Load, Op, Phase, Reply, View};
 use quorate_migrator::Message as ToMigrator;
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Outcome;
@@ -38,7 +38,7 @@ struct Scene {
     appenders: Appenders,
 }
 
-/// Runs a test on every engine, with many small pieces per shard and frequent checkpoints.
+/// Runs a test on every engine, with many small chunks per shard and frequent checkpoints.
 fn scene(name: &str, test: impl AsyncFn(&Scene)) {
     let options = |seed: u64| Options {
         log_bytes_max: 4096,
@@ -157,9 +157,9 @@ fn configuration(newest: &Configuration, number: u64, owner: GroupId) -> Command
     Command::Configure(Arc::new(Configuration { splits: 0, number, owners, ..newest.clone() }))
 }
 
-fn empty_piece(shard: ShardId, number: u64) -> Piece {
+fn empty_chunk(shard: ShardId, number: u64) -> Chunk {
     let (after, total) = (Cursor::Start, Load::default());
-    Piece {
+    Chunk {
         shard,
         number,
         after,
@@ -167,7 +167,7 @@ fn empty_piece(shard: ShardId, number: u64) -> Piece {
         pairs: vec![],
         next: None,
         total,
-        extras: PieceExtras::default(),
+        extras: ChunkExtras::default(),
         round: None,
     }
 }
@@ -192,14 +192,16 @@ fn out_of_order_migration_commands_have_no_effect() {
                 for number in [0, at - 1, at + 1, u64::MAX] {
                     scene.no_effect(group, &Command::GiveUp { shard, number }, 0).await;
                     scene.no_effect(group, &Command::Delete { shard, number }, 0).await;
-                    let piece = empty_piece(shard, number).encode();
-                    scene.no_effect(group, &Command::Receive { shard, number, piece }, 0).await;
+                    let chunk = empty_chunk(shard, number).encode();
+                    scene
+                        .no_effect(group, &Command::Receive { shard, number, piece: chunk }, 0)
+                        .await;
                 }
             }
             scene.no_effect(B, &Command::Delete { shard, number: at }, 0).await;
             scene.no_effect(B, &Command::GiveUp { shard, number: at }, 0).await;
-            let piece = empty_piece(shard, at).encode();
-            scene.no_effect(A, &Command::Receive { shard, number: at, piece }, 0).await;
+            let chunk = empty_chunk(shard, at).encode();
+            scene.no_effect(A, &Command::Receive { shard, number: at, piece: chunk }, 0).await;
         }
         for shard in [SHARDS, 20, u16::MAX].map(ShardId) {
             scene.no_effect(A, &Command::GiveUp { shard, number }, 0).await;
@@ -216,71 +218,71 @@ fn out_of_order_migration_commands_have_no_effect() {
             for shard in (0..SHARDS).map(ShardId) {
                 scene.no_effect(group, &Command::GiveUp { shard, number }, 0).await;
                 scene.no_effect(group, &Command::Delete { shard, number }, 0).await;
-                let piece = empty_piece(shard, number).encode();
-                scene.no_effect(group, &Command::Receive { shard, number, piece }, 0).await;
+                let chunk = empty_chunk(shard, number).encode();
+                scene.no_effect(group, &Command::Receive { shard, number, piece: chunk }, 0).await;
             }
         }
         scene.is_quiet(&before).await;
     });
 }
 
-/// The pieces that have crossed the network, each with its shard and number.
-type PieceLog = Arc<Mutex<Vec<(ShardId, u64, Bytes)>>>;
+/// The chunks that have crossed the network, each with its shard and number.
+type ChunkLog = Arc<Mutex<Vec<(ShardId, u64, Bytes)>>>;
 
-/// Keeps a copy of every piece.
-fn watch_pieces(lab: &Lab) -> PieceLog {
-    let seen = PieceLog::default();
+/// Keeps a copy of every chunk.
+fn watch_chunks(lab: &Lab) -> ChunkLog {
+    let seen = ChunkLog::default();
     let copies = seen.clone();
     lab.world.net.set_tamper(move |envelope| {
-        if let (Role::Migrator, Ok(ToMigrator::Pulled { piece: Some(piece), .. })) =
+        if let (Role::Migrator, Ok(ToMigrator::Pulled { piece: Some(chunk), .. })) =
             (envelope.to.role, rmp_serde::from_slice(&envelope.body))
         {
-            let read = Piece::decode(&piece).expect("migrators send pieces");
-            copies.lock().unwrap().push((read.shard, read.number, piece));
+            let read = Chunk::decode(&chunk).expect("migrators send chunks");
+            copies.lock().unwrap().push((read.shard, read.number, chunk));
         }
     });
     seen
 }
 
-/// Submits duplicate, late, reordered, mislabelled and invalid pieces.
+/// Submits duplicate, late, reordered, mislabelled and invalid chunks.
 #[test]
 fn duplicate_late_and_invalid_chunks_have_no_effect() {
-    scene("pieces not due", async |scene| {
-        let seen = watch_pieces(&scene.lab);
+    scene("chunks not due", async |scene| {
+        let seen = watch_chunks(&scene.lab);
         let (node, _) = scene.half_way().await;
-        let submit = async |shard, number, piece: &Bytes| {
-            let command = Command::Receive { shard, number, piece: piece.clone() };
+        let submit = async |shard, number, chunk: &Bytes| {
+            let command = Command::Receive { shard, number, piece: chunk.clone() };
             scene.lab.world.submit(node, B, command).await.expect("it does not crash")
         };
         let none = Outcome::Done(Reply::Count(0));
-        let pieces = |from: usize| seen.lock().unwrap()[from..].to_vec();
+        let chunks = |from: usize| seen.lock().unwrap()[from..].to_vec();
         let mut from = 0;
         for _ in 0..4 {
             scene.lab.world.sleep_ms(20).await;
-            let new = pieces(from);
+            let new = chunks(from);
             from += new.len();
-            // Submit each piece repeatedly, in reverse order. Only the next expected piece is
+            // Submit each chunk repeatedly, in reverse order. Only the next expected chunk is
             // accepted, and only once.
-            for (shard, number, piece) in new.iter().rev() {
+            for (shard, number, chunk) in new.iter().rev() {
                 let mut taken = 0;
                 for _ in 0..3 {
-                    taken += usize::from(submit(*shard, *number, piece).await != none);
+                    taken += usize::from(submit(*shard, *number, chunk).await != none);
                 }
                 assert!(taken <= 1, "{shard}: taken in {taken} times");
                 for (other, number) in [(ShardId(shard.0 ^ 1), *number), (*shard, number + 1)] {
-                    assert_eq!(submit(other, number, piece).await, none, "{shard} as {other}");
+                    assert_eq!(submit(other, number, chunk).await, none, "{shard} as {other}");
                 }
-                let cut = piece.slice(..piece.len() / 2);
+                let cut = chunk.slice(..chunk.len() / 2);
                 assert_eq!(submit(*shard, *number, &cut).await, none, "half of it");
                 let garbage = Bytes::from(random(&scene.lab, 100));
                 assert_eq!(submit(*shard, *number, &garbage).await, none, "garbage");
             }
         }
-        assert!(from > 10, "{from} pieces were seen");
+        assert!(from > 10, "{from} chunks were seen");
         scene.lab.world.net.set_slow(BTreeMap::new());
         scene.lab.settle().await;
-        for (shard, number, piece) in pieces(0) {
-            assert_eq!(submit(shard, number, &piece).await, none, "{shard} is here");
+        for (shard, number, chunk) in chunks(0) {
+            assert_eq!(submit(shard, number, &chunk).await, none, "{shard} is here");
         }
         let before = scene.views().await;
         scene.is_quiet(&before).await;
@@ -296,7 +298,7 @@ fn migrator_retries_after_corrupt_replies() {
         let mut n = 0;
         scene.lab.world.net.set_tamper(move |envelope| {
             let Role::Migrator = envelope.to.role else { return };
-            let Ok(ToMigrator::Pulled { question, piece: Some(piece), crc }) =
+            let Ok(ToMigrator::Pulled { question, piece: Some(chunk), crc }) =
                 rmp_serde::from_slice(&envelope.body)
             else {
                 return;
@@ -306,30 +308,30 @@ fn migrator_retries_after_corrupt_replies() {
             if n % 3 == 0 {
                 return;
             }
-            let read = Piece::decode(&piece).expect("migrators send pieces");
-            let other = |read: Piece| {
-                let piece = read.encode();
-                let crc = crc32fast::hash(&piece);
-                ToMigrator::Pulled { question, piece: Some(piece), crc }
+            let read = Chunk::decode(&chunk).expect("migrators send chunks");
+            let other = |read: Chunk| {
+                let chunk = read.encode();
+                let crc = crc32fast::hash(&chunk);
+                ToMigrator::Pulled { question, piece: Some(chunk), crc }
             };
             let way = n % 8;
             let message = match way {
-                0 => ToMigrator::Pulled { question, piece: Some(piece), crc: crc ^ 0x8000 },
+                0 => ToMigrator::Pulled { question, piece: Some(chunk), crc: crc ^ 0x8000 },
                 1 => {
-                    let mut bytes = piece.to_vec();
-                    bytes[piece.len() / 2] ^= 0x40;
+                    let mut bytes = chunk.to_vec();
+                    bytes[chunk.len() / 2] ^= 0x40;
                     ToMigrator::Pulled { question, piece: Some(bytes.into()), crc }
                 }
                 2 => {
-                    let piece = Bytes::from_static(b"no piece");
-                    let crc = crc32fast::hash(&piece);
-                    ToMigrator::Pulled { question, piece: Some(piece), crc }
+                    let chunk = Bytes::from_static(b"no chunk");
+                    let crc = crc32fast::hash(&chunk);
+                    ToMigrator::Pulled { question, piece: Some(chunk), crc }
                 }
-                3 => other(Piece { shard: ShardId(read.shard.0 ^ 1), ..read }),
-                4 => other(Piece { number: read.number - 1, ..read }),
-                5 => other(Piece { after: Cursor::Client(7), ..read }),
+                3 => other(Chunk { shard: ShardId(read.shard.0 ^ 1), ..read }),
+                4 => other(Chunk { number: read.number - 1, ..read }),
+                5 => other(Chunk { after: Cursor::Client(7), ..read }),
                 6 => ToMigrator::Pulled { question, piece: None, crc },
-                _ => ToMigrator::Pulled { question: question ^ 1, piece: Some(piece), crc },
+                _ => ToMigrator::Pulled { question: question ^ 1, piece: Some(chunk), crc },
             };
             *counts.lock().unwrap().entry(way).or_default() += 1;
             envelope.body = rmp_serde::to_vec(&message).expect("plain data").into();
@@ -362,11 +364,16 @@ fn unsolicited_migration_messages_have_no_effect() {
             for (node, group) in lab.running() {
                 // The sender is an unrelated group.
                 let from = Name::new(lab.servers(102)[0], GroupId(102), Role::Migrator);
-                let piece = empty_piece(ShardId(7), newest.number).encode();
-                let crc = crc32fast::hash(&piece);
+                let chunk = empty_chunk(ShardId(7), newest.number).encode();
+                let crc = crc32fast::hash(&chunk);
                 for question in [0, 1, lab.world.below(u64::MAX), u64::MAX] {
-                    let piece = Some(piece.clone());
-                    scene.tell(node, group, from, ToMigrator::Pulled { question, piece, crc });
+                    let chunk = Some(chunk.clone());
+                    scene.tell(
+                        node,
+                        group,
+                        from,
+                        ToMigrator::Pulled { question, piece: chunk, crc },
+                    );
                 }
                 let received = ToMigrator::Received { shards: all.clone() };
                 scene.tell(node, group, from, received);

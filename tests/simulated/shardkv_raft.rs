@@ -388,7 +388,7 @@ fn test_unreliable3() {
 
 /// TestChallenge1Delete: former owners delete migrated shards. The labs allow three copies of each
 /// pair plus 27,000 bytes. The retained log generation uses most of that, because it holds the
-/// pieces of recently received shards.
+/// chunks of recently received shards.
 #[test]
 fn test_challenge1_delete() {
     row("TestChallenge1Delete", 1, async |lab| {

@@ -1,4 +1,4 @@
-//! Where a divided store has placed its groups.
+//! Where a sharded store has placed its groups.
 
 use std::time::Duration;
 

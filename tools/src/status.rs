@@ -45,7 +45,7 @@ pub struct Status {
 
 impl Status {
     /// Whether the store has a shardmaster, so that a node holds only a part of it.
-    pub fn is_divided(&self) -> bool {
+    pub fn is_sharded(&self) -> bool {
         self.groups.iter().any(|group| group.group == 0 || group.shards.is_some())
     }
 

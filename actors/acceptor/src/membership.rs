@@ -27,13 +27,13 @@ pub const ALPHA: u64 = 256;
 pub struct NoConfiguration(pub String);
 
 /// Wraps a configuration in an engine-internal proposal. Its `seq` is 0; all other proposals count
-/// from 1. The pair of `proposer` and `life` identifies it and must never be reused.
+/// from 1. The pair of `proposer` and `epoch` identifies it and must never be reused.
 pub fn configuration_proposal(
     proposer: NodeId,
-    life: u64,
+    epoch: u64,
     configuration: &Configuration,
 ) -> Proposal {
-    Proposal::new(ProposalId { node: proposer, life, seq: 0 }, encode(configuration))
+    Proposal::new(ProposalId { node: proposer, life: epoch, seq: 0 }, encode(configuration))
 }
 
 /// Whether the proposal is internal to the engine, rather than a state machine command.
@@ -91,8 +91,8 @@ pub fn ruler(position: &Position, slot: Slot) -> (Configuration, Option<Slot>) {
 
 /// Whether this generation of a node is a former member.
 pub fn is_former(configuration: &Configuration, node: NodeId) -> bool {
-    let last = configuration.lives.get(&node.home()).map_or(0, |life| life.number);
-    node.life() <= last && !configuration.members().contains(&node)
+    let last = configuration.lives.get(&node.machine()).map_or(0, |generation| generation.number);
+    node.generation() <= last && !configuration.members().contains(&node)
 }
 
 /// The configurations of a log, from a base position up to the first unknown slot.

@@ -60,7 +60,7 @@ impl quorate_runtime::WireMessage for Message {
     }
 }
 
-/// How the store is divided.
+/// How the store is sharded.
 pub enum Layout {
     /// One group serves everything.
     Whole {
@@ -69,7 +69,7 @@ pub enum Layout {
         /// Its nodes.
         nodes: Vec<NodeId>,
     },
-    /// One group serves everything, until [`Inbound::Nodes`] names a shardmaster and that divides the store.
+    /// One group serves everything, until [`Inbound::Nodes`] names a shardmaster and the store becomes sharded.
     Divisible {
         /// Which group.
         group: GroupId,
@@ -89,7 +89,7 @@ pub enum Layout {
 
 /// The servers that a clerk asks, and the actors that it notifies.
 pub struct Servers {
-    /// How the store is divided.
+    /// How the store is sharded.
     pub layout: Layout,
     /// The kvservers of all groups.
     pub servers: Directory<ToServer>,

@@ -34,9 +34,9 @@ pub enum Timer {
 /// The nodes that a new clerk knows.
 #[derive(Clone, Debug)]
 pub enum Contacts {
-    /// The only group of an undivided store.
+    /// The only group of an unsharded store.
     Group(GroupId, Vec<NodeId>),
-    /// The shardmaster's nodes in a divided store.
+    /// The shardmaster's nodes in a sharded store.
     Masters(Vec<NodeId>),
 }
 
@@ -89,7 +89,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         }
     }
 
-    /// The number of operations on each hash slot so far. The counters wrap. An undivided store has none.
+    /// The number of operations on each hash slot so far. The counters wrap. An unsharded store has none.
     pub fn load(&self) -> &[u32] {
         self.operations.load()
     }

@@ -27,7 +27,7 @@
 //! CLERK-9. A read that is answered before an earlier one of its stream and group is asked again afterwards.
 //!
 //! # Finding the group
-//! In a divided store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
+//! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
 //! A write on several shards goes to the group of its first key, which borrows the others. A read of several groups
 //! compares versions (`compare.rs`). A group that lacks the shard names another group. The operation goes there
 //! under the same serial, since sessions move with the shard. A shardmaster on the clerk's node reports every

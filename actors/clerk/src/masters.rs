@@ -5,7 +5,7 @@ use quorate_shardmaster::Message as ToMaster;
 
 use crate::messages::Outbound;
 
-/// The shardmaster's nodes. An undivided store has none.
+/// The shardmaster's nodes. An unsharded store has none.
 pub(crate) struct Masters {
     nodes: Vec<NodeId>,
     current: usize,

@@ -38,7 +38,7 @@ pub enum Inbound<U, A> {
     /// From the node: it stops, so all waiters get an answer.
     #[serde(skip)]
     Stop,
-    /// From the node: the nodes of an undivided store's group, or of the shardmaster as group 0.
+    /// From the node: the nodes of an unsharded store's group, or of the shardmaster as group 0.
     #[serde(skip)]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a read that a replica holds for a while, until it finds something to take.

@@ -112,7 +112,7 @@ pub(crate) struct Operations<U> {
     spanning: Spanning,
     /// The number of shards after the last split, and the end of its [`SPLIT_NOTICE`].
     split: Option<(u16, Duration)>,
-    /// The operations on each hash slot so far. The counters wrap. It is empty in an undivided store.
+    /// The operations on each hash slot so far. The counters wrap. It is empty in an unsharded store.
     load: Vec<u32>,
 }
 

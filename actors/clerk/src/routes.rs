@@ -31,7 +31,7 @@ struct Turn {
     nodes: Vec<NodeId>,
     now: usize,
     /// The clerk's own node, which needs no network hop.
-    home: Option<usize>,
+    local: Option<usize>,
     /// When the clerk has left it or come back, and how long it stays away.
     since: Option<Duration>,
     away: Duration,
@@ -39,23 +39,23 @@ struct Turn {
 
 impl Turn {
     fn of(nodes: &[NodeId], me: NodeId) -> Turn {
-        let home = nodes.iter().position(|node| *node == me);
-        let now = home.unwrap_or_default();
-        Turn { nodes: nodes.to_vec(), now, home, since: None, away: AWAY }
+        let local = nodes.iter().position(|node| *node == me);
+        let now = local.unwrap_or_default();
+        Turn { nodes: nodes.to_vec(), now, local, since: None, away: AWAY }
     }
 
     fn node(&mut self, now: Duration) -> Option<NodeId> {
         let is_over = |since: Duration| now - since >= self.away;
-        if let Some(home) = self.home.filter(|home| *home != self.now)
+        if let Some(local) = self.local.filter(|local| *local != self.now)
             && self.since.is_none_or(is_over)
         {
-            (self.now, self.since) = (home, Some(now));
+            (self.now, self.since) = (local, Some(now));
         }
         self.nodes.get(self.now).copied()
     }
 
     fn turn(&mut self, now: Duration) {
-        if self.home == Some(self.now) {
+        if self.local == Some(self.now) {
             // Silence soon after a return means that the clerk returned too early.
             let early = self.since.is_some_and(|since| now - since < self.away);
             self.away = if early { (self.away * 2).min(AWAY_MAX) } else { AWAY };
@@ -69,7 +69,7 @@ impl Turn {
 pub(crate) struct Routes {
     me: NodeId,
     configuration: Option<Arc<Configuration>>,
-    /// The only group of an undivided store.
+    /// The only group of an unsharded store.
     whole: Option<GroupId>,
     /// The nodes of every known group, for each lane.
     groups: BTreeMap<GroupId, [Turn; 2]>,
@@ -80,7 +80,7 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// `whole` is the only group of an undivided store.
+    /// `whole` is the only group of an unsharded store.
     pub(crate) fn new(me: NodeId, whole: Option<GroupId>) -> Self {
         let (groups, down, hints) = Default::default();
         Routes { me, configuration: None, whole, groups, down, hints }
@@ -229,22 +229,22 @@ mod tests {
     /// The server of the clerk's own node needs no network hop.
     #[test]
     fn clerk_returns_to_its_own_node_with_exponential_backoff() {
-        let (home, next) = (NodeId(2), NodeId(3));
-        let mut turn = Turn::of(&[NodeId(1), home, next], home);
+        let (local, next) = (NodeId(2), NodeId(3));
+        let mut turn = Turn::of(&[NodeId(1), local, next], local);
         let mut now = Duration::ZERO;
         for away in [1, 2, 4, 8, 16, 30, 30] {
-            assert_eq!(turn.node(now), Some(home));
+            assert_eq!(turn.node(now), Some(local));
             turn.turn(now);
             now += Duration::from_secs(away) - Duration::from_millis(1);
             assert_eq!(turn.node(now), Some(next));
             now += Duration::from_millis(1);
         }
-        assert_eq!(turn.node(now), Some(home));
+        assert_eq!(turn.node(now), Some(local));
         // It has served for longer than the clerk was away.
         now += AWAY_MAX;
         turn.turn(now);
         assert_eq!(turn.node(now), Some(next));
-        assert_eq!(turn.node(now + AWAY), Some(home));
+        assert_eq!(turn.node(now + AWAY), Some(local));
     }
 
     #[test]

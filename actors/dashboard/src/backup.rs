@@ -60,7 +60,7 @@ pub struct BackupOf {
 pub struct AskCapture {
     /// The group to capture.
     pub group: u32,
-    /// Requests with the same id show all groups of a sharded store at one moment.
+    /// The id of a consistent snapshot. Requests with the same id capture all groups at one moment.
     pub cut: Option<u64>,
     /// Receives the reply.
     pub reply: Sender<Captured>,
@@ -101,7 +101,7 @@ impl Backups {
     pub(crate) async fn open(
         &self,
         of: &BackupOf,
-        (group, cut): (u32, Option<u64>),
+        (group, snapshot_id): (u32, Option<u64>),
         version: &str,
         me: Name,
     ) -> Result<Body, Refusal> {
@@ -111,7 +111,7 @@ impl Backups {
             ))
         };
         let permit = self.enter().ok_or_else(full)?;
-        let capture = match ask(of, group, cut, me).await? {
+        let capture = match ask(of, group, snapshot_id, me).await? {
             Captured::Done(capture) => capture,
             Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {
@@ -140,7 +140,12 @@ fn unready(text: String) -> Refusal {
     Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
-async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Captured, Refusal> {
+async fn ask(
+    of: &BackupOf,
+    group: u32,
+    snapshot_id: Option<u64>,
+    me: Name,
+) -> Result<Captured, Refusal> {
     let (sender, receiver) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
     let reply = Sender::from_fn(move |_, captured: Captured| {
@@ -150,7 +155,7 @@ async fn ask(of: &BackupOf, group: u32, cut: Option<u64>, me: Name) -> Result<Ca
             let _ = sender.send(captured);
         }
     });
-    of.capture.send(me, AskCapture { group, cut, reply });
+    of.capture.send(me, AskCapture { group, cut: snapshot_id, reply });
     match timeout(CAPTURE_TIMEOUT, receiver).await {
         Ok(Ok(captured)) => Ok(captured),
         Ok(Err(_)) => Err(unready(format!(

@@ -143,7 +143,7 @@ async fn cluster(state: SharedState) -> Answer {
     Ok(json(json!({ "node": node, "cluster": cluster, "nodes": nodes })))
 }
 
-/// What each node of a divided store carries, and what moves.
+/// What each node of a sharded store carries, and what moves.
 async fn placement(state: SharedState) -> Answer {
     state.placement.ask().await.map(json).map_err(|why| {
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the placement actor {why}"))
@@ -233,16 +233,19 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     let group = query.get("group").map_or("1", String::as_str);
     let group = group.trim_start_matches('g').parse();
     let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
-    let cut = query.get("cut").map(|cut| cut.parse()).transpose();
-    let cut = cut.map_err(|_| bad("the cut must be a number; write &cut=42".into()))?;
+    let snapshot_id = query.get("cut").map(|id| id.parse()).transpose();
+    let snapshot_id =
+        snapshot_id.map_err(|_| bad("the cut must be a number; write &cut=42".into()))?;
     let source = query.get("node").map(|node| node.trim_start_matches('n').parse()).transpose();
     let source = source.map_err(|_| bad("the node must be a number; write &node=4".into()))?;
     let me = Name::of_node(state.sources.node.id(), Role::Outside);
     if let Some(source) = source.map(NodeId).filter(|source| *source != me.node) {
-        return inspect::relay(&state, inspect::member(source, &state)?, group, cut).await;
+        return inspect::relay(&state, inspect::member(source, &state)?, group, snapshot_id).await;
     }
-    let body =
-        state.backups.open(&state.sources.backup, (group, cut), &state.sources.version, me).await?;
+    let body = state
+        .backups
+        .open(&state.sources.backup, (group, snapshot_id), &state.sources.version, me)
+        .await?;
     Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(body))
 }
 
@@ -402,7 +405,7 @@ async fn healthz(state: SharedState) -> HttpResponse {
 async fn readyz(state: SharedState) -> Answer {
     let (status, placement) = tokio::join!(state.status(), state.placement.ask());
     let (status, me) = (status?, state.sources.node.id());
-    // An undivided store has no placement, and a node serves without its placement actor.
+    // An unsharded store has no placement, and a node serves without its placement actor.
     let placement = placement.ok().and_then(|json| serde_json::from_value(json).ok());
     let links = state.sources.cluster.as_ref().map(ClusterHandle::counters);
     let reaches = |node| {

@@ -87,7 +87,7 @@ impl Gateway {
         info.access.begin_waiting();
         info.topology.on_groups(config.groups.clone());
         if config.is_divided {
-            info.topology.on_divided();
+            info.topology.on_sharded();
         }
         for node in reachable {
             info.on_peer(*node, true);

@@ -178,8 +178,8 @@ impl Connection {
                 Err(error) => self.on_error(error),
             }
         }
-        // In a divided store, an operation keeps its order only in the shard of its first key while shards move.
-        if !node.is_divided() {
+        // In a sharded store, an operation keeps its order only in the shard of its first key while shards move.
+        if !node.is_sharded() {
             self.replies.join_reads(&mut submissions);
         }
         self.replies.flush();

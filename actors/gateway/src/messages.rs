@@ -101,7 +101,7 @@ pub enum Message {
         /// Whether any other key may have changed too.
         has_more: bool,
     },
-    /// From the node of a divided store: the keys that each group serves, by database.
+    /// From the node of a sharded store: the keys that each group serves, by database.
     #[serde(skip)]
     Counted(BTreeMap<GroupId, Vec<Keys>>),
     /// From another gateway, every second: its node leads these groups. A node without a replica of a group has no other

@@ -107,9 +107,15 @@ impl NodeInfo {
         self.topology.members()
     }
 
-    /// See [`Topology::is_divided`].
+    /// See [`Topology::is_sharded`].
+    pub fn is_sharded(&self) -> bool {
+        self.topology.is_sharded()
+    }
+
+    /// The former name of [`Self::is_sharded`].
+    #[deprecated(note = "use `is_sharded`")]
     pub fn is_divided(&self) -> bool {
-        self.topology.is_divided()
+        self.is_sharded()
     }
 
     /// See [`Topology::reaches`].
@@ -140,9 +146,9 @@ impl NodeInfo {
     }
 
     /// Whether a read may follow earlier writes through the log. Its group must have the required
-    /// feature level. In a divided store, its keys must share a hash slot.
+    /// feature level. In a sharded store, its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
-        if !self.is_divided() {
+        if !self.is_sharded() {
             return self.replicas.have_level(Op::ATOMIC) && read.keys().next().is_some();
         }
         let mut slots = read.hash_slots();
@@ -157,9 +163,9 @@ impl NodeInfo {
         has_level && slots.all(|slot| slot == first)
     }
 
-    /// The number of shards, or `None` if the store is undivided. It is 0 until the configuration is known.
+    /// The number of shards, or `None` if the store is unsharded. It is 0 until the configuration is known.
     pub(crate) fn shards(&self) -> Option<u16> {
-        self.is_divided().then(|| self.topology.configuration().shards())
+        self.is_sharded().then(|| self.topology.configuration().shards())
     }
 
     /// Whether this node has a replica of the hash slot.

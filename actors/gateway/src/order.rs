@@ -4,7 +4,7 @@
 //! write, or be overtaken. Other clients can see that, whatever the keys are. So reads and writes
 //! run one after the other, or the reads go through the log too.
 //!
-//! In a divided store, the clerk orders the writes on one group, and those whose first keys share a
+//! In a sharded store, the clerk orders the writes on one group, and those whose first keys share a
 //! shard. A write on several shards may span groups, so it runs alone in these shards.
 
 use quorate_kvserver::Op;
@@ -22,7 +22,7 @@ pub(crate) struct Footprint {
     shards: Shards,
 }
 
-/// The shards of some writes in a divided store. Each shard has the bit of its number modulo 64.
+/// The shards of some writes in a sharded store. Each shard has the bit of its number modulo 64.
 #[derive(Clone, Copy, Debug, Default)]
 struct Shards {
     /// Of writes on one shard.
@@ -54,7 +54,7 @@ impl Shards {
 }
 
 impl Footprint {
-    /// `shards` is the number of shards in a divided store.
+    /// `shards` is the number of shards in a sharded store.
     pub(crate) fn of(op: &Op, shards: Option<u16>) -> Footprint {
         let is_read = op.is_read();
         let shards = shards.filter(|_| !is_read).map(|count| Shards::of(op, count));

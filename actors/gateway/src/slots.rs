@@ -57,7 +57,7 @@ impl Default for SlotMap {
 pub(crate) struct View<'a> {
     /// The nodes, this one first, and whether each answers.
     pub(crate) nodes: &'a [(NodeId, bool)],
-    /// The groups of the shards. `None` in an undivided store, where g1 serves everything on all nodes.
+    /// The groups of the shards. `None` in an unsharded store, where g1 serves everything on all nodes.
     pub(crate) configuration: Option<&'a Configuration>,
     /// The leaders that are known.
     pub(crate) leaders: &'a BTreeMap<GroupId, NodeId>,

@@ -14,7 +14,7 @@
 //! # Shards
 //! In a sharded cluster (6.824 2015, Lab 4B), a group's machine consists of the store and a table
 //! of the group's shards (`shards/`). The group adopts configurations one by one, as log entries.
-//! It sends a shard in pieces with its client sessions while it serves it. It then gives the shard
+//! It sends a shard in chunks with its client sessions while it serves it. It then gives the shard
 //! up, sends what has changed, and deletes it after it has arrived. `actors/migrator` drives the
 //! transfer.
 //!
@@ -75,7 +75,19 @@ pub use quorate_redis::{
 };
 pub use request::{Message, Served};
 pub use shards::{
-    Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse,
-    Moving, Phase, Piece, PieceExtras, PieceRound, ROUNDS_MAX, View,
+    Chunk, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey,
+    Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
 };
 pub use store::{Restore, Store};
+
+/// The former name of [`Chunk`].
+#[deprecated(note = "use `Chunk`")]
+pub type Piece = Chunk;
+
+/// The former name of [`ChunkExtras`].
+#[deprecated(note = "use `ChunkExtras`")]
+pub type PieceExtras = ChunkExtras;
+
+/// The former name of [`ChunkRound`].
+#[deprecated(note = "use `ChunkRound`")]
+pub type PieceRound = ChunkRound;

@@ -290,7 +290,7 @@ pub enum Reply {
     Error(KvError),
     /// The state of the group's shards.
     View(View),
-    /// A part of a shard, encoded; `None` if it has not been given up, or has been deleted.
+    /// An encoded chunk of a shard; `None` if the shard has not been given up, or has been deleted.
     Piece(Option<Bytes>),
     /// The state at one moment. It stays on this node, and never crosses a link.
     #[serde(skip)]
@@ -315,7 +315,7 @@ impl Reply {
             Reply::Value(stored) => stored.as_ref().map_or(0, |stored| stored.value.len()),
             Reply::Values(values) => values.iter().map(|value| 8 + of(value)).sum(),
             Reply::Stored { old, .. } | Reply::NotStored { old } => of(old),
-            Reply::Piece(piece) => of(piece),
+            Reply::Piece(chunk) => of(chunk),
             Reply::Copies(copies) => copies.weight(),
             Reply::Redis(value) => value.weight(),
             Reply::Each(replies) => replies.iter().map(Reply::weight).sum(),

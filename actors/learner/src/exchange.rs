@@ -37,11 +37,12 @@ impl Learner {
         // Ask the node that reported the slots as chosen first, then each machine in turn. All
         // known members may have been replaced. A chosen value is valid from any source, so the
         // machine's generation does not matter.
-        let me = self.me.home();
+        let me = self.me.machine();
         let known = self.others().into_iter().chain(self.members.initial()).chain([self.claimed.1]);
-        let others: BTreeSet<NodeId> = known.map(NodeId::home).filter(|node| *node != me).collect();
+        let others: BTreeSet<NodeId> =
+            known.map(NodeId::machine).filter(|node| *node != me).collect();
         let others: Vec<NodeId> = others.into_iter().collect();
-        let claimant = Some(self.claimed.1.home()).filter(|node| *node != me);
+        let claimant = Some(self.claimed.1.machine()).filter(|node| *node != me);
         let Some(node) = self.fetches.target(claimant, &others) else { return };
         // A learner loses its state on restart, and old votes do not show whether they were chosen.
         // So no learner may know a chosen slot, which must then be proposed again (PMS 2.3). But a

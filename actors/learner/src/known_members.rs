@@ -35,7 +35,7 @@ pub(crate) struct Members {
 impl Members {
     /// A configuration with generations is not the founding one, and no founder starts with such a configuration.
     pub(crate) fn new(me: NodeId, initial: Configuration, mode: Mode) -> Self {
-        let formed = mode == Mode::Log && initial.lives.is_empty() && me.life() == 0;
+        let formed = mode == Mode::Log && initial.lives.is_empty() && me.generation() == 0;
         let mut members = Members {
             formed,
             nodes: initial.members().into_iter().collect(),
@@ -67,7 +67,7 @@ impl Members {
 
     /// Records `node` as a current or former participant in the group.
     pub(crate) fn observe_node(&mut self, node: NodeId) {
-        let last = self.observed.entry(node.home()).or_insert(node);
+        let last = self.observed.entry(node.machine()).or_insert(node);
         *last = node.max(*last);
     }
 
@@ -75,10 +75,10 @@ impl Members {
     pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
         let mut last = self.observed.clone();
         for node in &self.nodes {
-            let known = last.entry(node.home()).or_insert(*node);
+            let known = last.entry(node.machine()).or_insert(*node);
             *known = (*known).max(*node);
         }
-        last.into_values().filter(|node| node.home() != me.home()).collect()
+        last.into_values().filter(|node| node.machine() != me.machine()).collect()
     }
 
     /// All members of the newest configuration.

@@ -82,12 +82,12 @@ impl Learner {
         let Some(membership) = &self.members.membership else {
             return self.mode == Mode::Log && self.forgotten() <= Slot(1) && self.recalled;
         };
-        if self.me.life() == 0 || self.known() < self.forgotten() {
+        if self.me.generation() == 0 || self.known() < self.forgotten() {
             return false;
         }
         let newest = membership.newest().configuration;
-        let given = newest.lives.get(&self.me.home()).map_or(0, |life| life.number);
-        given < self.me.life()
+        let given = newest.lives.get(&self.me.machine()).map_or(0, |generation| generation.number);
+        given < self.me.generation()
             || newest.learners.contains(&self.me)
             || (newest.is_joint() && !newest.outgoing.contains(&self.me))
     }
@@ -114,7 +114,7 @@ impl Learner {
     fn is_voter(&self, position: &Position) -> bool {
         let Configuration { voters, outgoing, .. } = &position.configuration;
         let ruling = if outgoing.is_empty() { voters } else { outgoing };
-        self.me.life() > 0 && ruling.contains(&self.me)
+        self.me.generation() > 0 && ruling.contains(&self.me)
     }
 
     /// Asks for a checkpoint. Until the state is durable here, the local acceptor does not count, and no removed member
@@ -216,8 +216,9 @@ impl Learner {
         }
         let members = &mut self.members;
         // Do not report configurations from before this node joined.
-        let given = configuration.lives.get(&self.me.home()).map_or(0, |life| life.number);
-        let is_ours = given >= self.me.life();
+        let given =
+            configuration.lives.get(&self.me.machine()).map_or(0, |generation| generation.number);
+        let is_ours = given >= self.me.generation();
         if !members.needs_report
             && is_ours
             && members.reported_configuration.as_ref() != Some(&configuration)

@@ -13,13 +13,13 @@ use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
 use crate::{configurations::Skip, messages::Message};
 
-/// Default approximate size of a piece, in bytes.
-pub const PIECE_BYTES: u32 = 256 * 1024;
+/// Default approximate size of a chunk, in bytes.
+pub const CHUNK_BYTES: u32 = 256 * 1024;
 /// Maximum number of pull requests served concurrently. Senders retry the excess.
 pub(crate) const PULLS_MAX: usize = 256;
 /// Timer rounds without progress before a non-leader's migrator acts.
 const IDLE_ROUNDS_MAX: u32 = 3;
-/// Delay before retrying a source group that had no piece ready.
+/// Delay before retrying a source group that had no chunk ready.
 pub(crate) const SOON: Duration = Duration::from_millis(10);
 
 /// The migrator's configuration.
@@ -45,10 +45,10 @@ pub struct Config {
     /// key counts [`KEY_COST`](quorate_kvserver::KEY_COST) more. Two transfers are always allowed,
     /// regardless of size.
     pub transfer_bytes: u64,
-    /// Maximum number of pieces per shard that are submitted but not yet applied. The first rounds
+    /// Maximum number of chunks per shard that are submitted but not yet applied. The first rounds
     /// of all shards together have half as many, because clients wait behind them.
     pub pieces: usize,
-    /// Approximate size of a piece, in bytes.
+    /// Approximate size of a chunk, in bytes.
     pub piece_bytes: u32,
 }
 
@@ -57,7 +57,7 @@ pub struct Config {
 pub enum Timer {
     /// Checks that pending work makes progress.
     Again,
-    /// Retries a source group that had no piece ready.
+    /// Retries a source group that had no chunk ready.
     Soon,
     /// Resends the pending request to the shardmaster.
     Poll,
@@ -102,15 +102,15 @@ pub(crate) struct Transfer {
     pub(crate) nodes: Vec<NodeId>,
     /// Selects the node in `nodes` to pull from.
     pub(crate) source: usize,
-    /// The start of the next piece, if there is one.
+    /// The start of the next chunk, if there is one.
     pub(crate) next: Option<Cursor>,
     /// The id of the pending pull request.
     pub(crate) pending: Option<u64>,
     /// Whether the transfer is waiting for a retry.
     pub(crate) pausing: bool,
-    /// Number of pieces submitted but not yet applied.
+    /// Number of chunks submitted but not yet applied.
     pub(crate) submitted: usize,
-    /// Whether the source group served the shard when it made the last piece.
+    /// Whether the source group served the shard when it made the last chunk.
     pub(crate) is_served: bool,
     /// The shard's size, if known.
     pub(crate) bytes: Option<u64>,
@@ -118,7 +118,7 @@ pub(crate) struct Transfer {
     pub(crate) quiet: bool,
 }
 
-/// A shard that was deferred because its source group had no piece ready.
+/// A shard that was deferred because its source group had no chunk ready.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Deferral {
     /// Number of deferrals.
@@ -134,15 +134,15 @@ pub(crate) struct Deferral {
 pub(crate) enum Purpose {
     /// Reads the local or the agreed view.
     Look,
-    /// Reads a piece for another migrator's pull request.
-    Piece(Pull),
+    /// Reads a chunk for another migrator's pull request.
+    Chunk(Pull),
     /// Gives up a shard that another migrator has requested.
     GiveUp(Pull),
     /// Begins a round that another migrator has requested.
     Round(Pull),
     /// Adopts the next configuration, or a later one.
     Configure,
-    /// Stores a piece. `last` marks the shard's final piece.
+    /// Stores a chunk. `last` marks the shard's final chunk.
     Receive { shard: ShardId, number: u64, last: bool },
     /// Deletes a shard that another group has received.
     Delete { shard: ShardId, number: u64 },
@@ -198,7 +198,7 @@ pub struct Migrator {
     pub(crate) quiet: u32,
     /// Selects the node of another group to contact next.
     pub(crate) turn: usize,
-    /// Whether the local view may be stale, because a source group had no piece.
+    /// Whether the local view may be stale, because a source group had no chunk.
     pub(crate) view_may_be_stale: bool,
 }
 
@@ -219,7 +219,7 @@ impl Migrator {
             skip: None,
             awaiting: None,
             transfers: BTreeMap::new(),
-            shard_bytes_estimate: PIECE_BYTES.into(),
+            shard_bytes_estimate: CHUNK_BYTES.into(),
             deferred: BTreeMap::new(),
             held: BTreeMap::new(),
             without_rounds: BTreeMap::new(),
@@ -333,7 +333,7 @@ impl Migrator {
             // pending.
             if reply.is_none() {
                 match purpose {
-                    Purpose::GiveUp(pull) | Purpose::Round(pull) | Purpose::Piece(pull) => {
+                    Purpose::GiveUp(pull) | Purpose::Round(pull) | Purpose::Chunk(pull) => {
                         Migrator::answer(&pull, None, out);
                     }
                     // The timer will restart the transfer from the state in the log.
@@ -362,20 +362,20 @@ impl Migrator {
                 }
                 Purpose::Configure => self.query_view(out),
                 Purpose::GiveUp(pull) => match done {
-                    true => self.read_piece(pull, out),
+                    true => self.read_chunk(pull, out),
                     false => Migrator::answer(&pull, None, out),
                 },
                 Purpose::Round(pull) => match reply {
                     Some(Reply::Error(KvError::FeatureLevel { .. })) => self.give_up(pull, out),
-                    _ if done => self.read_piece(pull, out),
+                    _ if done => self.read_chunk(pull, out),
                     _ => self.hold(pull, out),
                 },
-                Purpose::Piece(pull) => {
-                    let piece = match reply {
-                        Some(Reply::Piece(piece)) => piece,
+                Purpose::Chunk(pull) => {
+                    let chunk = match reply {
+                        Some(Reply::Piece(chunk)) => chunk,
                         _ => None,
                     };
-                    Migrator::answer(&pull, piece, out);
+                    Migrator::answer(&pull, chunk, out);
                 }
                 Purpose::Receive { shard, number, last } => {
                     self.on_receive((shard, number, last), done, out);
@@ -385,7 +385,7 @@ impl Migrator {
         }
     }
 
-    /// Retries sources that had no piece ready, unless other shards are waiting.
+    /// Retries sources that had no chunk ready, unless other shards are waiting.
     fn on_soon(&mut self, out: &mut Out<Self>) {
         let waiting = self.awaited().count().saturating_sub(self.transfers.len());
         let idle = |t: &Transfer| t.pausing && t.submitted == 0 && t.next == Some(Cursor::Start);
@@ -485,7 +485,9 @@ impl Core for Migrator {
             Message::Pull { question, shard, number, after } => {
                 self.on_pull(Pull { from, question, shard, number, after }, out);
             }
-            Message::Pulled { question, piece, crc } => self.on_pulled(question, piece, crc, out),
+            Message::Pulled { question, piece: chunk, crc } => {
+                self.on_pulled(question, chunk, crc, out)
+            }
             Message::Ask { shards } => self.on_ask(from, shards, out),
             Message::Received { shards } => self.on_received(from.group, &shards, out),
         }

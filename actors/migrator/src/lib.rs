@@ -1,6 +1,6 @@
 //! Moves shards between groups. Each replica runs one migrator.
 //!
-//! See 6.824 2015, Lab 4B. The logs of the two groups hold all decisions and all pieces, so a
+//! See 6.824 2015, Lab 4B. The logs of the two groups hold all decisions and all chunks, so a
 //! migrator needs no durable state. It reads its replica's state, takes the next step, and repeats.
 //!
 //! ```text
@@ -9,22 +9,22 @@
 //!      | -- Told 7 ---> | -- Configure 7 ------> |                  | (has it as well) |
 //!      |                | <- s3 comes from g1 -- |                  |                  |
 //!      |                | -- Pull s3 ---------------------------->  | -- Round 1 ----> |  served
-//!      |                | <- Pulled: a piece ---------------------- | <- Piece ------- |
+//!      |                | <- Pulled: a chunk ---------------------- | <- Piece ------- |
 //!      |                | -- Receive ----------> |                  |                  |
 //!      |                |     ... further rounds, each with the changes during the one before
 //!      |                | -- Pull s3, round 4 ------------------->  | -- Round 4 ----> |  little is left:
-//!      |                | <- Pulled: a piece ---------------------- | <- Piece ------- |  unserved
+//!      |                | <- Pulled: a chunk ---------------------- | <- Piece ------- |  unserved
 //!      |                | -- Receive ----------> |                  |                  |
-//!      |                |     ... until the last piece: served      |                  |
+//!      |                |     ... until the last chunk: served      |                  |
 //!      |                | -- Received s3 ------------------------>  | -- Delete s3 --> |
 //! ```
 //!
 //! # Invariants
-//! MIGRATOR-1. A piece is submitted to the log only if its checksum is valid and it matches the
+//! MIGRATOR-1. A chunk is submitted to the log only if its checksum is valid and it matches the
 //!     request.
 //! MIGRATOR-2. A shard is deleted only after a replica of the destination group has applied all of
 //!     it, which proves that it is chosen there.
-//! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few pieces in
+//! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few chunks in
 //!     flight. This bounds memory, and the source group keeps serving the waiting shards.
 //! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
 //! MIGRATOR-5. A round is requested only after the one before it is applied. So the source group
@@ -50,7 +50,11 @@ mod messages;
 mod pulls;
 mod serve;
 
-pub use crate::core::{Config, Migrator, Outbound, PIECE_BYTES, Timer};
+pub use crate::core::{CHUNK_BYTES, Config, Migrator, Outbound, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{MigratorActor, Wiring};
 pub use messages::{Message, TAKES_ROUNDS};
+
+/// The former name of [`CHUNK_BYTES`].
+#[deprecated(note = "use `CHUNK_BYTES`")]
+pub const PIECE_BYTES: u32 = CHUNK_BYTES;

@@ -32,7 +32,7 @@ pub enum Message {
     MasterStarted,
     /// From a shardmaster: the next configuration.
     Told(Arc<Configuration>),
-    /// From the destination group's migrator: requests a piece of a shard. The reply is `Pulled`.
+    /// From the destination group's migrator: requests a chunk of a shard. The reply is `Pulled`.
     Pull {
         /// The request id, echoed in the reply. It may include [`TAKES_ROUNDS`].
         question: u64,
@@ -47,9 +47,9 @@ pub enum Message {
     Pulled {
         /// The request id.
         question: u64,
-        /// The encoded piece, or `None` if the replica has none ready.
+        /// The encoded chunk, or `None` if the replica has none ready.
         piece: Option<Bytes>,
-        /// Checksum of the piece.
+        /// Checksum of the chunk.
         crc: u32,
     },
     /// From the source group's migrator: asks whether these shards have arrived. The reply is
@@ -136,8 +136,8 @@ impl fmt::Display for Message {
             Message::Pull { question, shard, number, .. } => {
                 write!(f, "Pull #{} {shard}@{number}", question & 0xffff)
             }
-            Message::Pulled { question, piece, .. } => {
-                let bytes = piece.as_ref().map_or(0, Bytes::len);
+            Message::Pulled { question, piece: chunk, .. } => {
+                let bytes = chunk.as_ref().map_or(0, Bytes::len);
                 write!(f, "Pulled #{} bytes={bytes}", question & 0xffff)
             }
             Message::Ask { shards } => write!(f, "Ask{}", Shards(shards)),

@@ -1,9 +1,9 @@
-//! Incoming shards. They are pulled in pieces from their former groups.
+//! Incoming shards. They are pulled in chunks from their former groups.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, Cursor, KEY_COST, Load, Moving, Piece};
+use quorate_kvserver::{Chunk, Command, Cursor, KEY_COST, Load, Moving};
 use quorate_protocol::{
     GroupId, NodeId, Out,
     planted_bugs::{Bug, is_planted},
@@ -89,7 +89,7 @@ impl Migrator {
         }
     }
 
-    /// Defers a shard whose source has no piece ready, so that a waiting shard can go first.
+    /// Defers a shard whose source has no chunk ready, so that a waiting shard can go first.
     pub(crate) fn defer(&mut self, shard: ShardId, source: Option<usize>) {
         self.transfers.remove(&shard);
         let deferred = self.deferred.entry(shard).or_default();
@@ -97,7 +97,7 @@ impl Migrator {
         deferred.was_silent |= source.is_none();
     }
 
-    /// Requests the next piece of a shard, unless enough pieces are in flight.
+    /// Requests the next chunk of a shard, unless enough chunks are in flight.
     pub(crate) fn pull(&mut self, shard: ShardId, out: &mut Out<Self>) {
         let question = (self.last + 1) | if self.has_growth() { TAKES_ROUNDS } else { 0 };
         let bulk = self.transfers.values().filter(|transfer| transfer.is_bulk());
@@ -105,9 +105,9 @@ impl Migrator {
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };
         let Some(after) = transfer.next.clone() else { return };
         // MIGRATOR-5.
-        let pieces_max = if after.is_between_rounds() { 1 } else { self.config.pieces };
+        let chunks_max = if after.is_between_rounds() { 1 } else { self.config.pieces };
         let busy = transfer.pending.is_some() || transfer.pausing;
-        if busy || transfer.submitted >= pieces_max || transfer.nodes.is_empty() {
+        if busy || transfer.submitted >= chunks_max || transfer.nodes.is_empty() {
             return;
         }
         if transfer.is_bulk() && bulk >= self.config.pieces.div_ceil(2) {
@@ -127,7 +127,7 @@ impl Migrator {
     pub(crate) fn on_pulled(
         &mut self,
         question: u64,
-        piece: Option<Bytes>,
+        chunk: Option<Bytes>,
         crc: u32,
         out: &mut Out<Self>,
     ) {
@@ -136,9 +136,9 @@ impl Migrator {
         let Some((shard, transfer)) = pending else { return };
         let shard = *shard;
         transfer.pending = None;
-        let right = piece.filter(|piece| crc32fast::hash(piece) == crc);
-        let read = right.and_then(|piece| match Piece::decode(&piece) {
-            Ok(read) => Some((read, piece)),
+        let right = chunk.filter(|chunk| crc32fast::hash(chunk) == crc);
+        let read = right.and_then(|chunk| match Chunk::decode(&chunk) {
+            Ok(read) => Some((read, chunk)),
             Err(error) => {
                 if self.warned.insert((shard, transfer.number)) {
                     let from = transfer.from;
@@ -149,11 +149,11 @@ impl Migrator {
                 None
             }
         });
-        let is_asked = |read: &Piece| {
+        let is_asked = |read: &Chunk| {
             (read.shard, read.number) == (shard, transfer.number)
                 && transfer.next.as_ref() == Some(&read.after)
         };
-        let Some((read, piece)) = read.filter(|(read, _)| is_asked(read)) else {
+        let Some((read, chunk)) = read.filter(|(read, _)| is_asked(read)) else {
             // MIGRATOR-1. The source replica may lag, so try another. The local view may also be
             // stale: after a restart, the shard may already be committed here and deleted at the
             // source.
@@ -176,7 +176,7 @@ impl Migrator {
         if last && is_planted(Bug::DeletedWhenFetched) {
             self.tell_received(shard, number, from, &nodes, out);
         }
-        let receive = Command::Receive { shard, number, piece };
+        let receive = Command::Receive { shard, number, piece: chunk };
         self.submit(Purpose::Receive { shard, number, last }, receive, out);
         self.pull(shard, out);
         // The shard's size, now known, may leave room for more transfers.
@@ -222,7 +222,7 @@ impl Migrator {
         if last {
             let (from, nodes) = (transfer.from, transfer.nodes.clone());
             self.transfers.remove(&shard);
-            // MIGRATOR-2. The last piece is applied locally.
+            // MIGRATOR-2. The last chunk is applied locally.
             self.tell_received(shard, number, from, &nodes, out);
             return self.query_view(out);
         }

@@ -1,4 +1,4 @@
-//! Outgoing shards. The new group pulls pieces, and a shard is deleted once it has arrived.
+//! Outgoing shards. The new group pulls chunks, and a shard is deleted once it has arrived.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,13 +19,13 @@ const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
 impl Migrator {
     pub(crate) fn on_pull(&mut self, pull: Pull, out: &mut Out<Self>) {
         let open = |open: &&Purpose| {
-            matches!(open, Purpose::Piece(_) | Purpose::GiveUp(_) | Purpose::Round(_))
+            matches!(open, Purpose::Chunk(_) | Purpose::GiveUp(_) | Purpose::Round(_))
         };
         if self.open.values().filter(open).count() >= PULLS_MAX {
             return;
         }
         let Some(current) = self.leaving(&pull).map(|moving| moving.round) else {
-            return self.read_piece(pull, out);
+            return self.read_chunk(pull, out);
         };
         let (shard, number, round) = (pull.shard, pull.number, pull.after.round());
         if pull.question & TAKES_ROUNDS == 0 && current == 0 {
@@ -34,12 +34,12 @@ impl Migrator {
                 false => self.give_up(pull, out),
             }
         } else if round > current {
-            // The last round is one piece.
+            // The last round is one chunk.
             let bytes_max = self.config.piece_bytes;
             let command = Command::Round { shard, number, round, bytes_max };
             self.submit(Purpose::Round(pull), command, out);
         } else {
-            self.read_piece(pull, out);
+            self.read_chunk(pull, out);
         }
     }
 
@@ -60,7 +60,7 @@ impl Migrator {
         self.submit(Purpose::GiveUp(pull), command, out);
     }
 
-    /// Keeps a request whose shard waits for lent keys. Clients wait too, so the piece must leave as
+    /// Keeps a request whose shard waits for lent keys. Clients wait too, so the chunk must leave as
     /// soon as there is one.
     pub(crate) fn hold(&mut self, pull: Pull, out: &mut Out<Self>) {
         self.held.insert(pull.shard, pull);
@@ -71,7 +71,7 @@ impl Migrator {
         for (shard, pull) in std::mem::take(&mut self.held) {
             match self.leaving(&pull) {
                 Some(_) => drop(self.held.insert(shard, pull)),
-                None => self.read_piece(pull, out),
+                None => self.read_chunk(pull, out),
             }
         }
     }
@@ -93,11 +93,11 @@ impl Migrator {
         }
     }
 
-    pub(crate) fn read_piece(&mut self, pull: Pull, out: &mut Out<Self>) {
+    pub(crate) fn read_chunk(&mut self, pull: Pull, out: &mut Out<Self>) {
         let (shard, number, after) = (pull.shard, pull.number, pull.after.clone());
         let bytes_max = self.config.piece_bytes;
-        let piece = Command::Piece { shard, number, after, bytes_max };
-        self.peek(Purpose::Piece(pull), piece, out);
+        let chunk = Command::Piece { shard, number, after, bytes_max };
+        self.peek(Purpose::Chunk(pull), chunk, out);
         self.watch(out);
     }
 
@@ -132,9 +132,9 @@ impl Migrator {
         }
     }
 
-    pub(crate) fn answer(pull: &Pull, piece: Option<Bytes>, out: &mut Out<Self>) {
-        let crc = piece.as_ref().map_or(0, |piece| crc32fast::hash(piece));
-        let pulled = Message::Pulled { question: pull.question, piece, crc };
+    pub(crate) fn answer(pull: &Pull, chunk: Option<Bytes>, out: &mut Out<Self>) {
+        let crc = chunk.as_ref().map_or(0, |chunk| crc32fast::hash(chunk));
+        let pulled = Message::Pulled { question: pull.question, piece: chunk, crc };
         out.send(Outbound::Migrator(pull.from.group, pull.from.node, pulled));
     }
 }

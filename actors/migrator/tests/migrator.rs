@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, Cursor, KvError, LargeKey, Load, Moving, Pair, Phase, Piece, PieceExtras, PieceRound,
+    Chunk, ChunkExtras, ChunkRound, Command, Cursor, KvError, LargeKey, Load, Moving, Pair, Phase,
     Reply, Version, View,
 };
 use quorate_migrator::{Config, Message, Migrator, Outbound, TAKES_ROUNDS, Timer};
@@ -55,7 +55,7 @@ fn rsm() -> Name {
     Name::new(ME, US, Role::Rsm)
 }
 
-/// Returns an incoming shard with no pieces received yet.
+/// Returns an incoming shard with no chunks received yet.
 fn awaited(shard: u16, other: GroupId) -> Moving {
     let phase = Phase::Awaited { cursor: Cursor::Start, here: Load::default(), total: None };
     let (shard, nodes) = (ShardId(shard), nodes(other));
@@ -74,7 +74,7 @@ fn view(moving: Vec<Moving>) -> View {
     View { group: US, number: NUMBER, serving: 0, moving, level: FeatureLevel::FIRST }
 }
 
-fn piece(shard: u16, after: Cursor, next: Option<Cursor>) -> Piece {
+fn chunk(shard: u16, after: Cursor, next: Option<Cursor>) -> Chunk {
     let pair = Pair {
         key: "k".into(),
         value: "v".into(),
@@ -83,7 +83,7 @@ fn piece(shard: u16, after: Cursor, next: Option<Cursor>) -> Piece {
     };
     let total = Load { keys: 9, bytes: 99 };
     let (sessions, pairs) = (vec![], vec![pair]);
-    Piece {
+    Chunk {
         shard: ShardId(shard),
         number: NUMBER,
         after,
@@ -91,15 +91,15 @@ fn piece(shard: u16, after: Cursor, next: Option<Cursor>) -> Piece {
         pairs,
         next,
         total,
-        extras: PieceExtras::default(),
+        extras: ChunkExtras::default(),
         round: None,
     }
 }
 
-fn pulled(question: u64, piece: &Piece) -> Message {
-    let piece = piece.encode();
-    let crc = crc32fast::hash(&piece);
-    Message::Pulled { question, piece: Some(piece), crc }
+fn pulled(question: u64, chunk: &Chunk) -> Message {
+    let chunk = chunk.encode();
+    let crc = crc32fast::hash(&chunk);
+    Message::Pulled { question, piece: Some(chunk), crc }
 }
 
 fn at(key: &str) -> Cursor {
@@ -296,17 +296,17 @@ fn migrator_limits_concurrent_shards_and_chunks_in_flight() {
     assert_eq!((pulls[0].0, pulls[1].0), (THEY, OTHERS));
     let (from, node, question, ..) = pulls[0].clone();
     scene
-        .tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, Some(at("a")))));
+        .tell(migrator_of(from, node.0), pulled(question, &chunk(1, Cursor::Start, Some(at("a")))));
     let [(first, Command::Receive { shard, number, .. })] = scene.submitted()[..] else { panic!() };
     assert_eq!((shard, number), (ShardId(1), NUMBER));
-    let [(.., question, 1, Cursor::Key(_))] = scene.pulls()[..] else { panic!("the next piece") };
-    let next = pulled(question, &piece(1, at("a"), Some(at("b"))));
+    let [(.., question, 1, Cursor::Key(_))] = scene.pulls()[..] else { panic!("the next chunk") };
+    let next = pulled(question, &chunk(1, at("a"), Some(at("b"))));
     scene.tell(migrator_of(from, node.0), next);
     let second = scene.submitted()[0].0;
-    assert!(scene.pulls().is_empty(), "two pieces are on their way into the log");
+    assert!(scene.pulls().is_empty(), "two chunks are on their way into the log");
     scene.count(first, 1);
     let [(.., question, 1, _)] = scene.pulls()[..] else { panic!("one of them is there") };
-    scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, at("b"), None)));
+    scene.tell(migrator_of(from, node.0), pulled(question, &chunk(1, at("b"), None)));
     let last = scene.submitted()[0].0;
     scene.count(second, 1);
     assert!(scene.peer_messages().is_empty(), "MIGRATOR-2: not before it is applied");
@@ -334,10 +334,10 @@ fn concurrent_shard_transfers_are_limited_by_their_total_size() {
         assert_eq!(pulls.len(), 2, "two, whatever they hold");
         let (from, node, question, ..) = pulls[0].clone();
         let total = Load { keys, bytes };
-        let first = Piece { total, ..piece(0, Cursor::Start, Some(at("a"))) };
+        let first = Chunk { total, ..chunk(0, Cursor::Start, Some(at("a"))) };
         scene.tell(migrator_of(from, node.0), pulled(question, &first));
         let pulls: Vec<u16> = scene.pulls().iter().map(|(.., shard, _)| *shard).collect();
-        assert_eq!(pulls[0], 0, "the next piece");
+        assert_eq!(pulls[0], 0, "the next chunk");
         assert_eq!(pulls.len() - 1, more, "of {bytes} bytes each");
     }
 }
@@ -345,32 +345,32 @@ fn concurrent_shard_transfers_are_limited_by_their_total_size() {
 /// MIGRATOR-1 and MIGRATOR-4: a reply that does not match the request only causes a retry.
 #[test]
 fn mismatched_pull_reply_is_retried_at_another_node() {
-    let right = piece(1, Cursor::Start, None);
-    let crc = |piece: &Bytes| crc32fast::hash(piece);
+    let right = chunk(1, Cursor::Start, None);
+    let crc = |chunk: &Bytes| crc32fast::hash(chunk);
     type Wrong = Box<dyn Fn(u64) -> Message>;
     let wrong: [(&str, Wrong); 7] = [
         ("there is none", Box::new(|question| Message::Pulled { question, piece: None, crc: 0 })),
         ("a wrong checksum", {
-            let piece = right.encode();
+            let chunk = right.encode();
             Box::new(move |question| {
-                let crc = crc(&piece) ^ 1;
-                Message::Pulled { question, piece: Some(piece.clone()), crc }
+                let crc = crc(&chunk) ^ 1;
+                Message::Pulled { question, piece: Some(chunk.clone()), crc }
             })
         }),
         (
             "garbage",
             Box::new(move |question| {
-                let piece = Bytes::from_static(b"garbage");
-                Message::Pulled { question, crc: crc(&piece), piece: Some(piece) }
+                let chunk = Bytes::from_static(b"garbage");
+                Message::Pulled { question, crc: crc(&chunk), piece: Some(chunk) }
             }),
         ),
-        ("of another shard", Box::new(|q| pulled(q, &piece(2, Cursor::Start, None)))),
-        ("of another place", Box::new(|q| pulled(q, &piece(1, at("x"), None)))),
+        ("of another shard", Box::new(|q| pulled(q, &chunk(2, Cursor::Start, None)))),
+        ("of another place", Box::new(|q| pulled(q, &chunk(1, at("x"), None)))),
         ("that leads nowhere", {
-            Box::new(|q| pulled(q, &piece(1, Cursor::Start, Some(Cursor::Start))))
+            Box::new(|q| pulled(q, &chunk(1, Cursor::Start, Some(Cursor::Start))))
         }),
         ("by another configuration", {
-            Box::new(|q| pulled(q, &Piece { number: 8, ..piece(1, Cursor::Start, None) }))
+            Box::new(|q| pulled(q, &Chunk { number: 8, ..chunk(1, Cursor::Start, None) }))
         }),
     ];
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
@@ -403,7 +403,7 @@ fn shard_is_not_confirmed_before_its_last_chunk_is_applied() {
         plant(bug);
         let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
         let (from, node, question, ..) = scene.pulls()[0].clone();
-        scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
+        scene.tell(migrator_of(from, node.0), pulled(question, &chunk(1, Cursor::Start, None)));
         plant(None);
         scene
             .peer_messages()
@@ -420,7 +420,7 @@ fn shard_is_not_confirmed_before_its_last_chunk_is_applied() {
 fn chunk_rejected_by_the_log_is_not_counted_as_received() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let (from, node, question, ..) = scene.pulls()[0].clone();
-    scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
+    scene.tell(migrator_of(from, node.0), pulled(question, &chunk(1, Cursor::Start, None)));
     let token = scene.submitted()[0].0;
     scene.count(token, 0);
     assert!(scene.peer_messages().is_empty(), "MIGRATOR-2: it may not be here");
@@ -454,17 +454,18 @@ fn source_gives_up_a_shard_before_sending_it() {
     assert!(peeks(&mut scene).is_empty(), "not before it is chosen");
     scene.count(token, 1);
     let [token] = peeks(&mut scene)[..] else { panic!("now it is read") };
-    let bytes = piece(2, Cursor::Start, None).encode();
+    let bytes = chunk(2, Cursor::Start, None).encode();
     let crc = crc32fast::hash(&bytes);
     let answers = vec![(token, Outcome::Done(Reply::Piece(Some(bytes.clone()))))];
     scene.tell(rsm(), Message::Peeked(answers));
     let peer_messages = scene.peer_messages();
-    let [(THEY, NodeId(1), Message::Pulled { question: 77, piece, crc: sum })] = &peer_messages[..]
+    let [(THEY, NodeId(1), Message::Pulled { question: 77, piece: chunk, crc: sum })] =
+        &peer_messages[..]
     else {
         panic!("{peer_messages:?}")
     };
-    assert_eq!((piece.as_ref(), *sum), (Some(&bytes), crc));
-    // The command had no effect, so there is no piece to send.
+    assert_eq!((chunk.as_ref(), *sum), (Some(&bytes), crc));
+    // The command had no effect, so there is no chunk to send.
     scene.tell(from, pull);
     let token = scene.submitted()[0].0;
     scene.count(token, 0);
@@ -535,7 +536,7 @@ fn unresponsive_source_does_not_starve_other_transfers() {
     assert!(most - least <= 1, "each has its turn: {asked:?}");
 }
 
-/// A lagging source that replies without a piece does not starve other transfers either.
+/// A lagging source that replies without a chunk does not starve other transfers either.
 #[test]
 fn lagging_source_does_not_starve_other_transfers() {
     let all = vec![awaited(0, OTHERS), awaited(1, OTHERS), awaited(9, THEY)];
@@ -543,7 +544,7 @@ fn lagging_source_does_not_starve_other_transfers() {
     for _ in 0..3 {
         let pulls = scene.pulls();
         if let Some((.., question, _, _)) = pulls.iter().find(|(.., shard, _)| *shard == 9) {
-            scene.tell(migrator_of(THEY, 1), pulled(*question, &piece(9, Cursor::Start, None)));
+            scene.tell(migrator_of(THEY, 1), pulled(*question, &chunk(9, Cursor::Start, None)));
             assert_eq!(scene.submitted().len(), 1);
             return;
         }
@@ -563,14 +564,14 @@ fn lagging_source_does_not_starve_other_transfers() {
 fn migrator_retries_requests_that_get_no_reply() {
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
     let (from, node, question, ..) = scene.pulls()[0].clone();
-    scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
+    scene.tell(migrator_of(from, node.0), pulled(question, &chunk(1, Cursor::Start, None)));
     assert_eq!(scene.submitted().len(), 1);
     for _ in 0..3 {
         scene.run_out(Timer::Again);
         scene.applied(view(vec![awaited(1, THEY)]));
     }
     let [(.., question, 1, Cursor::Start)] = scene.pulls()[..] else { panic!("asked anew") };
-    scene.tell(migrator_of(from, node.0), pulled(question, &piece(1, Cursor::Start, None)));
+    scene.tell(migrator_of(from, node.0), pulled(question, &chunk(1, Cursor::Start, None)));
     let token = scene.submitted()[0].0;
     scene.count(token, 1);
     assert!(matches!(scene.peer_messages()[..], [(THEY, _, Message::Received { .. })]));
@@ -600,11 +601,11 @@ fn in_round(round: u32, within: Cursor) -> Cursor {
     Cursor::Round { round, is_whole: round == 1, within: within.into() }
 }
 
-/// A piece of a large shard that is still served.
-fn copied(shard: u16, after: Cursor, next: Cursor) -> Piece {
-    let round = PieceRound { is_first: false, is_last: false, time_ms: 0, replaced: vec![] };
+/// A chunk of a large shard that is still served.
+fn copied(shard: u16, after: Cursor, next: Cursor) -> Chunk {
+    let round = ChunkRound { is_first: false, is_last: false, time_ms: 0, replaced: vec![] };
     let total = Load { keys: 9, bytes: 1 << 30 };
-    Piece { round: Some(round), total, ..piece(shard, after, Some(next)) }
+    Chunk { round: Some(round), total, ..chunk(shard, after, Some(next)) }
 }
 
 impl Scene {
@@ -621,11 +622,11 @@ impl Scene {
         self.submitted()
     }
 
-    fn pieces_read(&mut self) -> usize {
-        let is_piece = |outbound: &Outbound| {
+    fn chunks_read(&mut self) -> usize {
+        let is_chunk = |outbound: &Outbound| {
             matches!(outbound, Outbound::Peek { command: Command::Piece { .. }, .. })
         };
-        self.take_sent(|outbound| is_piece(outbound).then_some(())).len()
+        self.take_sent(|outbound| is_chunk(outbound).then_some(())).len()
     }
 
     fn warnings(&mut self) -> Vec<String> {
@@ -660,14 +661,14 @@ fn next_copy_round_is_requested_once_the_previous_one_is_applied() {
 fn first_copy_rounds_share_a_chunk_budget_that_later_rounds_bypass() {
     let config = Config { transfers: 3, transfer_bytes: u64::MAX, pieces: 4, ..config() };
     let mut scene = Scene::with(config, grown((0..3).map(|shard| awaited(shard, THEY)).collect()));
-    let (mut pulls, mut pieces) = (scene.pulls(), [0; 3]);
+    let (mut pulls, mut chunks) = (scene.pulls(), [0; 3]);
     while let Some((.., question, shard, after)) = pulls.pop() {
-        pieces[usize::from(shard)] += 1;
+        chunks[usize::from(shard)] += 1;
         let next = in_round(if shard == 0 { 2 } else { 1 }, Cursor::Client(question));
         scene.tell(migrator_of(THEY, 1), pulled(question, &copied(shard, after, next)));
         pulls.extend(scene.pulls());
     }
-    assert_eq!(pieces, [4, 1, 2], "each has a first piece");
+    assert_eq!(chunks, [4, 1, 2], "each has a first chunk");
 }
 
 #[test]
@@ -685,13 +686,13 @@ fn source_starts_each_copy_round_once_and_replies_when_lent_keys_return() {
     let leaving = Moving { round: 1, ..going(2, Phase::Leaving) };
     let mut scene = Scene::new(grown(vec![leaving]));
     assert!(scene.is_pulled(TAKES_ROUNDS, in_round(1, Cursor::Client(1))).is_empty());
-    assert_eq!(scene.pieces_read(), 1);
+    assert_eq!(scene.chunks_read(), 1);
     let submitted = scene.is_pulled(TAKES_ROUNDS, in_round(2, Cursor::Start));
     let [(token, Command::Round { round: 2, .. })] = submitted[..] else { panic!("{submitted:?}") };
     scene.count(token, 0);
-    assert!(scene.peer_messages().is_empty() && scene.pieces_read() == 0);
+    assert!(scene.peer_messages().is_empty() && scene.chunks_read() == 0);
     scene.changes_to(grown(vec![going(2, Phase::GivenUp(Load::default()))]));
-    assert_eq!(scene.pieces_read(), 1);
+    assert_eq!(scene.chunks_read(), 1);
 }
 
 #[test]
@@ -720,9 +721,9 @@ fn large_key_that_blocks_its_shard_is_reported_once() {
     assert!(text.starts_with(r#"the key "jobs\x1b" (database 0, 5242880 bytes)"#), "{text}");
 
     let mut scene = Scene::new(view(vec![awaited(1, THEY)]));
-    let (question, mut piece) = (scene.pulls()[0].2, piece(1, Cursor::Start, None));
-    piece.pairs[0].value = vec![0; quorate_kvserver::VALUE_BYTES_MAX + 4].into();
-    scene.tell(migrator_of(THEY, 1), pulled(question, &piece));
+    let (question, mut chunk) = (scene.pulls()[0].2, chunk(1, Cursor::Start, None));
+    chunk.pairs[0].value = vec![0; quorate_kvserver::VALUE_BYTES_MAX + 4].into();
+    scene.tell(migrator_of(THEY, 1), pulled(question, &chunk));
     let [text] = &scene.warnings()[..] else { panic!("one warning") };
     assert!(text.starts_with(r#"s1 cannot move from g100: the key "k" "#), "{text}");
 }

@@ -159,8 +159,8 @@ impl Leader {
         }
         let Some((next, number)) = self.window.change(change) else { return };
         // The id is unique because ballots are never reused.
-        let life = (self.ballot.round << 16) | (number & 0xffff);
-        let proposal = configuration_proposal(self.me, life, &next);
+        let epoch = (self.ballot.round << 16) | (number & 0xffff);
+        let proposal = configuration_proposal(self.me, epoch, &next);
         let slot = match self.is_alone() {
             // Client proposals are blocked until this change, so it goes first.
             true => self.enqueue_first(proposal),

@@ -182,7 +182,7 @@ impl Proposer {
     }
 
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
-        self.down.contains(&node.home())
+        self.down.contains(&node.machine())
     }
 
     pub(crate) fn wants_something(&self) -> bool {

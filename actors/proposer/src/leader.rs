@@ -518,8 +518,8 @@ impl Leader {
     /// Resends after a reconnect, since messages sent while the link was down are lost.
     pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
         self.old = self.sent();
-        let home = |peer: &NodeId| peer.home() == node.home();
-        let members: Vec<NodeId> = self.peers.nodes().filter(home).collect();
+        let is_there = |peer: &NodeId| peer.machine() == node.machine();
+        let members: Vec<NodeId> = self.peers.nodes().filter(is_there).collect();
         members.into_iter().for_each(|member| self.resend_to(member, out));
     }
 

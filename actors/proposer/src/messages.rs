@@ -64,7 +64,7 @@ pub enum Message {
     },
     /// The answer to a read barrier that was forwarded.
     Barrier {
-        /// The barrier's id. The reply also covers all earlier ids with the same `life`.
+        /// The barrier's id. The reply also covers all earlier ids with the same epoch.
         id: ProposalId,
         /// The ballot that was confirmed.
         ballot: Ballot,

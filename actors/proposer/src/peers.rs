@@ -32,7 +32,7 @@ pub(crate) struct Peers {
 impl Peers {
     /// Adds `node` unless it is a peer already. `down` holds the machines whose link is down.
     pub(crate) fn add(&mut self, node: NodeId, down: &BTreeSet<NodeId>) {
-        let new = || Peer { down: down.contains(&node.home()), ..Peer::default() };
+        let new = || Peer { down: down.contains(&node.machine()), ..Peer::default() };
         self.peers.entry(node).or_insert_with(new);
     }
 
@@ -115,7 +115,8 @@ impl Peers {
     }
 
     pub(crate) fn on_link(&mut self, node: NodeId, up: bool) {
-        for (_, peer) in self.peers.iter_mut().filter(|(peer, _)| peer.home() == node.home()) {
+        for (_, peer) in self.peers.iter_mut().filter(|(peer, _)| peer.machine() == node.machine())
+        {
             peer.down = !up;
             (peer.pause, peer.last_pause) = (0, 0);
         }

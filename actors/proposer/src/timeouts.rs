@@ -13,12 +13,12 @@ const TRIES_ALONE: u32 = 2;
 
 impl Proposer {
     pub(crate) fn on_link_down(&mut self, node: NodeId, out: &mut Out<Self>) {
-        self.down.insert(node.home());
+        self.down.insert(node.machine());
         match &mut self.phase {
             Phase::Leading(lead) => lead.peers.on_link(node, false),
             Phase::Campaigning(_) => {}
             Phase::Following => {
-                if self.leader().is_some_and(|leader| leader.home() == node.home()) {
+                if self.leader().is_some_and(|leader| leader.machine() == node.machine()) {
                     self.hurry(out);
                 }
             }
@@ -42,7 +42,7 @@ impl Proposer {
     }
 
     pub(crate) fn on_link_up(&mut self, node: NodeId, out: &mut Out<Self>) {
-        self.down.remove(&node.home());
+        self.down.remove(&node.machine());
         match &mut self.phase {
             Phase::Leading(lead) => {
                 lead.peers.on_link(node, true);
@@ -50,8 +50,9 @@ impl Proposer {
                 lead.arm_resend(&self.config, out);
             }
             Phase::Campaigning(campaign) => {
-                let is_owed =
-                    |voter: &&NodeId| voter.home() == node.home() && !campaign.promised_by(**voter);
+                let is_owed = |voter: &&NodeId| {
+                    voter.machine() == node.machine() && !campaign.promised_by(**voter)
+                };
                 let owed: Vec<NodeId> =
                     campaign.configuration().voters.iter().filter(is_owed).copied().collect();
                 if campaign.promised_by(self.config.me.node) && !owed.is_empty() {
@@ -107,7 +108,7 @@ impl Proposer {
             let learn =
                 ToLearner::Learn { from: known.min(self.slots.below()), below: Slot(u64::MAX) };
             for node in silent.iter().filter(|node| **node != self.config.me.node) {
-                out.send(Outbound::Learner(node.home(), learn.clone()));
+                out.send(Outbound::Learner(node.machine(), learn.clone()));
             }
         }
     }

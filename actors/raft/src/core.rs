@@ -427,13 +427,13 @@ impl Peer {
     fn on_link_down(&mut self, node: NodeId, out: &mut Out<Self>) {
         self.shared.down.insert(node);
         if let Role::Leader(leader) = &mut self.role
-            && leader.successor().is_some_and(|successor| successor.home() == node)
+            && leader.successor().is_some_and(|successor| successor.machine() == node)
         {
             leader.abort_transfer();
             out.want_drained();
         }
         if let Role::Follower(follower) = &mut self.role
-            && follower.leader.is_some_and(|leader| leader.home() == node)
+            && follower.leader.is_some_and(|leader| leader.machine() == node)
         {
             // The leader is known to be unreachable, so do not wait for the election timeout.
             follower.leader = None;

@@ -256,7 +256,9 @@ impl Peer {
             false => 0,
         };
         let mut others = log.configuration().0.members();
-        others.retain(|node| *node != config.me && *node != leader && !down.contains(&node.home()));
+        others.retain(|node| {
+            *node != config.me && *node != leader && !down.contains(&node.machine())
+        });
         forwarding.reroute(&others);
     }
 

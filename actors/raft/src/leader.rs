@@ -450,7 +450,7 @@ impl Leader {
 
     pub(crate) fn on_link_up(&mut self, node: NodeId) {
         for (member, progress) in &mut self.progress {
-            if member.home() == node {
+            if member.machine() == node {
                 // Messages in flight were lost with the previous connection.
                 let known = progress.match_index > LogIndex(0);
                 progress.probe(if known { LogIndex(0) } else { progress.next_index });

@@ -14,8 +14,8 @@ use crate::messages::{Entry, LogIndex, Payload, Term};
 const ENTRY_BYTES: u64 = 56;
 /// Maximum encoded size of a node id in a configuration.
 const NODE_BYTES: u64 = 5;
-/// Maximum encoded size of a machine's `Life` in a configuration, excluding its address.
-const LIFE_BYTES: u64 = 20;
+/// Maximum encoded size of a machine's `Generation` in a configuration, excluding its address.
+const GENERATION_BYTES: u64 = 20;
 
 /// An entry, and the index of the last command up to it.
 #[derive(Clone, Debug)]
@@ -43,12 +43,14 @@ fn bytes(entry: &Entry) -> u64 {
                 let nodes = configuration.voters.len()
                     + configuration.outgoing.len()
                     + configuration.learners.len();
-                let address = |life: &Generation| {
-                    life.address.as_ref().map_or(0, |at| 12 + at.peer.len() + at.client.len())
+                let address = |generation: &Generation| {
+                    generation.address.as_ref().map_or(0, |at| 12 + at.peer.len() + at.client.len())
                 };
-                let lives =
-                    configuration.lives.values().map(|life| LIFE_BYTES + address(life) as u64);
-                nodes as u64 * NODE_BYTES + lives.sum::<u64>()
+                let generations = configuration
+                    .lives
+                    .values()
+                    .map(|generation| GENERATION_BYTES + address(generation) as u64);
+                nodes as u64 * NODE_BYTES + generations.sum::<u64>()
             }
         }
 }

@@ -50,7 +50,8 @@ impl ReadBarriers {
     /// its barriers.
     pub(crate) fn take_first(&mut self) -> Option<(Index, impl Iterator<Item = ProposalId>)> {
         let ReadRound { from, barriers, .. } = self.rounds.pop_front()?;
-        let ids = barriers.into_iter().map(|((node, life), seq)| ProposalId { node, life, seq });
+        let ids =
+            barriers.into_iter().map(|((node, epoch), seq)| ProposalId { node, life: epoch, seq });
         Some((from, ids))
     }
 }

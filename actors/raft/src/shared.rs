@@ -54,7 +54,7 @@ impl Shared {
 
     /// Whether the machine that hosts `node` is known to be unreachable.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
-        self.down.contains(&node.home())
+        self.down.contains(&node.machine())
     }
 
     /// Schedules an early election when there is no leader. The delay depends on this peer's rank

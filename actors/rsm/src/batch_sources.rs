@@ -24,21 +24,22 @@ struct Origin {
 /// Every rsm epoch that has proposed within the last hour of log time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Origins {
-    lives: BTreeMap<(NodeId, u64), Origin>,
+    #[serde(rename = "lives")]
+    epochs: BTreeMap<(NodeId, u64), Origin>,
     swept_ms: u64,
 }
 
 impl Origins {
     /// The sequence number of an epoch's last applied batch, or 0 if none.
-    pub(crate) fn last_seq(&self, node: NodeId, life: u64) -> u64 {
-        self.lives.get(&(node, life)).map_or(0, |origin| origin.last_seq)
+    pub(crate) fn last_seq(&self, node: NodeId, epoch: u64) -> u64 {
+        self.epochs.get(&(node, epoch)).map_or(0, |origin| origin.last_seq)
     }
 
     /// Returns whether a batch is the next one of its origin, and if so marks it as applied. With
     /// `once`, any later batch qualifies.
     pub(crate) fn admit(&mut self, id: ProposalId, once: bool, time_ms: u64) -> bool {
         let new = || Origin { last_seq: 0, last_ms: time_ms };
-        let origin = self.lives.entry((id.node, id.life)).or_insert_with(new);
+        let origin = self.epochs.entry((id.node, id.life)).or_insert_with(new);
         let due = origin.last_seq + 1;
         let next = if once { id.seq >= due } else { id.seq == due };
         if next {
@@ -46,7 +47,7 @@ impl Origins {
         }
         if time_ms.saturating_sub(self.swept_ms) >= EXPIRY_MS / 60 {
             self.swept_ms = time_ms;
-            self.lives.retain(|_, origin| time_ms.saturating_sub(origin.last_ms) < EXPIRY_MS);
+            self.epochs.retain(|_, origin| time_ms.saturating_sub(origin.last_ms) < EXPIRY_MS);
         }
         next
     }
@@ -56,8 +57,8 @@ impl Origins {
 mod tests {
     use super::*;
 
-    fn id(life: u64, seq: u64) -> ProposalId {
-        ProposalId { node: NodeId(1), life, seq }
+    fn id(epoch: u64, seq: u64) -> ProposalId {
+        ProposalId { node: NodeId(1), life: epoch, seq }
     }
 
     #[test]
@@ -67,7 +68,7 @@ mod tests {
         assert!(origins.admit(id(7, 1), false, 0));
         assert!(!origins.admit(id(7, 1), false, 0), "again");
         assert!(!origins.admit(id(7, 3), false, 0), "one is left out");
-        assert!(origins.admit(id(8, 1), false, 0), "another life");
+        assert!(origins.admit(id(8, 1), false, 0), "another epoch");
         assert!(origins.admit(id(7, 2), false, 0));
     }
 

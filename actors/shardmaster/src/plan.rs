@@ -1,4 +1,4 @@
-//! The plan of a divided store: which groups exist, and on which nodes. Plain data.
+//! The plan of a sharded store: which groups exist, and on which nodes. Plain data.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,7 +53,7 @@ pub struct Placement {
     pub nodes: Vec<NodeId>,
     /// A replica that is being copied to another node.
     pub moving: Option<ReplicaMove>,
-    /// How far the group is in its life.
+    /// The group's stage.
     pub stage: Stage,
 }
 
@@ -73,7 +73,7 @@ pub struct ReplicaMove {
     pub to: NodeId,
 }
 
-/// The stages of a group's life.
+/// The stages of a group's lifecycle.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
@@ -123,7 +123,7 @@ impl Plan {
             Setting::Replicas(count @ 1..=REPLICAS_MAX) => self.replicas = count,
             Setting::Groups(count @ 0..=GROUPS_MAX) => self.groups_wanted = count,
             Setting::LostAfter(seconds @ 1..) => self.lost_after_s = seconds,
-            Setting::Leave(node) => _ = self.leaving.insert(node.home()),
+            Setting::Leave(node) => _ = self.leaving.insert(node.machine()),
             Setting::Replicas(_) | Setting::Groups(_) | Setting::LostAfter(_) => {
                 return Err(Refusal::OutOfRange);
             }

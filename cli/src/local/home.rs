@@ -55,14 +55,14 @@ struct Identity {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     founders: BTreeSet<u16>,
     /// The shard layout, if the store is sharded.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    divided: Option<Divided>,
+    #[serde(rename = "divided", default, skip_serializing_if = "Option::is_none")]
+    shard_layout: Option<ShardLayout>,
 }
 
 /// The shard layout of a local cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Divided {
+pub(crate) struct ShardLayout {
     /// The number of replica groups.
     pub(crate) groups: u16,
     /// The number of shards.
@@ -146,7 +146,7 @@ impl Home {
                 engine: options.engine.unwrap_or_default(),
                 formed: false,
                 founders: BTreeSet::new(),
-                divided: divided(&options),
+                shard_layout: shard_layout(&options),
             },
         };
         let held = BTreeSet::new();
@@ -173,8 +173,8 @@ impl Home {
     }
 
     /// Returns the shard layout, if the store is sharded.
-    pub(crate) fn divided(&self) -> Option<Divided> {
-        self.identity.divided
+    pub(crate) fn shard_layout(&self) -> Option<ShardLayout> {
+        self.identity.shard_layout
     }
 
     /// Whether `open` created the cluster.
@@ -257,9 +257,9 @@ impl Home {
             |node| peer_directory::read(&RealDisk, &self.data(node).join("members")).ok().flatten();
         let newest = (1..=self.nodes()).filter_map(members).max_by_key(|known| known.changes());
         let announced = |node: u16| -> Option<SocketAddr> {
-            let mut lives = newest.as_ref()?.lives.iter();
-            let (_, life) = lives.find(|(machine, _)| machine.0 == u32::from(node))?;
-            life.address.as_ref()?.peer.parse().ok()
+            let mut generations = newest.as_ref()?.lives.iter();
+            let (_, generation) = generations.find(|(machine, _)| machine.0 == u32::from(node))?;
+            generation.address.as_ref()?.peer.parse().ok()
         };
         let former = |node| PreviousState {
             ports: self.config(node).map(|config| Ports {
@@ -328,7 +328,7 @@ impl Home {
 
     /// Places the groups and the shardmaster round-robin, to balance replicas across nodes.
     fn sharding(&self) -> Option<Sharding> {
-        let Divided { groups, shards } = self.identity.divided?;
+        let ShardLayout { groups, shards } = self.identity.shard_layout?;
         let nodes = self.identity.nodes;
         let place = |turn: u16| {
             let replicas = 0..nodes.min(REPLICAS);
@@ -465,12 +465,13 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
              another --dir"
         )));
     }
-    let differs = divided(options).is_some_and(|divided| {
-        let (groups, shards) = found.divided.map_or((0, 0), |found| (found.groups, found.shards));
-        divided.groups != groups || options.shards.is_some_and(|wanted| wanted != shards)
+    let differs = shard_layout(options).is_some_and(|layout| {
+        let (groups, shards) =
+            found.shard_layout.map_or((0, 0), |found| (found.groups, found.shards));
+        layout.groups != groups || options.shards.is_some_and(|wanted| wanted != shards)
     });
     if differs {
-        let is = match found.divided {
+        let is = match found.shard_layout {
             Some(found) => format!("{} shards and {} groups", found.shards, found.groups),
             None => "no shards".into(),
         };
@@ -483,10 +484,10 @@ fn fits(path: &Path, found: Identity, options: &HomeOptions) -> Result<Identity,
 }
 
 /// Returns the shard layout that the options request, if any.
-fn divided(options: &HomeOptions) -> Option<Divided> {
+fn shard_layout(options: &HomeOptions) -> Option<ShardLayout> {
     let HomeOptions { groups, shards, .. } = *options;
     (groups.is_some() || shards.is_some())
-        .then(|| Divided { groups: groups.unwrap_or(1), shards: shards.unwrap_or(SHARDS) })
+        .then(|| ShardLayout { groups: groups.unwrap_or(1), shards: shards.unwrap_or(SHARDS) })
 }
 
 fn cluster_id() -> Result<String, Failure> {
@@ -630,13 +631,13 @@ mod tests {
     #[test]
     fn local_cluster_spreads_its_groups_and_keeps_them_on_reopening() {
         let dir = tempfile::tempdir().unwrap();
-        let divided = HomeOptions { nodes: Some(5), groups: Some(4), ..options(dir.path()) };
-        let sharding = Home::open(divided.clone()).unwrap().sharding().unwrap();
+        let sharded = HomeOptions { nodes: Some(5), groups: Some(4), ..options(dir.path()) };
+        let sharding = Home::open(sharded.clone()).unwrap().sharding().unwrap();
         let nodes: Vec<&[u32]> = sharding.groups.iter().map(|group| &group.nodes[..]).collect();
         assert_eq!(nodes, [[1, 2, 3], [2, 3, 4], [3, 4, 5], [4, 5, 1]]);
         assert_eq!((sharding.shards, &sharding.shardmaster[..]), (SHARDS, &[1, 2, 3][..]));
         drop(Home::open(options(dir.path())).unwrap());
-        drop(Home::open(divided).unwrap());
+        drop(Home::open(sharded).unwrap());
         for wrong in [(Some(3), None), (Some(4), Some(7)), (None, Some(SHARDS))] {
             let (groups, shards) = wrong;
             let error =

@@ -50,10 +50,10 @@ impl Screen {
     /// Reports that the cluster is starting.
     pub(crate) fn starting(&self, home: &Home) {
         let (dir, nodes, engine) = (home.path(), home.nodes(), home.engine());
-        let divided = home.divided();
+        let layout = home.shard_layout();
         let event = json!({
             "event": "starting", "dir": dir, "nodes": nodes, "engine": engine,
-            "new": home.is_new(), "temporary": home.is_temporary(), "sharding": divided,
+            "new": home.is_new(), "temporary": home.is_temporary(), "sharding": layout,
         });
         let how = match (home.is_temporary(), home.is_new()) {
             (true, _) => "a fresh temporary directory, removed at the end; --dir keeps one",
@@ -62,8 +62,8 @@ impl Screen {
         };
         let dir = dir.display();
         let word = if nodes == 1 { "node" } else { "nodes" };
-        let shards = divided.map_or(String::new(), |divided| {
-            format!(", {} groups for {} shards", divided.groups, divided.shards)
+        let shards = layout.map_or(String::new(), |layout| {
+            format!(", {} groups for {} shards", layout.groups, layout.shards)
         });
         self.tell(event, || {
             format!("starting {nodes} {word} on {engine}{shards} in {dir} ({how})")

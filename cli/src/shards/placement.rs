@@ -1,4 +1,4 @@
-//! Shows what each node of a divided store carries, and follows the moves.
+//! Shows what each node of a sharded store carries, and follows the moves.
 
 use std::{
     io::{self, IsTerminal, Write},

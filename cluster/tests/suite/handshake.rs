@@ -49,9 +49,9 @@ fn handshake_mismatch_error_names_both_values_and_the_fix() {
     names(&refused(&hello("alpha", b, 3)), &["n1 is at", "n3 was meant", "correct the address"]);
     let stranger = refused(&hello("alpha", member(9, 1), 1));
     names(&stranger, &["n9@", "list of peers of n1", "add it"]);
-    let other_life = refused(&hello("alpha", member(2, 0xb2), 1));
+    let other_incarnation = refused(&hello("alpha", member(2, 0xb2), 1));
     let (old, new) = ("00000000000000b1", "00000000000000b2");
-    names(&other_life, &["n2", old, new, "Start it from its old directory"]);
+    names(&other_incarnation, &["n2", old, new, "Start it from its old directory"]);
     let version = Refusal::of_frame(NodeId(1), FrameError::Version(70)).to_string();
     let ours = format!("n1 speaks protocol versions {} to {}", Protocol::OLDEST, Protocol::NEWEST);
     names(&version, &[&ours, "speaks 70", "upgrade"]);

@@ -36,12 +36,12 @@ fn handshake_mismatches_get_specific_refusals_and_the_node_keeps_serving() {
         let (mut a, address) = lonely(|plan| {
             plan.pins.insert(NodeId(2), member(2).incarnation);
         });
-        let other_life = Member { incarnation: Incarnation(0xbad), ..member(2) };
+        let other_incarnation = Member { incarnation: Incarnation(0xbad), ..member(2) };
         for (cluster, from, to, parts) in [
             ("beta", member(2), 1, ["`alpha`", "`beta`"]),
             ("alpha", member(2), 3, ["n1 is at this address", "n3 was meant"]),
             ("alpha", member(9), 1, ["n9@", "not in the list of peers of n1"]),
-            ("alpha", other_life, 1, ["0000000000000200", "0000000000000bad"]),
+            ("alpha", other_incarnation, 1, ["0000000000000200", "0000000000000bad"]),
         ] {
             let mut wire = Wire::connect(address).await;
             wire.hello(cluster, from, to).await;
@@ -320,7 +320,7 @@ fn non_founder_directory_may_send_only_under_its_assigned_id() {
         let mut wire = Wire::connect(address).await;
         wire.hello_of(hello).await;
         assert!(wire.next().await.unwrap().starts_with("Welcome"));
-        let named = actor(2).on(NodeId(2).in_life(1));
+        let named = actor(2).on(NodeId(2).in_generation(1));
         wire.envelope(Envelope { from: named, ..envelope(2, 1, "as n2.1") }).await;
         assert_eq!(a.receive().await, (named, "as n2.1".into()));
         wire.envelope(envelope(2, 1, "as n2")).await;

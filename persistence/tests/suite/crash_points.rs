@@ -30,7 +30,7 @@ struct Owner {
     /// The content of the atomic file, a number too.
     file: u64,
     file_written: u64,
-    life: u64,
+    epoch: u64,
 }
 
 fn hard_record(hard: u64) -> Vec<u8> {
@@ -63,7 +63,7 @@ impl Owner {
     /// A record for the next slot: short, long, of zeros, or a copy of the journal itself.
     fn append(&mut self, disk: &SimDisk, journal: &mut Journal, script: &mut ChaCha8Rng) {
         let slot = self.appended + 1;
-        let mut record = [&b"D"[..], &slot.to_le_bytes(), &self.life.to_le_bytes()].concat();
+        let mut record = [&b"D"[..], &slot.to_le_bytes(), &self.epoch.to_le_bytes()].concat();
         match script.random_range(0..12) {
             0..6 => record.resize(script.random_range(17..120), slot as u8),
             6..8 => record.resize(script.random_range(500..900), !slot as u8),
@@ -164,7 +164,7 @@ impl Owner {
         let file = file.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()));
         assert!(self.file_written <= file && file <= self.file, "the file is {file}");
         (self.file, self.file_written) = (file, file);
-        self.life += 1;
+        self.epoch += 1;
     }
 }
 

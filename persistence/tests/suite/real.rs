@@ -22,12 +22,12 @@ fn journal_round_trips_on_the_real_file_system() {
         let path = dir.path().join("groups/g1/journal");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let mut expected = Vec::new();
-        for life in 0..3_u8 {
+        for epoch in 0..3_u8 {
             let (mut journal, records) = Journal::open(disk.clone(), &path, options).unwrap();
             assert_eq!(records, expected);
             for slot in 0..20 {
-                let record = vec![life * 20 + slot; 40 * usize::from(slot)];
-                journal.append(&record, u64::from(life * 20 + slot)).unwrap();
+                let record = vec![epoch * 20 + slot; 40 * usize::from(slot)];
+                journal.append(&record, u64::from(epoch * 20 + slot)).unwrap();
                 journal.commit(b"").unwrap();
                 expected.push(record);
             }

@@ -92,7 +92,7 @@ fn a_crashed_disk_answers_nothing_until_it_is_restarted() {
     assert_eq!(disk.read(&path("file")), Err(DiskError::Crashed));
     disk.restart();
     assert_eq!(disk.read(&path("file")).unwrap()[..2], *b"xa");
-    assert_eq!(file.write_at(1, b"y"), Err(DiskError::Crashed), "a handle of an earlier life");
+    assert_eq!(file.write_at(1, b"y"), Err(DiskError::Crashed), "a handle of an earlier epoch");
     let again = disk.lock(Path::new("/d")).unwrap();
     drop(lock);
     assert!(disk.lock(Path::new("/d")).is_err(), "an old guard does not open a new lock");

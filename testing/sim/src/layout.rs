@@ -51,11 +51,11 @@ impl Sharding {
 /// The servers that form a store that grows.
 pub(crate) const FOUNDERS: u32 = 3;
 
-/// A store that begins undivided on the first three servers. The others wait until they are added.
+/// A store that begins unsharded on the first three servers. The others wait until they are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Growth {
-    /// The number of shards that it is divided into at first.
+    /// The number of shards that it is sharded into at first.
     pub shards: u16,
 }
 

@@ -47,7 +47,7 @@ struct Snapshot {
 #[derive(Default)]
 struct App {
     /// Identifies the current run of the server. Events from earlier runs are ignored.
-    life: u64,
+    epoch: u64,
     next: Index,
     applied: BTreeMap<Index, Command>,
     saved: Option<Snapshot>,
@@ -160,10 +160,10 @@ impl Logs {
             (self.world.ctx_of(node), JournalSubscribers::default(), vec![]);
         let journal = self.world.journal(&ctx, &owners, &mut aborts);
         let transport: Arc<dyn Transport> = Arc::new(self.world.net.clone());
-        let life = {
+        let epoch = {
             let mut apps = lock(&self.apps);
             let app = apps.servers.entry(node).or_default();
-            app.life += 1;
+            app.epoch += 1;
             app.applied = app.saved.as_ref().map(|saved| saved.applied.clone()).unwrap_or_default();
             let saved = app.saved.as_ref().map_or(Index(0), |saved| saved.position.index);
             app.next = saved.next();
@@ -171,12 +171,12 @@ impl Logs {
             app.offers.clear();
             app.open.clear();
             app.barriers.clear();
-            app.life
+            app.epoch
         };
         let senders = Arc::new(Mutex::new(None::<EngineInboxes>));
         let (apps, fetch, to) = (self.apps.clone(), self.fetch.clone(), senders.clone());
         let events = Sender::from_fn(move |from: Name, event| {
-            let requests = lock(&apps).on_event(node, life, event);
+            let requests = lock(&apps).on_event(node, epoch, event);
             let to = lock(&to).clone();
             if let Some(to) = to {
                 requests.into_iter().for_each(|request| to.ask(from, request));
@@ -202,7 +202,7 @@ impl Logs {
     pub fn kill(&self, node: NodeId) {
         let gone = self.running.borrow_mut().remove(&node);
         let Some(gone) = gone else { panic!("{node} does not run") };
-        lock(&self.apps).servers.entry(node).or_default().life += 1;
+        lock(&self.apps).servers.entry(node).or_default().epoch += 1;
         self.world.end(node, &gone.aborts);
     }
 
@@ -464,13 +464,13 @@ impl Logs {
         loop {
             self.fetch.notified().await;
             let asked = std::mem::take(&mut lock(&self.apps).behind);
-            for (node, life, from) in asked {
+            for (node, epoch, from) in asked {
                 self.world.sleep_ms(self.world.below(10)).await;
                 let reached = self.is_connected(node) && self.is_connected(from);
                 if !(reached && self.runs(from)) {
                     continue;
                 }
-                let requests = lock(&self.apps).install(node, life, from);
+                let requests = lock(&self.apps).install(node, epoch, from);
                 if let Some(server) = self.running.borrow().get(&node) {
                     for request in requests {
                         server.engine.log.send(self.outside(node), request);
@@ -493,9 +493,9 @@ impl Apps {
     }
 
     /// Handles an engine event and returns the requests to send back.
-    fn on_event(&mut self, node: NodeId, life: u64, event: Event) -> Vec<Request> {
+    fn on_event(&mut self, node: NodeId, epoch: u64, event: Event) -> Vec<Request> {
         let app = self.servers.entry(node).or_default();
-        if app.life != life {
+        if app.epoch != epoch {
             return vec![];
         }
         match event {
@@ -519,7 +519,7 @@ impl Apps {
             }
             Event::SubscribeAgain => self.subscription(node),
             Event::Behind { ask, .. } => {
-                self.behind.push((node, life, ask));
+                self.behind.push((node, epoch, ask));
                 vec![]
             }
             Event::Barrier { id, from } => {
@@ -580,13 +580,13 @@ impl Apps {
         vec![Request::Forget { saved, below }]
     }
 
-    fn install(&mut self, node: NodeId, life: u64, from: NodeId) -> Vec<Request> {
+    fn install(&mut self, node: NodeId, epoch: u64, from: NodeId) -> Vec<Request> {
         let snapshot = self.servers.get(&from).and_then(|app| app.saved.clone());
         let app = self.servers.entry(node).or_default();
         let Some(snapshot) = snapshot.filter(|saved| saved.position.index >= app.next) else {
             return vec![];
         };
-        if app.life != life {
+        if app.epoch != epoch {
             return vec![];
         }
         app.installed += 1;

@@ -170,10 +170,10 @@ impl Net {
         while state.heap.peek().is_some_and(|Reverse(first)| first.at <= now) {
             let Reverse(InFlight { envelope, .. }) = state.heap.pop()?;
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
-                let server = |name: Name| state.servers.contains(&name.node.home());
+                let server = |name: Name| state.servers.contains(&name.node.machine());
                 if envelope.class == Class::Request && server(envelope.from) && server(envelope.to)
                 {
-                    *state.received.entry(envelope.to.node.home()).or_default() += 1;
+                    *state.received.entry(envelope.to.node.machine()).or_default() += 1;
                 }
                 if envelope.class == Class::Answer {
                     state.bytes += envelope.body.len() as u64;
@@ -191,12 +191,12 @@ impl Net {
     }
 
     pub(crate) fn unplug(&self, node: NodeId) {
-        self.state().inboxes.retain(|name, _| name.node.home() != node);
+        self.state().inboxes.retain(|name, _| name.node.machine() != node);
     }
 
     /// Disconnects the actors of one replica.
     pub(crate) fn unplug_group(&self, node: NodeId, group: GroupId) {
-        self.state().inboxes.retain(|name, _| (name.node.home(), name.group) != (node, group));
+        self.state().inboxes.retain(|name, _| (name.node.machine(), name.group) != (node, group));
     }
 
     /// The labs' unreliable servers: requests to them and their answers are lost now and then.
@@ -272,7 +272,7 @@ impl Net {
         let mut state = self.state();
         // Envelopes in flight are lost with their connection.
         state.heap.retain(|Reverse(InFlight { envelope, .. })| {
-            !links.contains(&(envelope.from.node.home(), envelope.to.node.home()))
+            !links.contains(&(envelope.from.node.machine(), envelope.to.node.machine()))
         });
         state.refused = links;
     }
@@ -342,7 +342,7 @@ impl Net {
 
 impl State {
     fn lost(&mut self, envelope: &Envelope) -> bool {
-        let (from, to) = (envelope.from.node.home(), envelope.to.node.home());
+        let (from, to) = (envelope.from.node.machine(), envelope.to.node.machine());
         let between_servers = self.servers.contains(&from) && self.servers.contains(&to);
         let spoken = self.protocols.get(&to).copied().unwrap_or(Protocol::OLDEST);
         if self.servers.contains(&to) && envelope.protocol > spoken {
@@ -382,7 +382,9 @@ impl State {
         let (at_least, at_most) = self.delay;
         let mut delay = self.rng.within(at_least, at_most);
         let class = envelope.class;
-        if let Some(longer) = self.slow.get(&(envelope.from.node.home(), envelope.to.node.home())) {
+        if let Some(longer) =
+            self.slow.get(&(envelope.from.node.machine(), envelope.to.node.machine()))
+        {
             delay += *longer;
         }
         if self.is_lossy && class == Class::Request {
@@ -398,7 +400,7 @@ impl State {
     /// The latency with limited bandwidth. A link carries envelopes one at a time and in order,
     /// except for urgent ones.
     fn transfer(&mut self, envelope: &Envelope, delay: Duration) -> Duration {
-        let link = (envelope.from.node.home(), envelope.to.node.home());
+        let link = (envelope.from.node.machine(), envelope.to.node.machine());
         let Some(bytes_per_ms) = self.bytes_per_ms.filter(|_| link.0 != link.1) else {
             return delay;
         };

@@ -274,18 +274,18 @@ impl Recorded {
 
     /// Puts a value with a time to live. Records the expiry as a Delete with an unknown outcome,
     /// invoked at the earliest possible expiry time.
-    pub async fn put_for(&self, key: &str, value: &str, lives: Duration) {
-        let lives_ms = lives.as_millis().to_string();
-        let args = [b"set", key.as_bytes(), value.as_bytes(), b"px", lives_ms.as_bytes()];
-        self.ask_to_put_for(key, value, lives, &args).await;
+    pub async fn put_for(&self, key: &str, value: &str, ttl: Duration) {
+        let ttl_ms = ttl.as_millis().to_string();
+        let args = [b"set", key.as_bytes(), value.as_bytes(), b"px", ttl_ms.as_bytes()];
+        self.ask_to_put_for(key, value, ttl, &args).await;
     }
 
     /// Like `put_for`, for a field of a hash derived from the key. Then reads the field.
-    pub async fn put_field_for(&self, key: &str, value: &str, lives: Duration) {
-        let (key, lives_ms) = (format!("{key}:hash"), lives.as_millis().to_string());
-        let [hash, text, ms] = [&key[..], value, &lives_ms].map(str::as_bytes);
+    pub async fn put_field_for(&self, key: &str, value: &str, ttl: Duration) {
+        let (key, ttl_ms) = (format!("{key}:hash"), ttl.as_millis().to_string());
+        let [hash, text, ms] = [&key[..], value, &ttl_ms].map(str::as_bytes);
         let args = [b"eval", PUT_FIELD_FOR, b"1", hash, text, ms];
-        self.ask_to_put_for(&key, value, lives, &args).await;
+        self.ask_to_put_for(&key, value, ttl, &args).await;
         let op = self.record.invoke(self.name, &key, &Input::Get);
         let output = match self.client.redis(&[b"hget", hash, b"field"], ANY_TIME).await {
             Some(Value::Bulk(value)) => Output::Value { value: value[..].into(), version: None },
@@ -296,13 +296,13 @@ impl Recorded {
         self.record.returned(self.name, op, &output);
     }
 
-    async fn ask_to_put_for(&self, key: &str, value: &str, lives: Duration, args: &[&[u8]]) {
+    async fn ask_to_put_for(&self, key: &str, value: &str, ttl: Duration, args: &[&[u8]]) {
         let input = Input::Put { value: value.as_bytes().into() };
         let op = self.record.invoke(self.name, key, &input);
         let (record, gone) = (self.record.clone(), key.to_string());
         // The value expires even if the client dies before the reply.
         let goes = self.record.world.spawn(async move {
-            tokio::time::sleep(lives).await;
+            tokio::time::sleep(ttl).await;
             record.state.borrow_mut().clients += 1;
             let name = record.state.borrow().clients;
             record.invoke(name, &gone, &Input::Delete);

@@ -124,7 +124,7 @@ impl World {
                 let known = hosted.and_then(|hosted| hosted.replicas.members().remove(&group));
                 known.is_some_and(|(_, known)| known.voters == now.voters && !known.is_joint())
             };
-            let mut voters = now.voters.iter().map(|voter| voter.home());
+            let mut voters = now.voters.iter().map(|voter| voter.machine());
             !now.is_joint() && voters.all(|node| self.is_intact(node, group) && confirms(node))
         };
         let has_recovered = self.trace.members().into_iter().all(is_whole);

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_migrator::PIECE_BYTES;
+use quorate_migrator::CHUNK_BYTES;
 use quorate_node::config::Engine;
 use quorate_persistence::{Head, STEP_BYTES, SimDisk, read_atomic};
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
@@ -66,7 +66,7 @@ pub struct Options {
     pub piece_bytes: u32,
     /// The sharding of the store, if any.
     pub sharding: Option<Sharding>,
-    /// Set if the store is divided while it runs.
+    /// Set if the store is sharded while it runs.
     pub growth: Option<Growth>,
 }
 
@@ -87,7 +87,7 @@ impl Options {
             // The states here are small.
             inline_bytes_max: 1024,
             image_bytes_max: 512,
-            piece_bytes: PIECE_BYTES,
+            piece_bytes: CHUNK_BYTES,
             sharding: None,
             growth: None,
         }

@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// Shards the store. Every group, including the shardmaster, has a replica on every node.
-    pub fn divided(mut self, groups: u32, shards: u16) -> Cluster {
+    pub fn sharded(mut self, groups: u32, shards: u16) -> Cluster {
         let nodes: Vec<u32> = (1..=self.configs.len() as u32).collect();
         let spec = |group: u32| {
             let mut nodes = nodes.clone();

@@ -61,7 +61,7 @@ impl Shape {
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
-    is_divided: AtomicBool,
+    is_sharded: AtomicBool,
     changes: AtomicU32,
 }
 
@@ -87,7 +87,7 @@ impl Growth {
         let thread = Some(thread::spawn(move || _ = operator.run(shape)));
         let growth = Growth { shared, thread };
         growth.wait(|| match shape {
-            Shape::Growing => growth.shared.is_divided.load(SeqCst),
+            Shape::Growing => growth.shared.is_sharded.load(SeqCst),
             _ => growth.changes() > 0,
         });
         growth
@@ -159,7 +159,7 @@ impl Operator {
     fn settle(&mut self, nodes: usize, groups: usize) -> Option<()> {
         self.poll(&format!("{nodes} nodes settle"), |operator| {
             let now = operator.progress()?;
-            operator.shared.is_divided.store(true, SeqCst);
+            operator.shared.is_sharded.store(true, SeqCst);
             let serving = now.groups.iter().filter(|group| group.shards > 0).count();
             (now.settled && now.nodes.len() == nodes && serving == groups).then_some(())
         })?;

@@ -1,4 +1,4 @@
-// Looks at the groups of a divided store, and resumes its moves by keyboard.
+// Looks at the groups of a sharded store, and resumes its moves by keyboard.
 
 import assert from "node:assert/strict";
 

@@ -12,8 +12,8 @@ fn of(voters: &[u32]) -> Configuration {
     Configuration::of(voters.iter().copied().map(NodeId))
 }
 
-fn value(life: u64, voters: &[u32]) -> Value {
-    Some(configuration_proposal(NodeId(1), life, &of(voters)))
+fn value(epoch: u64, voters: &[u32]) -> Value {
+    Some(configuration_proposal(NodeId(1), epoch, &of(voters)))
 }
 
 fn through(membership: &mut Membership, slot: u64) {
@@ -115,7 +115,7 @@ fn replaced_and_removed_generations_count_as_former_members() {
     let member = Member { node: NodeId(3), incarnation: Incarnation(7) };
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member)).unwrap();
     assert!(is_former(&replaced, NodeId(3)));
-    assert!(!is_former(&replaced, NodeId(3).in_life(1)));
-    assert!(!is_former(&replaced, NodeId(3).in_life(2)), "not heard of yet");
+    assert!(!is_former(&replaced, NodeId(3).in_generation(1)));
+    assert!(!is_former(&replaced, NodeId(3).in_generation(2)), "not heard of yet");
     assert!(is_former(&replaced, NodeId(9)), "removed: generation 0 belongs to the founders");
 }

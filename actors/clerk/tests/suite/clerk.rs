@@ -270,7 +270,7 @@ fn restarted_clerk_ignores_replies_to_its_previous_client_id() {
         assert_ne!(present.request.client_id, former.request.client_id);
         scene.answer(&former, Answer::Done(stored(1)));
         scene.after(1).await;
-        assert!(scene.reported().is_empty(), "that was for the former life");
+        assert!(scene.reported().is_empty(), "that was for the former epoch");
         scene.answer(&present, Answer::Done(stored(2)));
         scene.after(1).await;
         assert_eq!(scene.reported(), [(2, Outcome::Done(stored(2)))]);

@@ -1,4 +1,4 @@
-//! The clerk in a divided store. Each part of an operation goes to its shard's group and keeps its
+//! The clerk in a sharded store. Each part of an operation goes to its shard's group and keeps its
 //! serial. Writes keep their order.
 
 use std::{

@@ -103,7 +103,7 @@ impl Exchange {
 
 impl Inbox for Exchange {
     fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
-        let node = from.node.home();
+        let node = from.node.machine();
         // A query that finds no room, or a reply that nobody awaits, counts as lost.
         match decode(body).map_err(|error| DecodeError(error.to_string()))? {
             Message::Query { id, json } => _ = self.queries.try_send((node, id, json)),

@@ -51,7 +51,11 @@ pub(super) type Id = (NodeId, u64);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Step {
     /// Capture a group.
-    Open { group: u32, cut: Option<u64> },
+    Open {
+        group: u32,
+        #[serde(rename = "cut")]
+        snapshot_id: Option<u64>,
+    },
     /// Return the [`Part`] with this number. The first has number 1.
     Read(u64),
     /// Free the capture.
@@ -108,9 +112,9 @@ impl Sources {
 pub(super) async fn answer(state: &SharedState, id: Id, step: Step) -> Result<Part, QueryError> {
     let sources = &state.inspector.relayed;
     match step {
-        Step::Open { group, cut } => {
+        Step::Open { group, snapshot_id } => {
             let (of, me) = (&state.sources, Name::of_node(state.sources.node.id(), Role::Outside));
-            let body = state.backups.open(&of.backup, (group, cut), &of.version, me).await;
+            let body = state.backups.open(&of.backup, (group, snapshot_id), &of.version, me).await;
             let body = body.map_err(QueryError::Backup)?;
             let source = Source {
                 body,
@@ -141,11 +145,11 @@ pub(crate) async fn relay(
     state: &SharedState,
     source: NodeId,
     group: u32,
-    cut: Option<u64>,
+    snapshot_id: Option<u64>,
 ) -> Answer {
     let id = (state.sources.node.id(), state.sources.exchange.next_id());
     let relay = Relay { state: state.clone(), source, id };
-    relay.ask(Step::Open { group, cut }, CAPTURE_TIMEOUT + PART_TIMEOUT).await.map_err(
+    relay.ask(Step::Open { group, snapshot_id }, CAPTURE_TIMEOUT + PART_TIMEOUT).await.map_err(
         |failure| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{source} {failure}")),
     )?;
     let (parts, body) = mpsc::channel(1);

@@ -153,7 +153,7 @@ async fn mailboxes(request: HttpRequest, state: SharedState) -> Answer {
     let given = Parameters::of(&request, &["node", "actor", "last"])?;
     let (actor, last) = (given.actor()?, given.number("last", 64)?.unwrap_or(8));
     let only = match actor {
-        Some(actor) => Some(member(actor.node.home(), &state)?),
+        Some(actor) => Some(member(actor.node.machine(), &state)?),
         None => given.node("node", &state)?,
     };
     gather::<Mailboxes>(&state, only, Query::Mailboxes { actor, last }, |_| {}).await
@@ -216,7 +216,7 @@ fn targets(request: &HttpRequest, state: &SharedState) -> Result<Vec<(NodeId, Fa
     let node = |name| given.node(name, state)?.ok_or_else(|| missing(&format!("{name}=2")));
     let of_actor = |fault: &dyn Fn(Name) -> Fault| {
         let actor = given.actor()?.ok_or_else(|| missing("actor=n2/g1/rsm"))?;
-        Ok(vec![(member(actor.node.home(), state)?, fault(actor))])
+        Ok(vec![(member(actor.node.machine(), state)?, fault(actor))])
     };
     let of_link = |fault: fn(NodeId) -> Fault| match (node("node")?, node("to")?) {
         (one, other) if one == other => Err(bad("a link has two different ends".into())),

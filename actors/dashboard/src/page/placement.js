@@ -1,4 +1,4 @@
-// The groups of a divided store, and what moves between its nodes.
+// The groups of a sharded store, and what moves between its nodes.
 
 import { ask, byId, html, setText } from "./dom.js";
 import { age, bytes, count } from "./words.js";
@@ -39,7 +39,7 @@ function share({ group, shards }) {
 function show(placement) {
   shown = placement;
   byId("placement").hidden = !placement;
-  byId("undivided").hidden = Boolean(placement);
+  byId("unsharded").hidden = Boolean(placement);
   if (!placement) return;
   setText(byId("moving"), summary(placement));
   setText(byId("pause"), placement.paused ? "Resume" : "Pause");

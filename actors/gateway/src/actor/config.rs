@@ -27,7 +27,7 @@ pub struct Config {
     pub redirect: Redirect,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Whether the store was divided after it began.
+    /// Whether the store was sharded after it began.
     pub is_divided: bool,
     /// Maximum number of concurrent connections.
     pub clients_max: usize,

@@ -140,7 +140,7 @@ impl RefreshState {
         self.asked += 1;
         self.under_way.insert(self.asked, now);
         let args = ["acl", "list"].map(Bytes::from).into();
-        let slots = match node.is_divided() {
+        let slots = match node.is_sharded() {
             true => {
                 vec![node.topology.slot_of_users(self.turn).map_or((0, 0), |slot| (slot, slot))]
             }

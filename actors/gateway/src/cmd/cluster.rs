@@ -115,7 +115,7 @@ fn info(call: &mut Call<'_>) -> ParseResult {
     let ok = ok.min(assigned.saturating_sub(call.node.topology.slots_without_majority()));
     let state = if ok == HASH_SLOT_COUNT { "ok" } else { "fail" };
     let configuration = call.node.topology.configuration();
-    let groups = if call.node.is_divided() { configuration.groups.len() } else { 1 };
+    let groups = if call.node.is_sharded() { configuration.groups.len() } else { 1 };
     let fields = [
         ("cluster_state", state.into()),
         ("cluster_slots_assigned", assigned.to_string()),

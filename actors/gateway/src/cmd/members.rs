@@ -159,7 +159,7 @@ pub(crate) fn managed(managed: MembershipOutcome) -> Value {
         MembershipOutcome::Placement(json) => Value::bulk(json),
         MembershipOutcome::NoPlacement => Value::Null,
         MembershipOutcome::Joined(node, settings) => {
-            Value::Array(vec![Value::Integer(node.home().0.into()), Value::bulk(settings)])
+            Value::Array(vec![Value::Integer(node.machine().0.into()), Value::bulk(settings)])
         }
         MembershipOutcome::Refused(why) => Value::error(format!("ERR {why}; nothing was changed")),
         MembershipOutcome::NoQuorum => error::fixed(
@@ -175,11 +175,11 @@ pub(crate) fn managed(managed: MembershipOutcome) -> Value {
 /// Describes a group: its number, its leader (0: unknown), the answering node and its applied index. Each member has
 /// its number, generation, role, peer and client address, and whether it answers.
 fn describe(group: &GroupMembers) -> Value {
-    let number = |node: NodeId| Value::Integer(node.home().0.into());
+    let number = |node: NodeId| Value::Integer(node.machine().0.into());
     let member = |member: &MemberView| {
         Value::Array(vec![
             number(member.node),
-            Value::Integer(member.node.life().into()),
+            Value::Integer(member.node.generation().into()),
             Value::bulk(member.role),
             Value::bulk(member.peer.clone()),
             Value::bulk(member.client.clone()),

@@ -51,7 +51,7 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResu
 
 /// Builds a shardmaster call. Fails if the store is not sharded.
 fn administer(call: &Call<'_>, command: impl FnOnce() -> Result<Command, Value>) -> ParseResult {
-    if !call.node.is_divided() {
+    if !call.node.is_sharded() {
         return Err(error::fixed("ERR this cluster is not divided into shards"));
     }
     Ok(Action::Administer(command()?))

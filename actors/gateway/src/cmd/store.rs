@@ -33,7 +33,7 @@ fn spec_of(command: &StoreCommand) -> Spec {
 /// each leader covers the slots that it leads, and clients combine the results. A node that leads
 /// no slots covers all of them.
 pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
-    if !node.is_divided() {
+    if !node.is_sharded() {
         return vec![];
     }
     let runs = node.topology.map().runs(|row| row.first == 0 && row.leads).into_iter();
@@ -71,7 +71,7 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let is_whole = command.is_some_and(|command| command.keys.first == 0);
     // All groups share this data, so any group can answer.
     let is_alike = command.is_some_and(|command| is_read && command.group == "scripting");
-    let mut slots = match (is_whole, is_alike && call.node.is_divided()) {
+    let mut slots = match (is_whole, is_alike && call.node.is_sharded()) {
         (true, false) => own_slots(call.node),
         (true, true) => vec![(0, 0)],
         (false, _) => vec![],

@@ -24,7 +24,7 @@ pub struct ReplicaSummary {
     removed_keys: BTreeMap<GroupId, (u64, u64)>,
     /// The keys of each local replica, by database.
     local_keys: BTreeMap<GroupId, Vec<Keys>>,
-    /// The keys that each group of a divided store has reported, by database.
+    /// The keys that each group of a sharded store has reported, by database.
     reported_keys: BTreeMap<GroupId, Vec<Keys>>,
     /// The replicas' log and snapshot statistics.
     persistence: Persistence,
@@ -90,7 +90,7 @@ impl ReplicaSummary {
         self.levels = groups.iter().map(|(id, group)| (*id, group.feature_level)).collect();
     }
 
-    /// Records the keys that each group of a divided store serves, by database.
+    /// Records the keys that each group of a sharded store serves, by database.
     pub fn on_counted(&mut self, keys: BTreeMap<GroupId, Vec<Keys>>) {
         self.reported_keys = keys;
     }

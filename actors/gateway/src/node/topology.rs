@@ -40,8 +40,8 @@ pub struct Topology {
     peers: Vec<Member>,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Whether the store was divided before this node started.
-    was_divided: bool,
+    /// Whether the store was sharded before this node started.
+    was_sharded: bool,
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
     /// The known leaders of the groups with a local replica.
@@ -69,9 +69,15 @@ impl Topology {
     }
 
     /// Notes that the store has shards, although no group is configured.
-    pub fn on_divided(&mut self) {
-        self.was_divided = true;
+    pub fn on_sharded(&mut self) {
+        self.was_sharded = true;
         self.remap();
+    }
+
+    /// The former name of [`Self::on_sharded`].
+    #[deprecated(note = "use `on_sharded`")]
+    pub fn on_divided(&mut self) {
+        self.on_sharded();
     }
 
     /// Sets the leaders of the local groups. An unreachable leader is ignored as stale.
@@ -87,7 +93,7 @@ impl Topology {
     pub(super) fn note_led(&mut self, now_us: u64) {
         self.led.retain(|_, at_us| now_us < *at_us + HANDOVER_US);
         // Only a sharded store hands slots over while all its nodes run.
-        if self.is_divided() {
+        if self.is_sharded() {
             let own = self.map.ranges().iter().filter(|one| one.row.first == 0 && one.row.leads);
             self.led.extend(own.map(|one| ((*one.slots.start(), *one.slots.end()), now_us)));
         }
@@ -154,7 +160,7 @@ impl Topology {
     pub fn remap(&mut self) {
         self.own.alive = true;
         let nodes: Vec<(NodeId, bool)> = self.members().map(|m| (m.node, m.alive)).collect();
-        let configuration = self.is_divided().then_some(&*self.configuration);
+        let configuration = self.is_sharded().then_some(&*self.configuration);
         let is_credible = |(group, node): &(GroupId, NodeId)| {
             self.is_elsewhere(*group) && self.configuration.groups[group].contains(node)
         };
@@ -209,9 +215,15 @@ impl Topology {
         place.checked_sub(1).and_then(|peer| self.peers.get(peer)).unwrap_or(&self.own)
     }
 
-    /// Whether the store is divided into shards.
+    /// Whether the store is sharded.
+    pub fn is_sharded(&self) -> bool {
+        !self.groups.is_empty() || self.was_sharded || self.configuration.number > 0
+    }
+
+    /// The former name of [`Self::is_sharded`].
+    #[deprecated(note = "use `is_sharded`")]
     pub fn is_divided(&self) -> bool {
-        !self.groups.is_empty() || self.was_divided || self.configuration.number > 0
+        self.is_sharded()
     }
 
     /// The master reported to Sentinel clients: the leader of the first hash slot. Any node would
@@ -290,7 +302,7 @@ impl Topology {
     /// The group that serves a hash slot, as far as is known.
     pub(super) fn group_of(&self, slot: HashSlot) -> Option<GroupId> {
         match self.configuration.shards() {
-            _ if !self.is_divided() => Some(GroupId(1)),
+            _ if !self.is_sharded() => Some(GroupId(1)),
             0 => None,
             shards => self.configuration.owner(ShardId::of_slot(slot.number(), shards)),
         }

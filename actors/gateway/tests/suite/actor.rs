@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::common::{divided, request, status, words_of};
+use crate::common::{request, sharded, status, words_of};
 use quorate_clerk::{Message as ToClerk, Outcome, Outcomes};
 use quorate_gateway::{Config, Counts, Gateway, Message, Publication, Redirect, Topology, Usage};
 use quorate_kvserver::{Changes, Database, KeyEvent, Machine, Op, Reply, Value};
@@ -162,7 +162,7 @@ impl Scene {
     }
 }
 
-/// Runs a test on node 1 of `divided` with two shards. Every status poll reports `leaders`.
+/// Runs a test on node 1 of `sharded` with two shards. Every status poll reports `leaders`.
 pub(crate) fn scene(leaders: &'static [(u32, u32)], test: impl AsyncFnOnce(Scene)) {
     encrypted_scene(leaders, None, test);
 }
@@ -194,7 +194,7 @@ fn encrypted_scene(
         let gateway = pending.mailbox();
         let listen = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listen.local_addr().unwrap();
-        let mut info = divided();
+        let mut info = sharded();
         let groups = info.topology.groups().clone();
         info.topology = Topology::new(info.topology.own().clone(), info.topology.peers().to_vec());
         let (looker, others) = (gateway.clone(), gateway.clone());

@@ -1,7 +1,7 @@
 //! CLUSTER, redirections and SHARDS, byte for byte. A line feed in an expected answer stands for
 //! `\r\n`. Key `a` is in hash slot 15495, `b` in 3300, `foo` in 12182.
 
-use crate::common::{Server, connection, divided, node, output, request, status, words_of};
+use crate::common::{Server, connection, node, output, request, sharded, status, words_of};
 use quorate_clerk::{Outcome, Refusal};
 use quorate_gateway::{NodeInfo, Redirect, Seq, Submission, Work};
 use quorate_kvserver::{Reply, Value};
@@ -70,7 +70,7 @@ fn cluster_subcommands_describe_an_unsharded_store() {
 #[test]
 fn cluster_subcommands_describe_a_sharded_store() {
     const ID: &str = "$40\n000000000000000000000000000000000000000";
-    let mut server = Server::divided(4);
+    let mut server = Server::sharded(4);
     let info = server.command("CLUSTER INFO");
     for field in ["state:ok", "slots_ok:16384", "known_nodes:4", "size:1", "current_epoch:1"] {
         assert!(info.contains(&format!("cluster_{field}\\r\\n")), "{info}");
@@ -125,7 +125,7 @@ fn cluster_subcommands_describe_a_sharded_store() {
 /// Cluster clients query all leaders and combine the results.
 #[test]
 fn keyspace_commands_cover_only_the_led_groups_in_redirect_mode() {
-    let mut server = Server::divided(4);
+    let mut server = Server::sharded(4);
     server.transcript(&[("SHARDS JOIN g2 g3", ":2\n"), ("SHARDS MOVE s0 g3", ":3\n")]);
     server.configure();
     // This node leads slots 4096 to 8191. `c` and `g` are in 7365 and 7233, `b` in 3300.
@@ -156,7 +156,7 @@ fn keyspace_commands_cover_only_the_led_groups_in_redirect_mode() {
 
 #[test]
 fn unowned_slots_stay_in_the_slot_map_and_fail_the_cluster_state() {
-    let mut server = Server::divided(2);
+    let mut server = Server::sharded(2);
     server.transcript(&[("SHARDS LEAVE 1 eventhelast", ":2\n")]);
     server.configure();
     let info = server.command("CLUSTER INFO");
@@ -273,7 +273,7 @@ fn replicas_answer_reads_after_readonly() {
     assert!(server.command("CLIENT INFO").contains(" flags=N "));
 
     // g2 has no replica here; the leader of g1 is another node.
-    let mut server = redirecting(divided());
+    let mut server = redirecting(sharded());
     server.administer(Command::Form { shards: 2 });
     server.transcript(&[("SHARDS JOIN 1 2", ":1\n"), ("READONLY", "+OK\n")]);
     server.configure();
@@ -287,7 +287,7 @@ fn replicas_answer_reads_after_readonly() {
 /// The successor may still redirect to this node, and a client gives up after a few redirects.
 #[test]
 fn former_leader_serves_its_slots_for_two_seconds() {
-    let mut server = redirecting(divided());
+    let mut server = redirecting(sharded());
     server.administer(Command::Form { shards: 2 });
     server.transcript(&[("SHARDS JOIN g1 g2", ":1\n")]);
     server.configure();
@@ -301,7 +301,7 @@ fn former_leader_serves_its_slots_for_two_seconds() {
 /// GATEWAY-1: redirects keep their position among delayed replies.
 #[test]
 fn redirects_keep_their_position_in_the_pipeline() {
-    let mut server = redirecting(divided());
+    let mut server = redirecting(sharded());
     server.administer(Command::Form { shards: 2 });
     server.transcript(&[("SHARDS JOIN g1 g2", ":1\n")]);
     server.configure();
@@ -346,7 +346,7 @@ fn redirects_keep_their_position_in_the_pipeline() {
 #[test]
 fn shards_subcommands_change_and_report_the_configuration() {
     const ROOM: &str = "-ERR wrong number of arguments for";
-    let mut server = Server::divided(8);
+    let mut server = Server::sharded(8);
     server.transcript(&[
         ("SHARDS", &format!("{ROOM} 'shards' command\n")),
         ("SHARDS FOO", "-ERR unknown subcommand 'FOO'. Try SHARDS HELP.\n"),
@@ -426,7 +426,7 @@ fn each_shardmaster_outcome_maps_to_its_reply() {
         ),
         (Outcome::Refused(Refusal::Busy), format!("-TRYAGAIN too many operations under way{not}")),
     ] {
-        let mut server = Server::divided(2);
+        let mut server = Server::sharded(2);
         server.connection.feed(&request(&["SHARDS", "MOVE", "0", "1"]));
         let [Submission { seq, .. }] = server.connection.advance(&server.node)[..] else {
             panic!("one call")
@@ -435,7 +435,7 @@ fn each_shardmaster_outcome_maps_to_its_reply() {
         assert_eq!(output(&mut server.connection), format!("{answer}\r\n").into_bytes());
     }
     // After a clerk restart, a query is refused and a change has an unknown outcome.
-    let mut server = Server::divided(2);
+    let mut server = Server::sharded(2);
     for words in [&["SHARDS", "QUERY"][..], &["SHARDS", "MOVE", "0", "1"]] {
         server.connection.feed(&request(words));
     }

@@ -9,9 +9,9 @@ use quorate_protocol::{GroupId, NodeId};
 use crate::{
     actor::scene,
     common::{
-        Server, divided, node,
+        Server, node,
         redis::{Ours, Redis},
-        request, status,
+        request, sharded, status,
     },
 };
 
@@ -27,7 +27,7 @@ fn node_reports_cluster_mode_only_if_it_redirects_clients() {
     for (redirect, mode, enabled, word) in
         [(Redirect::Never, "standalone", "0", "no"), (Redirect::Always, "cluster", "1", "yes")]
     {
-        for node in [node(), divided()] {
+        for node in [node(), sharded()] {
             let mut server = Server::of(NodeInfo { redirect, ..node });
             assert_eq!(fields(&mut server, "server")["redis_mode"], mode);
             assert_eq!(fields(&mut server, "cluster")["cluster_enabled"], enabled);
@@ -62,7 +62,7 @@ fn info_keyspace_covers_all_groups_except_on_a_redirecting_leader() {
     for (redirect, leader, count) in
         [(Redirect::Never, 1, 35), (Redirect::Always, 1, 5), (Redirect::Always, 2, 35)]
     {
-        let mut server = Server::divided(4);
+        let mut server = Server::sharded(4);
         server.node.redirect = redirect;
         server.node.on_status(&status(&[(1, leader)]));
         let keys = |(group, count)| (GroupId(group), vec![Keys { count, expires: 0 }]);
@@ -111,7 +111,7 @@ fn connected_slaves_counts_reachable_replicas_of_the_same_group() {
     server.node.on_peer(NodeId(3), false);
     assert_eq!(replicas(&mut server), "1");
     // Two of the other three nodes share this node's group.
-    let mut server = Server::divided(4);
+    let mut server = Server::sharded(4);
     assert_eq!(replicas(&mut server), "2");
 }
 

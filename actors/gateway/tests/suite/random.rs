@@ -22,12 +22,12 @@ impl Server for Redis {
     }
 }
 
-/// A store, and for a divided one the size above which values count as large.
+/// A store, and for a sharded one the size above which values count as large.
 struct Store(Ours, Option<u64>);
 
 impl Server for Store {
     fn reset(&mut self) {
-        self.0 = self.1.map_or_else(Ours::new, Ours::divided);
+        self.0 = self.1.map_or_else(Ours::new, Ours::sharded);
     }
 
     fn ask(&mut self, _: usize, requests: &[u8], _: usize) -> Vec<Value> {

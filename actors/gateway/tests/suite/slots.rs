@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::common::{Server, divided, groups, member, status};
+use crate::common::{Server, groups, member, sharded, status};
 use quorate_gateway::resp::{Value, client::AnswerDecoder};
 use quorate_gateway::{ClusterStatus, GroupSummary, NodeInfo, SlotRange};
 use quorate_protocol::{GroupId, NodeId};
@@ -12,14 +12,14 @@ use rand_chacha::ChaCha8Rng;
 
 const SLOTS: u16 = 16_384;
 
-/// Builds a configuration from shard owners, with the groups of `divided`.
+/// Builds a configuration from shard owners, with the groups of `sharded`.
 fn configuration(number: u64, owners: &[u32]) -> Arc<Configuration> {
     let owners = owners.iter().map(|group| GroupId(*group)).collect();
     Arc::new(Configuration {
         splits: 0,
         number,
         owners,
-        groups: divided().topology.groups().clone(),
+        groups: sharded().topology.groups().clone(),
     })
 }
 
@@ -46,9 +46,9 @@ fn unsharded_store_maps_all_slots_to_one_group_on_all_nodes() {
     assert!(!node.topology.map().row(16383).reachable);
     node.on_status(&status(&[(1, 1)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, true, vec![])]);
-    assert!(!node.is_divided());
+    assert!(!node.is_sharded());
     node.on_configured(configuration(5, &[2, 3]));
-    assert!(node.is_divided(), "the first configuration divides the store");
+    assert!(node.is_sharded(), "the first configuration divides the store");
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn reconnected_leader_is_not_trusted_until_the_next_status() {
 
 #[test]
 fn each_slot_maps_to_the_leader_of_its_group() {
-    let mut node = divided();
+    let mut node = sharded();
     node.on_status(&status(&[(1, 3)]));
     assert_eq!(ranges(&node), [(0, 16383, 1, false, vec![])], "nobody has a shard yet");
     node.on_configured(configuration(1, &[1, 2, 3, 1]));
@@ -96,7 +96,7 @@ fn each_slot_maps_to_the_leader_of_its_group() {
 
 #[test]
 fn unowned_slots_keep_their_last_node() {
-    let mut node = divided();
+    let mut node = sharded();
     node.on_configured(configuration(1, &[1, 3]));
     node.on_status(&status(&[(1, 2)]));
     node.on_configured(configuration(2, &[0, 0]));
@@ -108,7 +108,7 @@ fn unowned_slots_keep_their_last_node() {
 
 #[test]
 fn slot_map_ignores_older_configurations() {
-    let mut node = divided();
+    let mut node = sharded();
     let formed = Configuration { owners: vec![GroupId(0); 2], ..Configuration::default() };
     node.on_configured(Arc::new(formed));
     assert_eq!(
@@ -194,7 +194,7 @@ impl Walk {
             let row = node.topology.map().row(slot);
             let first = members[row.first].node;
             assert!(first == me || alive(&first), "h{slot}: a dead node");
-            let (group, of) = match (node.is_divided(), shards) {
+            let (group, of) = match (node.is_sharded(), shards) {
                 (false, _) => (Some(GroupId(1)), &all),
                 (true, 0) => (None, &all),
                 (true, _) => {
@@ -235,10 +235,10 @@ impl Walk {
 
 #[test]
 fn slot_map_always_covers_all_slots() {
-    let mut divided = 0;
+    let mut sharded = 0;
     for seed in 0..60 {
         let mut walk = Walk::new(seed);
-        divided += u32::from(walk.node.is_divided());
+        sharded += u32::from(walk.node.is_sharded());
         for _ in 0..12 {
             let before = walk.node.clone();
             walk.step();
@@ -246,7 +246,7 @@ fn slot_map_always_covers_all_slots() {
         }
         check_answers(Server::of(walk.node), seed);
     }
-    assert!((20..60).contains(&divided), "both kinds are tried: {divided}");
+    assert!((20..60).contains(&sharded), "both kinds are tried: {sharded}");
 }
 
 fn decoded(server: &mut Server, words: &[&str]) -> Value {

@@ -230,7 +230,7 @@ fn points(headings: &[Heading]) -> BTreeMap<u32, GroupShards<'_>> {
         .iter()
         .flat_map(|heading| heading.groups.iter().map(|point| (heading.shards, point)));
     let seen = points.map(|(shards, point)| {
-        // A survivor may be from before the shards were split, or before the store was divided.
+        // A survivor may be from before the shards were split, or before the store was sharded.
         let whole = Held { shard: ShardId(0), state: HeldAs::Served, number: 0 };
         let held =
             point.held.iter().copied().chain((shards == 0 && point.keys > 0).then_some(whole));

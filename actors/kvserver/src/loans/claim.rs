@@ -13,14 +13,15 @@ pub(crate) enum Job {
     /// A client's operation.
     Op(Arc<Op>),
     /// Each group captures its state for the backup with this id.
-    Cut(u64),
+    #[serde(rename = "Cut")]
+    ConsistentSnapshot(u64),
 }
 
 impl Job {
     pub(super) fn op(&self) -> Option<&Op> {
         match self {
             Job::Op(op) => Some(op),
-            Job::Cut(_) => None,
+            Job::ConsistentSnapshot(_) => None,
         }
     }
 
@@ -46,7 +47,7 @@ impl Job {
 pub(super) enum Span {
     #[default]
     None,
-    /// All keys in an inclusive range of hash slots, within the home's shards.
+    /// All keys in an inclusive range of hash slots, within the coordinator's shards.
     Slots(u16, u16),
     /// All keys of the store.
     Store,
@@ -119,7 +120,7 @@ impl Claim {
     /// values.
     pub(super) fn extend(&mut self, keys: &BTreeMap<Key, Need>, is_about_all: bool) {
         keys.iter().for_each(|(key, need)| self.add(key, Need::Small.min(*need)));
-        // Another group may execute the operation, and that has no keys of the home's shard.
+        // Another group may execute the operation, and that has no keys of the coordinator's shard.
         if is_about_all || matches!(self.span, Span::Slots(..)) {
             self.span = Span::Listed;
         }

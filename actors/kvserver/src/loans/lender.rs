@@ -25,12 +25,13 @@ use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attemp
 /// The most keys that a group lists for a command on all keys within a transaction or script.
 pub const LISTED_KEYS_MAX: u64 = 100_000;
 
-/// The home of a loan, and its number there.
+/// The coordinator of a loan, and its number there.
 pub(super) type LoanId = (GroupId, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Loan {
-    home: Peer,
+    #[serde(rename = "home")]
+    coordinator: Peer,
     round: u32,
     claim: Arc<Claim>,
     state: State,
@@ -43,11 +44,11 @@ enum State {
     Queued(Ticket),
     /// The copies were made at this log time.
     Held(Ticket, u64),
-    /// This group has committed the operation. It keeps the result until the home has it.
+    /// This group has committed the operation. It keeps the result until the coordinator has it.
     Committed,
 }
 
-/// The loans of one home that have ended. A late message about one of them has no effect (LOANS-3).
+/// The loans of one coordinator that have ended. A late message about one of them has no effect (LOANS-3).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Settled {
     below: u64,
@@ -86,13 +87,14 @@ impl Lender {
     /// `is_closed` says whether a shard takes no new loans, because it is about to move.
     pub(super) fn on_lend(
         &mut self,
-        home: &Peer,
+        coordinator: &Peer,
         (loan, round, settled_below): (u64, u32, u64),
         claim: Arc<Claim>,
         is_closed: impl Fn(ShardId) -> bool,
         turn: &mut Turn<'_>,
     ) {
-        let (id, settled) = ((home.group, loan), self.settled.entry(home.group).or_default());
+        let (id, settled) =
+            ((coordinator.group, loan), self.settled.entry(coordinator.group).or_default());
         settled.raise(settled_below);
         let former = self.loans.get(&id);
         if settled.has(loan) || former.is_some_and(|former| former.round > round) {
@@ -108,12 +110,13 @@ impl Lender {
         let owner = |shard: ShardId| (shard, turn.table.server_of(shard));
         let owners: Vec<(ShardId, Peer)> = shards.into_iter().filter(refuses).map(owner).collect();
         if !owners.is_empty() {
-            return turn.send(home, Step::Elsewhere { loan, round, owners });
+            return turn.send(coordinator, Step::Elsewhere { loan, round, owners });
         }
         let former = self.loans.remove(&id);
         let (ticket, is_granted) = self.lock(id, former.as_ref(), &claim, turn);
         let (state, executed) = (State::Queued(ticket), former.and_then(|former| former.executed));
-        self.loans.insert(id, Loan { home: home.clone(), round, claim, state, executed });
+        self.loans
+            .insert(id, Loan { coordinator: coordinator.clone(), round, claim, state, executed });
         match is_granted {
             true => self.on_granted(id, turn),
             false => self.report(id, false, turn),
@@ -155,16 +158,16 @@ impl Lender {
         }
     }
 
-    /// Tells the home the state of a loan.
+    /// Tells the coordinator the state of a loan.
     fn report(&self, id: LoanId, is_repeated: bool, turn: &mut Turn<'_>) {
-        let Loan { home, round, claim, state, .. } = &self.loans[&id];
+        let Loan { coordinator, round, claim, state, .. } = &self.loans[&id];
         let (loan, round) = (id.1, *round);
         let step = match state {
             State::Queued(_) => Step::Queued { loan, round },
             State::Held(_, since) => Step::Lent { loan, round, grant: grant(claim, *since, turn) },
             State::Committed => return,
         };
-        turn.answer(home, step, is_repeated);
+        turn.answer(coordinator, step, is_repeated);
     }
 
     pub(super) fn on_execute(
@@ -188,7 +191,7 @@ impl Lender {
         };
         loan.executed = Some((attempt, result.clone()));
         let commits = !is_repeated && matches!(*result, Execution::Done { .. });
-        turn.answer(&loan.home, Step::Executed { loan: id.1, attempt, result }, is_repeated);
+        turn.answer(&loan.coordinator, Step::Executed { loan: id.1, attempt, result }, is_repeated);
         if commits {
             loan.state = State::Committed;
             self.unlock(state, turn);
@@ -197,21 +200,21 @@ impl Lender {
 
     pub(super) fn on_return(
         &mut self,
-        home: &Peer,
+        coordinator: &Peer,
         (loan, settled_below): (u64, u64),
         effect: &Effect,
         turn: &mut Turn<'_>,
     ) {
-        let settled = self.settled.entry(home.group).or_default();
+        let settled = self.settled.entry(coordinator.group).or_default();
         settled.raise(settled_below);
         let is_repeated = settled.has(loan) || !settled.above.insert(loan);
-        let state = self.loans.remove(&(home.group, loan)).map(|loan| loan.state);
+        let state = self.loans.remove(&(coordinator.group, loan)).map(|loan| loan.state);
         match state {
             Some(State::Held(_, since)) => take_back(effect, since, turn),
             None if is_planted(Bug::KeyReturnedTwice) => take_back(effect, 0, turn),
             _ => {}
         }
-        turn.answer(home, Step::Returned { loan }, is_repeated);
+        turn.answer(coordinator, Step::Returned { loan }, is_repeated);
         state.into_iter().for_each(|state| self.unlock(state, turn));
     }
 }
@@ -336,8 +339,8 @@ fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
 fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
     let call = match job {
         Job::Op(op) => op.call(),
-        Job::Cut(id) => {
-            turn.cuts.take(*id, turn.store, turn.table);
+        Job::ConsistentSnapshot(id) => {
+            turn.consistent_snapshots.take(*id, turn.store, turn.table);
             None
         }
     };

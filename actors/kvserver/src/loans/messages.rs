@@ -1,4 +1,4 @@
-//! The messages between the home of an operation and its lenders. Each is an entry of the receiver's log.
+//! The messages between the coordinator of an operation and its lenders. Each is an entry of the receiver's log.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -26,7 +26,7 @@ pub struct Peer {
 #[serde(transparent)]
 pub struct LoanMessage(pub(super) Step);
 
-/// A home numbers its loans and operations, and never reuses a number.
+/// A coordinator numbers its loans and operations, and never reuses a number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Step {
     /// The sender's group has this feature level. `are_all_able` says that all groups have it.
@@ -36,26 +36,26 @@ pub(super) enum Step {
         #[serde(default = "first_level", skip_serializing_if = "is_first_level")]
         level: FeatureLevel,
     },
-    /// To a lender: lock these keys and send copies. A higher round replaces the claim. The home has
+    /// To a lender: lock these keys and send copies. A higher round replaces the claim. The coordinator has
     /// settled all loans of this lender below `settled_below`.
     Lend { loan: u64, round: u32, settled_below: u64, claim: Arc<Claim> },
-    /// To the home: the loan waits for other loans, and holds nothing.
+    /// To the coordinator: the loan waits for other loans, and holds nothing.
     Queued { loan: u64, round: u32 },
-    /// To the home: the keys are locked.
+    /// To the coordinator: the keys are locked.
     Lent { loan: u64, round: u32, grant: Grant },
-    /// To the home: the lender does not lend keys of these shards now. Each names the group to ask.
+    /// To the coordinator: the lender does not lend keys of these shards now. Each names the group to ask.
     Elsewhere { loan: u64, round: u32, owners: Vec<(ShardId, Peer)> },
     /// To one lender: execute the operation on its own keys and these copies.
     Execute { loan: u64, attempt: u32, order: Arc<Order> },
-    /// To the home: the result of an attempt.
+    /// To the coordinator: the result of an attempt.
     Executed { loan: u64, attempt: u32, result: Arc<Execution> },
     /// To a lender: store the changes, and unlock the keys.
     Return { loan: u64, settled_below: u64, effect: Arc<Effect> },
-    /// To the home: the lender has ended the loan.
+    /// To the coordinator: the lender has ended the loan.
     Returned { loan: u64 },
-    /// From the home to itself: an operation has paused long enough.
+    /// From the coordinator to itself: an operation has paused long enough.
     Resume { operation: u64, detours: u32 },
-    /// From the home to itself: an operation has waited too long.
+    /// From the coordinator to itself: an operation has waited too long.
     Abort { operation: u64 },
 }
 

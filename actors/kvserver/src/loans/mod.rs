@@ -1,11 +1,12 @@
 //! Operations on keys of several groups: strict two-phase locking, with each step in a log.
 //!
-//! The group of an operation's first key is its *home*. The home borrows the keys from their groups, the *lenders*, and
-//! from itself. One lender executes the operation on its own keys and on copies of the others. That is the home, unless
-//! another group has larger values. The home then answers the client and returns the keys.
+//! The group of an operation's first key is its *coordinator*. The coordinator borrows the keys
+//! from their groups, the *lenders*, and from itself. One lender executes the operation on its own
+//! keys and on copies of the others. The executor is the coordinator, unless another group has
+//! larger values. The coordinator then answers the client and returns the keys.
 //!
 //! ```text
-//!   clerk          home                          lender
+//!   clerk      coordinator                       lender
 //!     | -- op -->   | locks its own keys           |
 //!     |             | ----------- Lend ----------> | locks the keys, in the order of arrival
 //!     |             | <---------- Lent ----------- | with copies
@@ -14,22 +15,23 @@
 //!     |             | <-------- Returned --------- |
 //! ```
 //!
-//! Each arrow ends in a log entry of its receiver. The home's state says which messages lack an answer, so any of its
-//! replicas can send them again ([`Relay`]). An operation on one group's keys runs at once, unless one of them is lent.
-//! Then it is deferred in the same way, and borrows only from its own group.
+//! Each arrow ends in a log entry of its receiver. The coordinator's state records which messages
+//! are unanswered, so any of its replicas can resend them ([`Relay`]). An operation on one group's
+//! keys runs at once, unless one of them is lent. In that case it is deferred in the same way, and
+//! borrows only from its own group.
 //!
 //! # Invariants
 //! LOANS-1. While a loan holds a key, no other operation reads or changes it, and its shard stays with the group.
 //! LOANS-2. An attempt takes effect only if every key that it accessed was locked for it, or was free at the executor. The
-//!     home gives up an operation only while no attempt is under way.
+//!     coordinator gives up an operation only while no attempt is under way.
 //! LOANS-3. A loan takes effect once, however often its messages arrive.
 //! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. So none deadlock.
 //! LOANS-5. A shard that is wanted elsewhere takes no new operations, then no new loans, and moves when it has neither.
 //! LOANS-6. A group that serves a shard has the newest users, functions and settings, or a change of them holds its locks.
 
 mod claim;
-mod cuts;
-mod home;
+mod consistent_snapshots;
+mod coordinator;
 mod lender;
 mod locks;
 mod messages;
@@ -54,8 +56,8 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     claim::{Claim, Job, Span},
-    cuts::Cuts,
-    home::Home,
+    consistent_snapshots::ConsistentSnapshots,
+    coordinator::Coordinator,
     lender::Lender,
     messages::Step,
     operation::LoanState,
@@ -85,11 +87,13 @@ pub(crate) struct Loans {
     is_enabled: bool,
     /// The groups that are known to have the level, until all have it.
     able: BTreeSet<GroupId>,
-    home: Home,
+    #[serde(rename = "home")]
+    coordinator: Coordinator,
     lender: Lender,
     /// The shards that their new owners have asked for, with the configurations that move them.
     closing: BTreeSet<(ShardId, u64)>,
-    pub(crate) cuts: Cuts,
+    #[serde(rename = "cuts")]
+    pub(crate) consistent_snapshots: ConsistentSnapshots,
     #[serde(default, skip_serializing_if = "Sharing::is_unused")]
     pub(crate) sharing: Sharing,
 }
@@ -126,8 +130,8 @@ impl Loans {
     /// Statistics, by name.
     pub(crate) fn figures(&self) -> [(&'static str, u64); 4] {
         [
-            ("deferred_operations", self.home.len() as u64),
-            ("borrowed", self.home.loans() as u64),
+            ("deferred_operations", self.coordinator.len() as u64),
+            ("borrowed", self.coordinator.loans() as u64),
             ("loans", self.lender.len() as u64),
             ("lent_keys", self.lender.locks().held() as u64),
         ]
@@ -171,7 +175,7 @@ impl Loans {
 
     /// The messages that have no answer yet.
     pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
-        let mut all = self.home.unsettled(&table.own());
+        let mut all = self.coordinator.unsettled(&table.own());
         let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
         all.extend(hellos.flatten());
         all
@@ -179,18 +183,18 @@ impl Loans {
 
     /// Whether the shards may split now.
     pub(crate) fn may_split(&self) -> bool {
-        self.home.may_split()
+        self.coordinator.may_split()
     }
 
     /// Follows a split of every shard into `parts`. `table` has the new shards.
     pub(crate) fn split(&mut self, parts: u16, table: &Table, scopes: &mut Scopes<Reply>) {
-        self.home.split(parts, table, scopes);
+        self.coordinator.split(parts, table, scopes);
     }
 
     /// The groups that loans still concern. `own` is among them while it has lent or deferred anything.
     pub(crate) fn partners(&self, own: GroupId) -> BTreeSet<GroupId> {
-        let is_busy = self.home.len() + self.home.loans() + self.lender.len() > 0;
-        self.home.partners().chain(is_busy.then_some(own)).collect()
+        let is_busy = self.coordinator.len() + self.coordinator.loans() + self.lender.len() > 0;
+        self.coordinator.partners().chain(is_busy.then_some(own)).collect()
     }
 
     /// Whether a loan holds this key.
@@ -230,7 +234,8 @@ impl Loans {
     /// Whether an operation can start now, and need not be deferred.
     pub(crate) fn admits(&self, caller: Caller, op: &Op, table: &Table) -> bool {
         self.reaches(op, table)
-            && (self.home.len() == 0 || self.home.predecessors(caller, Some(op)) == [None, None])
+            && (self.coordinator.len() == 0
+                || self.coordinator.predecessors(caller, Some(op)) == [None, None])
     }
 
     /// Executes an admitted operation that may access keys which it does not name.
@@ -272,15 +277,25 @@ impl Loans {
     }
 
     /// Has all groups capture their state at one moment.
-    pub(crate) fn cut(&mut self, caller: Caller, id: u64, parts: Parts<'_>) -> Reply {
-        if !self.is_enabled || self.cuts.has(id) {
+    pub(crate) fn begin_consistent_snapshot(
+        &mut self,
+        caller: Caller,
+        id: u64,
+        parts: Parts<'_>,
+    ) -> Reply {
+        if !self.is_enabled || self.consistent_snapshots.has(id) {
             return Reply::Count(self.is_enabled.into());
         }
-        self.begin(caller, Job::Cut(id), Claim { span: Span::Store, ..Claim::default() }, parts)
+        self.begin(
+            caller,
+            Job::ConsistentSnapshot(id),
+            Claim { span: Span::Store, ..Claim::default() },
+            parts,
+        )
     }
 
     fn begin(&mut self, caller: Caller, job: Job, claim: Claim, mut parts: Parts<'_>) -> Reply {
-        self.run(&mut parts, |roles, turn| roles.home.begin(caller, job, claim, turn));
+        self.run(&mut parts, |roles, turn| roles.coordinator.begin(caller, job, claim, turn));
         let completed = &mut parts.outputs.completed;
         match completed.iter().rposition(|(other, _)| *other == caller) {
             Some(at) => completed.remove(at).1,
@@ -317,16 +332,23 @@ impl Loans {
 
     /// Runs `first`, and then all steps that follow from it within this group.
     fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
-        let Loans { home, lender, closing, cuts, sharing, .. } = self;
+        let Loans { coordinator, lender, closing, consistent_snapshots, sharing, .. } = self;
         let Parts { store, table, scopes, outputs } = parts;
-        let mut turn =
-            Turn { store, table, scopes, cuts, sharing, outputs, local: VecDeque::new() };
-        let (mut roles, own) = (Roles { home, lender, closing }, table.own());
+        let mut turn = Turn {
+            store,
+            table,
+            scopes,
+            consistent_snapshots,
+            sharing,
+            outputs,
+            local: VecDeque::new(),
+        };
+        let (mut roles, own) = (Roles { coordinator, lender, closing }, table.own());
         first(&mut roles, &mut turn);
         loop {
             match turn.local.pop_front() {
                 Some(step) => roles.receive(&own, step, &mut turn),
-                None if roles.home.start(&mut turn) => {}
+                None if roles.coordinator.start(&mut turn) => {}
                 None => return,
             }
         }
@@ -357,7 +379,7 @@ impl Loans {
 
     fn is_drained(&self, shard: ShardId, table: &Table) -> bool {
         let is_lent = self.lender.locks().wants_any(shard.slots(table.shards()).into_inner());
-        !self.home.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
+        !self.coordinator.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
     }
 }
 
@@ -367,43 +389,44 @@ fn is_closing(closing: &BTreeSet<(ShardId, u64)>, shard: ShardId) -> bool {
 
 /// The two roles of a group.
 struct Roles<'a> {
-    home: &'a mut Home,
+    coordinator: &'a mut Coordinator,
     lender: &'a mut Lender,
     closing: &'a BTreeSet<(ShardId, u64)>,
 }
 
 impl Roles<'_> {
     fn receive(&mut self, from: &Peer, step: Step, turn: &mut Turn<'_>) {
-        let (Roles { home, lender, closing }, group) = (self, from.group);
+        let (Roles { coordinator, lender, closing }, group) = (self, from.group);
         match step {
             Step::Lend { loan, round, settled_below, claim } => {
-                let is_closed = |shard| is_closing(closing, shard) && !home.has_any_in(shard);
+                let is_closed =
+                    |shard| is_closing(closing, shard) && !coordinator.has_any_in(shard);
                 lender.on_lend(from, (loan, round, settled_below), claim, is_closed, turn);
             }
             Step::Queued { loan, round } => {
-                home.on_report((group, loan, round), LoanState::Queued, turn)
+                coordinator.on_report((group, loan, round), LoanState::Queued, turn)
             }
             Step::Lent { loan, round, grant } => {
-                home.on_report((group, loan, round), LoanState::Held(grant), turn)
+                coordinator.on_report((group, loan, round), LoanState::Held(grant), turn)
             }
             Step::Elsewhere { loan, round, mut owners } => {
                 // A group that has left the configuration knows its nodes only from its relay.
                 let own = owners.iter_mut().filter(|(_, owner)| owner.group == group);
                 own.for_each(|(_, owner)| owner.clone_from(from));
-                home.on_elsewhere((group, loan, round), owners, turn)
+                coordinator.on_elsewhere((group, loan, round), owners, turn)
             }
             Step::Execute { loan, attempt, order } => {
                 lender.on_execute((group, loan), attempt, &order, turn)
             }
             Step::Executed { loan, attempt, result } => {
-                home.on_executed((group, loan, attempt), &result, turn)
+                coordinator.on_executed((group, loan, attempt), &result, turn)
             }
             Step::Return { loan, settled_below, effect } => {
                 lender.on_return(from, (loan, settled_below), &effect, turn)
             }
-            Step::Returned { loan } => home.on_returned(group, loan),
-            Step::Resume { operation, detours } => home.on_resume(operation, detours, turn),
-            Step::Abort { operation } => home.on_abort(operation, turn),
+            Step::Returned { loan } => coordinator.on_returned(group, loan),
+            Step::Resume { operation, detours } => coordinator.on_resume(operation, detours, turn),
+            Step::Abort { operation } => coordinator.on_abort(operation, turn),
             Step::Hello { .. } => {}
         }
     }

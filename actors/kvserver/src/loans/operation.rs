@@ -1,4 +1,4 @@
-//! One deferred operation at its home: which group lends which keys, and which one executes it.
+//! One deferred operation at its coordinator: which group lends which keys, and which one executes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +50,7 @@ pub(super) enum Phase {
     Executing(Arc<Order>),
 }
 
-/// A loan as its home sees it.
+/// A loan as its coordinator sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Loan {
     pub(super) number: u64,
@@ -95,7 +95,7 @@ impl Loan {
 }
 
 impl Operation {
-    pub(super) fn new(caller: Caller, job: Job, claim: Claim, home: GroupId) -> Operation {
+    pub(super) fn new(caller: Caller, job: Job, claim: Claim, coordinator: GroupId) -> Operation {
         Operation {
             caller,
             job,
@@ -105,7 +105,7 @@ impl Operation {
             detours: 0,
             attempts: 0,
             loans: BTreeMap::new(),
-            executor: home,
+            executor: coordinator,
             claim,
             values: BTreeSet::new(),
             routes: BTreeMap::new(),
@@ -120,7 +120,7 @@ impl Operation {
         self.job.weight() + wanted.map(|(_, bytes, _)| bytes as usize).sum::<usize>()
     }
 
-    /// What to borrow from each group, the home included. `None` if a shard has no known group.
+    /// What to borrow from each group, the coordinator included. `None` if a shard has no known group.
     pub(super) fn plan(&mut self, table: &Table) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
         let empty = Claim { unix_us: self.claim.unix_us, ..Claim::default() };
         let own = Claim { span: self.claim.span, ..empty.clone() };
@@ -152,7 +152,7 @@ impl Operation {
         Some(plan)
     }
 
-    /// Whether it locks a range of hash slots, which the home must serve.
+    /// Whether it locks a range of hash slots, which the coordinator must serve.
     pub(super) fn locks_range(&self) -> bool {
         matches!(self.claim.span, Span::Slots(..))
     }
@@ -172,10 +172,10 @@ impl Operation {
 
     /// Takes a lender's word on where shards are.
     pub(super) fn redirect(&mut self, owners: Vec<(ShardId, Peer)>, table: &Table) {
-        let (home, shards) = (table.group, table.shards());
+        let (coordinator, shards) = (table.group, table.shards());
         // A lender that has split its shards first names some that this group lacks.
         self.routes.extend(owners.into_iter().filter(|(shard, _)| shard.0 < shards));
-        self.executor = home;
+        self.executor = coordinator;
     }
 
     /// Whether the lenders together serve all shards that the claim spans. Those in transit are missing.
@@ -202,7 +202,7 @@ impl Operation {
     }
 
     /// The order for the executor. `None` if it exceeds one message.
-    pub(super) fn order(&self, home: GroupId) -> Option<Order> {
+    pub(super) fn order(&self, coordinator: GroupId) -> Option<Order> {
         let lent = self
             .loans
             .iter()
@@ -210,7 +210,7 @@ impl Operation {
         let copies = lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
         let order =
             Order { job: self.job.clone(), copies, is_listed: self.claim.span == Span::Listed };
-        (self.executor == home || order.weight() <= OPERATION_BYTES_MAX).then_some(order)
+        (self.executor == coordinator || order.weight() <= OPERATION_BYTES_MAX).then_some(order)
     }
 
     /// Extends the claim after an incomplete attempt. The group with the most needed bytes becomes the executor, so the
@@ -219,7 +219,7 @@ impl Operation {
         &mut self,
         keys: &BTreeMap<Key, Need>,
         is_about_all: bool,
-        home: GroupId,
+        coordinator: GroupId,
     ) -> bool {
         let before = (self.claim.clone(), self.executor);
         self.claim.extend(keys, is_about_all);
@@ -236,8 +236,9 @@ impl Operation {
             }
         }
         omitted.retain(|_, (_, keys)| !keys.is_empty());
-        let largest = omitted.iter().max_by_key(|(group, (bytes, _))| (*bytes, **group == home));
-        self.executor = largest.map_or(home, |(group, _)| *group);
+        let largest =
+            omitted.iter().max_by_key(|(group, (bytes, _))| (*bytes, **group == coordinator));
+        self.executor = largest.map_or(coordinator, |(group, _)| *group);
         omitted.remove(&self.executor);
         for key in omitted.values().flat_map(|(_, keys)| keys) {
             self.claim.add(key, Need::Whole);

@@ -188,7 +188,7 @@ impl Relay {
             self.last_serial
         });
         self.by_serial.insert(serial, id);
-        // The home repeats a lost message, and a repeated one has no effect. So no reply needs to be kept.
+        // The coordinator repeats a lost message, and a repeated one has no effect. So no reply needs to be kept.
         let command = Command::Loan { from: from.clone(), message };
         Request { client_id: self.client_id, serial, acked_below: serial, after: 0, command }
     }

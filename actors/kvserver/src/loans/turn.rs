@@ -1,11 +1,11 @@
-//! What the home and the lender work on while one log entry is applied.
+//! What the coordinator and the lender work on while one log entry is applied.
 
 use std::collections::VecDeque;
 
 use quorate_rsm::{Caller, Scopes};
 
 use super::{
-    cuts::Cuts,
+    consistent_snapshots::ConsistentSnapshots,
     messages::{Envelope, Peer, Step},
     shared::Sharing,
 };
@@ -25,7 +25,7 @@ pub(super) struct Turn<'a> {
     pub(super) store: &'a mut Store,
     pub(super) table: &'a Table,
     pub(super) scopes: &'a mut Scopes<Reply>,
-    pub(super) cuts: &'a mut Cuts,
+    pub(super) consistent_snapshots: &'a mut ConsistentSnapshots,
     pub(super) sharing: &'a mut Sharing,
     pub(super) outputs: &'a mut Outputs,
     /// Messages from the group to itself. They are handled within the same entry.

@@ -1,4 +1,4 @@
-//! The entries by which a group receives a shard, piece by piece.
+//! The entries by which a group receives a shard, chunk by chunk.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{
-    Cursor, Load, Machine, Piece, PieceExtras, PieceRound,
+    Chunk, ChunkExtras, ChunkRound, Cursor, Load, Machine,
     table::{Arrival, ClockLead, ShardState},
 };
 use crate::{HashSlot, Pair, Reply, loans::SharedState};
@@ -25,22 +25,22 @@ impl Machine {
         &mut self,
         at: At,
         (shard, number): (ShardId, u64),
-        piece: &[u8],
+        chunk: &[u8],
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
-        let Ok(piece) = Piece::decode(piece) else { return Reply::Count(0) };
-        if (piece.shard, piece.number) != (shard, number) || !self.expects(&piece) {
+        let Ok(chunk) = Chunk::decode(chunk) else { return Reply::Count(0) };
+        if (chunk.shard, chunk.number) != (shard, number) || !self.expects(&chunk) {
             return Reply::Count(0);
         }
         let Some(table) = &mut self.table else { return Reply::Count(0) };
         let ShardState::Awaited(mut arrival) =
             std::mem::take(&mut table.states[usize::from(shard.0)])
         else {
-            unreachable!("the group expects a piece of the shard");
+            unreachable!("the group expects a chunk of the shard");
         };
         table.changes += 1;
-        let (next, total, slots) = (piece.next.clone(), piece.total, self.slots(shard));
-        let is_sound = self.store_piece(at, piece, &mut arrival);
+        let (next, total, slots) = (chunk.next.clone(), chunk.total, self.slots(shard));
+        let is_sound = self.store_chunk(at, chunk, &mut arrival);
         let next = next.filter(|next| !(next.is_between_rounds() && is_planted(Bug::CopyServed)));
         let is_unchecked = [Bug::WriteNotHandedOver, Bug::DeletionNotHandedOver];
         let is_complete = arrival.here == total || is_unchecked.into_iter().any(is_planted);
@@ -69,40 +69,40 @@ impl Machine {
         Reply::Count(count)
     }
 
-    /// Whether this is the next piece of an awaited shard.
-    fn expects(&self, piece: &Piece) -> bool {
-        let state = self.table.as_ref().map(|table| table.state(piece.shard));
+    /// Whether this is the next chunk of an awaited shard.
+    fn expects(&self, chunk: &Chunk) -> bool {
+        let state = self.table.as_ref().map(|table| table.state(chunk.shard));
         let Some(ShardState::Awaited(arrival)) = state else { return false };
-        let (slots, level) = (self.slots(piece.shard), self.store.level());
+        let (slots, level) = (self.slots(chunk.shard), self.store.level());
         let is_foreign = |pair: &Pair| !slots.contains(&HashSlot::of(&pair.key).number());
         let is_here = |Pair { key, extras, .. }: &Pair| {
             let is_first = extras.part.is_none_or(|part| part.from == 0);
             is_first && self.store.has(Address::new(extras.database, key))
         };
-        let fits = || match &piece.round {
+        let fits = || match &chunk.round {
             Some(round) => {
                 level >= FeatureLevel::GROWTH
                     && round.replaced.iter().all(|(slot, _)| slots.contains(slot))
             }
             None => {
-                arrival.total.is_none_or(|total| total == piece.total)
-                    && !piece.pairs.iter().any(is_here)
+                arrival.total.is_none_or(|total| total == chunk.total)
+                    && !chunk.pairs.iter().any(is_here)
             }
         };
-        (arrival.way.number, &arrival.cursor) == (piece.number, &piece.after)
-            // A replica of an older version cannot read such a piece.
-            && (!piece.extras.has_calendar || level >= CORRECTIONS)
-            && (piece.extras.shared_version == 0 && piece.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
-            && piece.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
-            && !piece.pairs.iter().any(is_foreign)
+        (arrival.way.number, &arrival.cursor) == (chunk.number, &chunk.after)
+            // A replica of an older version cannot read such a chunk.
+            && (!chunk.extras.has_calendar || level >= CORRECTIONS)
+            && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
+            && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
+            && !chunk.pairs.iter().any(is_foreign)
             && fits()
     }
 
     /// Returns false if the transfer has to start over.
-    fn store_piece(&mut self, at: At, piece: Piece, arrival: &mut Arrival) -> bool {
-        let (slots, mut since) = (self.slots(piece.shard), at.time_ms as i64);
-        let mut has_extras = piece.after == Cursor::Start;
-        if let Some(round) = &piece.round {
+    fn store_chunk(&mut self, at: At, chunk: Chunk, arrival: &mut Arrival) -> bool {
+        let (slots, mut since) = (self.slots(chunk.shard), at.time_ms as i64);
+        let mut has_extras = chunk.after == Cursor::Start;
+        if let Some(round) = &chunk.round {
             let Some(lead) = self.clock_lead(at, round, arrival.lead, slots.clone()) else {
                 return false;
             };
@@ -110,12 +110,12 @@ impl Machine {
             has_extras = round.is_first && round.is_last;
             self.remove_replaced(round);
         }
-        arrival.total = Some(piece.total);
-        for (client_id, image) in piece.sessions {
+        arrival.total = Some(chunk.total);
+        for (client_id, image) in chunk.sessions {
             arrival.sessions.adopt(client_id, image, at.time_ms);
         }
-        let PieceExtras { lost, limit, functions, users, shared_version: version, deleted, .. } =
-            piece.extras;
+        let ChunkExtras { lost, limit, functions, users, shared_version: version, deleted, .. } =
+            chunk.extras;
         for (slot, version) in lost {
             self.store.merge_deletions(HashSlot::numbered(slot), version, deleted.get(&slot));
         }
@@ -128,8 +128,8 @@ impl Machine {
             self.loans.sharing.receive(&state, serves_any, &mut self.store);
         }
         let (keys, bytes) = (self.store.len(), self.store.bytes());
-        let is_sound = piece.pairs.iter().all(|pair| self.store_pair(pair, since));
-        let (keys, bytes) = match piece.round {
+        let is_sound = chunk.pairs.iter().all(|pair| self.store_pair(pair, since));
+        let (keys, bytes) = match chunk.round {
             Some(_) => self.store.load(slots),
             None => (
                 arrival.here.keys + self.store.len() - keys,
@@ -140,12 +140,12 @@ impl Machine {
         is_sound
     }
 
-    /// Returns the lead that converts a piece's deadlines, or `None` if those that were converted
+    /// Returns the lead that converts a chunk's deadlines, or `None` if those that were converted
     /// before have become too late.
     fn clock_lead(
         &self,
         at: At,
-        round: &PieceRound,
+        round: &ChunkRound,
         former: Option<ClockLead>,
         slots: RangeInclusive<u16>,
     ) -> Option<ClockLead> {
@@ -158,17 +158,17 @@ impl Machine {
         if lags && !round.is_last && self.store.has_deadlines(slots) {
             return None;
         }
-        // All keys of a round were written before its first piece, so none expires early.
+        // All keys of a round were written before its first chunk, so none expires early.
         let round_ms = if round.is_first { now_ms } else { former.round_ms };
         Some(ClockLead { round_ms, greatest_ms: former.greatest_ms.max(round_ms) })
     }
 
-    fn remove_replaced(&mut self, round: &PieceRound) {
+    fn remove_replaced(&mut self, round: &ChunkRound) {
         for (slot, hash) in round.replaced.iter().copied() {
             match hash {
                 Some(hash) => self.store.remove_copied((slot, hash)),
                 None if self.store.load(slot..=slot).0 > 0 => {
-                    // An earlier piece of the round may have brought the deletions.
+                    // An earlier chunk of the round may have brought the deletions.
                     let lost = self.store.lost(slot..=slot).next().unwrap_or_default().1;
                     let deleted =
                         self.store.deletions(slot..=slot).next().map(|(_, own)| own.clone());

@@ -1,4 +1,4 @@
-//! An undivided machine becomes a sharded one, and shards split. No key moves: only the sessions follow the new bounds.
+//! An unsharded machine becomes a sharded one, and shards split. No key moves: only the sessions follow the new bounds.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -37,7 +37,7 @@ impl Machine {
             return;
         }
         if self.table.is_none() {
-            self.table = undivided(next);
+            self.table = unsharded(next);
         }
         let Some(table) = &mut self.table else { return };
         let (before, after) = (table.shards(), next.shards());
@@ -61,8 +61,8 @@ impl Machine {
         self.loans.split(parts, table, scopes);
     }
 
-    /// Whether an operation is on all keys and names no hash slots. Only the node of an undivided store sends that.
-    pub(super) fn assumes_undivided(&self, op: &Op, table: &Table) -> bool {
+    /// Whether an operation is on all keys and names no hash slots. Only the node of an unsharded store sends that.
+    pub(super) fn assumes_unsharded(&self, op: &Op, table: &Table) -> bool {
         self.store.level() >= FeatureLevel::GROWTH
             && op.key().is_none()
             && op.calls().any(|call| call.slots.is_empty() && call.concerns_all_groups())
@@ -85,7 +85,7 @@ impl Machine {
 
 /// The table of a group that has all keys as one shard. `None` unless `first` is a store's first configuration, and gives
 /// every shard to one group.
-fn undivided(first: &Configuration) -> Option<Table> {
+fn unsharded(first: &Configuration) -> Option<Table> {
     let group = first.owner(ShardId(0))?;
     if first.number != 1 || first.owners.iter().any(|owner| *owner != group) {
         return None;

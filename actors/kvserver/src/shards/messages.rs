@@ -31,14 +31,14 @@ pub enum Command {
         /// The configuration that moves the shard.
         number: u64,
     },
-    /// From a migrator: the next piece of an incoming shard. Returns [`Reply::Count`] 1 if it was
+    /// From a migrator: the next chunk of an incoming shard. Returns [`Reply::Count`] 1 if it was
     /// accepted, otherwise 0.
     Receive {
         /// The shard id.
         shard: ShardId,
         /// The configuration that moves the shard.
         number: u64,
-        /// A [`Piece`], encoded.
+        /// A [`Chunk`], encoded.
         piece: Bytes,
     },
     /// From a migrator: delete a shard that its new owner has stored durably. Returns
@@ -54,7 +54,7 @@ pub enum Command {
     Evict(Vec<Watched>),
     /// Queries the served and migrating shards. Returns [`Reply::View`].
     View,
-    /// From a migrator: read a piece of an outgoing shard. Returns [`Reply::Piece`].
+    /// From a migrator: read a chunk of an outgoing shard. Returns [`Reply::Piece`].
     Piece {
         /// The shard id.
         shard: ShardId,
@@ -62,7 +62,7 @@ pub enum Command {
         number: u64,
         /// The receiver's progress.
         after: Cursor,
-        /// Approximate size of the piece. It always includes at least one session or pair.
+        /// Approximate size of the chunk. It always includes at least one session or pair.
         bytes_max: u32,
     },
     /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
@@ -76,11 +76,11 @@ pub enum Command {
     },
     /// From a kvserver: asks for the loan messages without an answer. Returns [`Reply::Unsettled`].
     Unsettled,
-    /// For a backup: have all groups capture their state at one moment, under this id. Requires
+    /// For a backup: take a consistent snapshot of all groups, under this id. Requires
     /// [`Op::LOANS`]. Returns [`Reply::Count`] 1, or 0 if not all groups have that level.
     Cut(u64),
-    /// For a backup: this group's part of a cut. Returns [`Reply::Captured`], or [`Reply::Count`] 0
-    /// if the replica does not have it.
+    /// For a backup: this group's part of a consistent snapshot. Returns [`Reply::Captured`], or
+    /// [`Reply::Count`] 0 if the replica does not have it.
     CaptureOf(u64),
     /// From a migrator, on behalf of the new owner: begin a round of a shard's copy. Requires
     /// [`FeatureLevel::GROWTH`]. Returns [`Reply::Count`] 1 if that round has begun, otherwise 0.
@@ -155,7 +155,7 @@ pub enum Cursor {
 }
 
 impl Cursor {
-    /// The round that the next piece belongs to.
+    /// The round that the next chunk belongs to.
     pub fn round(&self) -> u32 {
         match self {
             Cursor::Round { round, .. } => *round,
@@ -163,7 +163,7 @@ impl Cursor {
         }
     }
 
-    /// Whether the next piece is the first of a later round.
+    /// Whether the next chunk is the first of a later round.
     pub fn is_between_rounds(&self) -> bool {
         matches!(self, Cursor::Round { within, .. } if **within == Cursor::Start)
     }
@@ -181,38 +181,38 @@ pub struct Load {
 /// A part of a shard. It carries its start and end cursors, so any replica can supply it and the
 /// receiver applies it only once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Piece {
+pub struct Chunk {
     /// The shard id.
     pub shard: ShardId,
     /// The configuration that moves the shard.
     pub number: u64,
-    /// The cursor before this piece.
+    /// The cursor before this chunk.
     pub after: Cursor,
     /// Sessions, in order.
     pub sessions: Vec<(u64, SessionImage<Reply>)>,
     /// Pairs, in order.
     pub pairs: Vec<Pair>,
-    /// The cursor after this piece; `None` for the last piece.
+    /// The cursor after this chunk; `None` for the last chunk.
     pub next: Option<Cursor>,
     /// The size of the whole shard.
     pub total: Load,
-    /// Set only in the first piece after the shard is given up.
-    #[serde(default, skip_serializing_if = "PieceExtras::is_none")]
-    pub extras: PieceExtras,
-    /// Set if the shard moves in rounds. [`Piece::encode`] then writes the pair of the piece and
+    /// Set only in the first chunk after the shard is given up.
+    #[serde(default, skip_serializing_if = "ChunkExtras::is_none")]
+    pub extras: ChunkExtras,
+    /// Set if the shard moves in rounds. [`Chunk::encode`] then writes the pair of the chunk and
     /// this, which older versions refuse.
     #[serde(skip)]
-    pub round: Option<PieceRound>,
+    pub round: Option<ChunkRound>,
 }
 
-/// What a piece of a round has in addition. Requires [`FeatureLevel::GROWTH`].
+/// What a chunk of a round has in addition. Requires [`FeatureLevel::GROWTH`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PieceRound {
-    /// Whether this is the first piece of its round.
+pub struct ChunkRound {
+    /// Whether this is the first chunk of its round.
     pub is_first: bool,
     /// Whether this is the last round, in which no group serves the shard.
     pub is_last: bool,
-    /// The sender's log time. That of a round's first piece converts the round's deadlines.
+    /// The sender's log time. That of a round's first chunk converts the round's deadlines.
     pub time_ms: u64,
     /// The receiver first removes the keys of these hash slots: those with one hash, or all.
     pub replaced: Vec<(u16, Option<u32>)>,
@@ -223,7 +223,7 @@ const PAIR_MARKER: u8 = 0x92;
 
 /// Group state that is sent along with a shard. Requires feature level 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct PieceExtras {
+pub struct ChunkExtras {
     /// The highest deleted version in each hash slot.
     pub lost: Vec<(u16, Version)>,
     /// The per-node memory limit.
@@ -234,7 +234,7 @@ pub struct PieceExtras {
     #[serde(default)]
     pub users: Users,
     /// Whether the shard has Unix-time deadlines. Requires feature level 2, because older versions
-    /// cannot read such a piece.
+    /// cannot read such a chunk.
     #[serde(default)]
     pub has_calendar: bool,
     /// The version of the limit, the functions and the users. One above 0 requires feature level 5.
@@ -246,9 +246,9 @@ pub struct PieceExtras {
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for PieceExtras {
+impl Serialize for ChunkExtras {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let PieceExtras { lost, limit, functions, users, has_calendar, shared_version, deleted } =
+        let ChunkExtras { lost, limit, functions, users, has_calendar, shared_version, deleted } =
             self;
         match (has_calendar, shared_version) {
             _ if !deleted.is_empty() => {
@@ -264,48 +264,48 @@ impl Serialize for PieceExtras {
     }
 }
 
-impl PieceExtras {
+impl ChunkExtras {
     fn is_none(&self) -> bool {
-        *self == PieceExtras::default()
+        *self == ChunkExtras::default()
     }
 }
 
-impl Piece {
-    /// Decodes a piece.
+impl Chunk {
+    /// Decodes a chunk.
     ///
     /// # Errors
-    /// Fails if the bytes are not a valid piece.
-    pub fn decode(bytes: &[u8]) -> Result<Piece, String> {
-        let piece = match bytes.first() {
+    /// Fails if the bytes are not a valid chunk.
+    pub fn decode(bytes: &[u8]) -> Result<Chunk, String> {
+        let chunk = match bytes.first() {
             Some(&PAIR_MARKER) => quorate_protocol::decode(bytes)
-                .map(|(piece, round)| Piece { round: Some(round), ..piece }),
+                .map(|(chunk, round)| Chunk { round: Some(round), ..chunk }),
             _ => quorate_protocol::decode(bytes),
         };
-        let piece: Piece = piece.map_err(|error| error.to_string())?;
+        let chunk: Chunk = chunk.map_err(|error| error.to_string())?;
         let has_form =
-            |next: &Cursor| matches!(next, Cursor::Round { .. }) == piece.round.is_some();
-        let grows = piece.next.as_ref().is_none_or(|next| *next != piece.after);
+            |next: &Cursor| matches!(next, Cursor::Round { .. }) == chunk.round.is_some();
+        let grows = chunk.next.as_ref().is_none_or(|next| *next != chunk.after);
         let fits = |pair: &Pair| {
             // A part may end with an item that is nearly as long as a value.
-            let is_unbounded = piece.round.is_some() && pair.extras.part.is_some();
+            let is_unbounded = chunk.round.is_some() && pair.extras.part.is_some();
             pair.key.len() <= crate::KEY_BYTES_MAX
                 && (pair.value.len() <= crate::VALUE_BYTES_MAX || is_unbounded)
                 && pair.version > Version(0)
         };
-        if let Some(Pair { key, value, extras, .. }) = piece.pairs.iter().find(|pair| !fits(pair)) {
+        if let Some(Pair { key, value, extras, .. }) = chunk.pairs.iter().find(|pair| !fits(pair)) {
             let (database, key, bytes) = (extras.database, key.clone(), value.len() as u64);
             return Err(format!(
-                "the key {} does not fit a piece",
+                "the key {} does not fit a chunk",
                 LargeKey { database, key, bytes }
             ));
         }
-        match grows && piece.next.iter().all(has_form) {
-            true => Ok(piece),
-            false => Err("invalid shard piece".into()),
+        match grows && chunk.next.iter().all(has_form) {
+            true => Ok(chunk),
+            false => Err("invalid shard chunk".into()),
         }
     }
 
-    /// Encodes the piece.
+    /// Encodes the chunk.
     pub fn encode(&self) -> Bytes {
         match &self.round {
             Some(round) => quorate_protocol::encode(&(self, round)),
@@ -396,7 +396,7 @@ pub enum Phase {
         cursor: Cursor,
         /// The amount received.
         here: Load,
-        /// The shard's size as of the last piece; unknown until the first one arrives.
+        /// The shard's size as of the last chunk; unknown until the first one arrives.
         total: Option<Load>,
     },
 }
@@ -407,8 +407,8 @@ impl fmt::Display for Command {
             Command::Op(op) => f.write_str(op.kind()),
             Command::Configure(next) => write!(f, "configure {}", next.number),
             Command::GiveUp { shard, number } => write!(f, "give-up {shard}@{number}"),
-            Command::Receive { shard, number, piece } => {
-                write!(f, "receive {shard}@{number} bytes={}", piece.len())
+            Command::Receive { shard, number, piece: chunk } => {
+                write!(f, "receive {shard}@{number} bytes={}", chunk.len())
             }
             Command::Delete { shard, number } => write!(f, "delete {shard}@{number}"),
             Command::Evict(chosen) => write!(f, "evict {}", chosen.len()),

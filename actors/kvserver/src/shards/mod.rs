@@ -1,19 +1,19 @@
 //! The machine of a group: the store, and which shards of it are the group's.
 //!
 //! A group adopts configurations one by one, each as an entry of its log. The keys and sessions of an outgoing shard
-//! travel in pieces, each an entry of the other log. The group serves the shard meanwhile, and sends what changes in
+//! travel in chunks, each an entry of the other log. The group serves the shard meanwhile, and sends what changes in
 //! further rounds. When little is left, an entry gives the shard up, and no more operations on it run here. The new group
-//! serves it after the last piece, and confirms; then it is deleted here. So a shard is unavailable only during its last
+//! serves it after the last chunk, and confirms; then it is deleted here. So a shard is unavailable only during its last
 //! round.
 
 mod arrivals;
 mod checkpoint;
+mod chunk_builder;
 mod divide;
 mod memory;
 mod messages;
 mod moves;
 mod operations;
-mod piece_builder;
 mod rounds;
 mod table;
 
@@ -28,12 +28,12 @@ use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
 use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
+pub use self::chunk_builder::KEY_COST;
 pub use self::divide::Holdings;
 pub use self::memory::MemoryUse;
 pub use self::messages::{
-    Command, Cursor, LargeKey, Load, Moving, Phase, Piece, PieceExtras, PieceRound, View,
+    Chunk, ChunkExtras, ChunkRound, Command, Cursor, LargeKey, Load, Moving, Phase, View,
 };
-pub use self::piece_builder::KEY_COST;
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
 pub(crate) use self::table::Table;
 use self::{checkpoint::MachineRestore, rounds::Round};
@@ -120,8 +120,8 @@ impl Machine {
                 Reply::Captured(Arc::new(Capture { time_ms, ..self.capture(at.index) }))
             }
             Command::Piece { shard, number, after, bytes_max } => {
-                let piece = self.piece((*shard, *number), after, *bytes_max, time_ms);
-                Reply::Piece(piece.map(|piece| piece.encode()))
+                let chunk = self.chunk((*shard, *number), after, *bytes_max, time_ms);
+                Reply::Piece(chunk.map(|chunk| chunk.encode()))
             }
             command => self.query(command),
         }
@@ -191,7 +191,7 @@ impl StateMachine for Machine {
     fn weight(command: &Command) -> usize {
         match command {
             Command::Op(op) => op.weight(),
-            Command::Receive { piece, .. } => piece.len(),
+            Command::Receive { piece: chunk, .. } => chunk.len(),
             Command::Loan { message, .. } => message.weight(),
             _ => 0,
         }
@@ -228,7 +228,7 @@ impl StateMachine for Machine {
         self.store.at(at.index, at.time_ms);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
         self.store.forget_old_deletions();
-        self.loans.cuts.expire(at.time_ms);
+        self.loans.consistent_snapshots.expire(at.time_ms);
     }
 
     fn due(&self) -> Option<u64> {
@@ -337,9 +337,9 @@ impl StateMachine for Machine {
             Command::Loan { from, message } => {
                 self.with_loans(scopes, |loans, parts| loans.receive(&from, message, parts))
             }
-            Command::Cut(id) => {
-                self.with_loans(scopes, |loans, parts| loans.cut(caller, id, parts))
-            }
+            Command::Cut(id) => self.with_loans(scopes, |loans, parts| {
+                loans.begin_consistent_snapshot(caller, id, parts)
+            }),
             Command::Configure(next) => {
                 self.split_for(&next, scopes);
                 self.configure(next, scopes)
@@ -350,8 +350,8 @@ impl StateMachine for Machine {
             Command::Round { shard, number, round, bytes_max } => {
                 self.begin_round((shard, number), round, bytes_max, scopes)
             }
-            Command::Receive { shard, number, piece } => {
-                self.receive(at, (shard, number), &piece, scopes)
+            Command::Receive { shard, number, piece: chunk } => {
+                self.receive(at, (shard, number), &chunk, scopes)
             }
             Command::Delete { shard, number } => self.delete(shard, number),
             Command::Evict(mut chosen) => {
@@ -372,9 +372,11 @@ impl StateMachine for Machine {
             Command::Piece { .. } | Command::Capture => self.query_at(Index(0), command),
             Command::View => Reply::View(self.view()),
             Command::Holdings => Reply::Holdings(self.holdings()),
-            Command::CaptureOf(id) => {
-                self.loans.cuts.capture(*id).map_or(Reply::Count(0), Reply::Captured)
-            }
+            Command::CaptureOf(id) => self
+                .loans
+                .consistent_snapshots
+                .capture(*id)
+                .map_or(Reply::Count(0), Reply::Captured),
             Command::Unsettled => {
                 let unsettled = |table| self.loans.unsettled(&self.store, table);
                 Reply::Unsettled(self.table.as_ref().map(unsettled).unwrap_or_default())

@@ -21,7 +21,7 @@ impl Machine {
     pub(super) fn refuse(&self, op: &Op) -> Option<KvError> {
         let table = self.table.as_ref()?;
         let number = table.configuration.number;
-        if table.shards() == 0 || self.assumes_undivided(op, table) && !self.borrows_store(op) {
+        if table.shards() == 0 || self.assumes_unsharded(op, table) && !self.borrows_store(op) {
             return Some(KvError::WrongGroup { ask: GroupId(0), number });
         }
         let may_span = || {

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     LargeKey, Machine,
-    piece_builder::{KEY_COST, session_bytes},
+    chunk_builder::{KEY_COST, session_bytes},
     table::ShardState,
 };
 use crate::{Key, Reply, Store};

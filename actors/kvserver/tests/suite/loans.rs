@@ -44,7 +44,7 @@ pub(crate) fn atomic(lines: &[&str]) -> Op {
     Op::Atomic { conditions: vec![], ops: lines.iter().map(|line| op(line)).collect() }
 }
 
-fn home(op: &Op) -> u32 {
+fn coordinator(op: &Op) -> u32 {
     op.hash_slots()
         .next()
         .map_or(1, |slot| OWNERS[usize::from(ShardId::of_slot(slot.number(), 3).0)])
@@ -62,7 +62,7 @@ impl Store {
 
     pub(crate) fn run(&mut self, op: Op) -> Reply {
         self.serial += 1;
-        self.groups.run(home(&op), (1, self.serial, 0), op.into())
+        self.groups.run(coordinator(&op), (1, self.serial, 0), op.into())
     }
 
     pub(crate) fn ask(&mut self, line: &str) -> Value {
@@ -74,7 +74,7 @@ impl Store {
 
     /// Applies the first command of a client, and leaves its messages in flight.
     pub(crate) fn begin(&mut self, client: u64, op: Op) -> Reply {
-        self.groups.apply(home(&op), (client, 1, 0), op.into())
+        self.groups.apply(coordinator(&op), (client, 1, 0), op.into())
     }
 
     fn pass(&mut self, ms: u64) {
@@ -256,11 +256,11 @@ fn a_command_on_all_keys_waits_for_a_shard_in_transit() {
     store.groups.run(2, (0, 0, 0), Command::GiveUp { shard, number: 2 });
     store.begin(2, op("flushall"));
     assert!((0..50).all(|_| store.groups.deliver()) && store.groups.completed.is_empty());
-    let piece = Command::Piece { shard, number: 2, after: Default::default(), bytes_max: u32::MAX };
-    let Reply::Piece(Some(piece)) = store.groups.group(2).machine.query(&piece) else {
-        panic!("no piece")
+    let chunk = Command::Piece { shard, number: 2, after: Default::default(), bytes_max: u32::MAX };
+    let Reply::Piece(Some(chunk)) = store.groups.group(2).machine.query(&chunk) else {
+        panic!("no chunk")
     };
-    store.groups.run(3, (0, 0, 0), Command::Receive { shard, number: 2, piece });
+    store.groups.run(3, (0, 0, 0), Command::Receive { shard, number: 2, piece: chunk });
     assert_eq!(store.groups.completed[&(2, 1)], Reply::Redis(Value::OK));
     assert_eq!(store.groups.run(3, (3, 1, 0), op("get b:key").into()), Reply::Redis(Value::Null));
 }

@@ -1,6 +1,6 @@
 //! A model of loans: it explores every order in which the real machines can apply a few operations and their messages.
 //!
-//! A message that was ever sent may arrive at any time, repeatedly or never. A home may give up an operation at any time.
+//! A message that was ever sent may arrive at any time, repeatedly or never. A coordinator may give up an operation at any time.
 //! Each group is restored from its checkpoint after every step, which stands for a crash of all its replicas.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -120,9 +120,9 @@ impl Explorer<'_> {
         };
         let (values, (mut repeats, aborts)) = ((0..3).map(value).collect(), group.unsettled());
         let (shard, number) = (ShardId(1), 2);
-        let piece = Command::Piece { shard, number, after: Cursor::Start, bytes_max: u32::MAX };
-        if let Reply::Piece(Some(piece)) = group.machine.query(&piece) {
-            repeats.push((1, Command::Receive { shard, number, piece }));
+        let chunk = Command::Piece { shard, number, after: Cursor::Start, bytes_max: u32::MAX };
+        if let Reply::Piece(Some(chunk)) = group.machine.query(&chunk) {
+            repeats.push((1, Command::Receive { shard, number, piece: chunk }));
         }
         let (repeats, aborts) = (self.numbered(repeats), self.numbered(aborts));
         self.locals.push(Local { is_at_rest: group.is_at_rest(), group, values, repeats, aborts });

@@ -70,12 +70,12 @@ fn images_with_the_same_name_are_identical_on_every_replica() {
     let (mut names, mut shared) = (0, 0);
     for seed in 0..24 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (bytes_max, divided) = ([300, 1000, 5000][seed as usize % 3], seed % 2 == 1);
+        let (bytes_max, sharded) = ([300, 1000, 5000][seed as usize % 3], seed % 2 == 1);
         let mut images = BTreeMap::<(u32, Index), Vec<u8>>::new();
-        let first = if divided { Machine::of_group(GroupId(1)) } else { Machine::whole() };
+        let first = if sharded { Machine::of_group(GroupId(1)) } else { Machine::whole() };
         let mut replicas = vec![first];
         for index in 1..=400 {
-            let command = match divided && index % 90 == 1 {
+            let command = match sharded && index % 90 == 1 {
                 true => configure(index / 90 + 1),
                 false => op(&mut rng),
             };

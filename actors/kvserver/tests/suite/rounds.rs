@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, Cursor, Database, HashSlot, LARGE_KEY_BYTES, Machine, Moving, Op, Phase, Piece,
+    Chunk, Command, Cursor, Database, HashSlot, LARGE_KEY_BYTES, Machine, Moving, Op, Phase,
     ROUNDS_MAX, RedisCall, Reply, VALUE_BYTES_MAX, Value,
 };
 use quorate_protocol::{
@@ -55,10 +55,10 @@ fn moving(group: &Group) -> Option<Moving> {
     group.machine.view().moving.pop()
 }
 
-fn piece_of(group: &Group, after: &Cursor, bytes_max: u32) -> Option<Piece> {
+fn chunk_of(group: &Group, after: &Cursor, bytes_max: u32) -> Option<Chunk> {
     let command = Command::Piece { shard: SHARD, number: NUMBER, after: after.clone(), bytes_max };
-    let Reply::Piece(piece) = group.machine.query(&command) else { panic!("no piece") };
-    piece.map(|piece| Piece::decode(&piece).unwrap())
+    let Reply::Piece(chunk) = group.machine.query(&command) else { panic!("no chunk") };
+    chunk.map(|chunk| Chunk::decode(&chunk).unwrap())
 }
 
 /// The sessions' replies. A session's time is that of its group.
@@ -119,26 +119,26 @@ impl Move {
         )
     }
 
-    fn receive(&mut self, piece: &Piece) -> bool {
-        let receive = Command::Receive { shard: SHARD, number: NUMBER, piece: piece.encode() };
+    fn receive(&mut self, chunk: &Chunk) -> bool {
+        let receive = Command::Receive { shard: SHARD, number: NUMBER, piece: chunk.encode() };
         self.groups.apply(NEW, OWN, receive) == Reply::Count(1)
     }
 
-    fn next_piece(&mut self, bytes_max: u32) -> Piece {
+    fn next_chunk(&mut self, bytes_max: u32) -> Chunk {
         assert_eq!(self.begin_round(), Reply::Count(1));
         let cursor = self.cursor().unwrap();
-        piece_of(self.groups.group(OLD), &cursor, bytes_max).unwrap()
+        chunk_of(self.groups.group(OLD), &cursor, bytes_max).unwrap()
     }
 
-    /// Carries the rest of a round, and returns its pieces.
-    fn round(&mut self, bytes_max: u32) -> Vec<Piece> {
-        let mut pieces = vec![];
-        while pieces.is_empty() || self.cursor().is_some_and(|next| !next.is_between_rounds()) {
-            let piece = self.next_piece(bytes_max);
-            assert!(self.receive(&piece));
-            pieces.push(piece);
+    /// Carries the rest of a round, and returns its chunks.
+    fn round(&mut self, bytes_max: u32) -> Vec<Chunk> {
+        let mut chunks = vec![];
+        while chunks.is_empty() || self.cursor().is_some_and(|next| !next.is_between_rounds()) {
+            let chunk = self.next_chunk(bytes_max);
+            assert!(self.receive(&chunk));
+            chunks.push(chunk);
         }
-        pieces
+        chunks
     }
 
     fn finish(&mut self) {
@@ -200,11 +200,11 @@ fn write(scene: &mut Move, tags: &[String], rng: &mut ChaCha8Rng) {
     if let (Op::Redis(call), true) = (&mut op, words.len() == 1 || words[0] == "swapdb") {
         call.slots = vec![(0, 16_383)];
     }
-    let home =
+    let coordinator =
         if op.keys().next().is_some_and(|key| key.starts_with(b"foreign")) { 3 } else { OLD };
     scene.serial += 1;
     scene.groups.group(OLD).at.time_ms += rng.random_range(0..5);
-    scene.groups.apply(home, (rng.random_range(1..20), scene.serial, 0), op.into());
+    scene.groups.apply(coordinator, (rng.random_range(1..20), scene.serial, 0), op.into());
     (0..rng.random_range(0..8)).for_each(|_| _ = scene.groups.deliver());
 }
 
@@ -245,14 +245,14 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         }
         let bytes_max = rng.random_range(0..700) * [1, 4][seed as usize % 2];
         let giver = if rng.random_bool(0.3) { &lagging } else { scene.groups.group(OLD) };
-        let Some(piece) = piece_of(giver, &cursor, bytes_max) else { continue };
+        let Some(chunk) = chunk_of(giver, &cursor, bytes_max) else { continue };
         // The stores are equal only if the clocks are.
-        let time_ms = piece.round.as_ref().map_or(giver.at.time_ms, |round| round.time_ms);
+        let time_ms = chunk.round.as_ref().map_or(giver.at.time_ms, |round| round.time_ms);
         scene.groups.group(NEW).at.time_ms = time_ms;
-        if !scene.receive(&piece) {
+        if !scene.receive(&chunk) {
             return Err("the transfer starts over");
         }
-        assert!(scene.cursor().is_none() || !scene.receive(&piece), "seed {seed}: twice");
+        assert!(scene.cursor().is_none() || !scene.receive(&chunk), "seed {seed}: twice");
         if scene.is_served(OLD) && scene.is_served(NEW) {
             return Err("two groups serve the shard");
         }
@@ -308,7 +308,7 @@ fn last_copy_round_carries_only_changed_keys() {
     assert_eq!((here.keys, Some(here)), (500, total));
     scene.ask(OLD, "set #7 other");
     scene.ask(OLD, "del #8");
-    let [last] = &scene.round(1000)[..] else { panic!("one piece") };
+    let [last] = &scene.round(1000)[..] else { panic!("one chunk") };
     assert_eq!((last.pairs.len(), last.sessions.len()), (1, 1));
     assert!(!scene.is_served(OLD) && scene.has_arrived_intact());
     scene.groups.run(OLD, OWN, Command::Delete { shard: SHARD, number: NUMBER });
@@ -319,9 +319,9 @@ fn last_copy_round_carries_only_changed_keys() {
 fn small_shard_moves_without_copy_rounds_as_in_older_versions() {
     let mut scene = Move::new(2000);
     scene.fill(3);
-    let piece = scene.next_piece(1000);
-    assert!(!scene.is_served(OLD) && piece.round.is_none());
-    assert_eq!(piece.encode(), encode(&piece));
+    let chunk = scene.next_chunk(1000);
+    assert!(!scene.is_served(OLD) && chunk.round.is_none());
+    assert_eq!(chunk.encode(), encode(&chunk));
 }
 
 #[test]
@@ -330,10 +330,10 @@ fn copy_rounds_need_the_feature_level() {
     scene.fill(3);
     let round = Command::Round { shard: SHARD, number: NUMBER, round: 1, bytes_max: 0 };
     assert_eq!(Machine::needs(&round).map(|(level, _)| level), Some(FeatureLevel::GROWTH));
-    let piece = scene.next_piece(1000);
+    let chunk = scene.next_chunk(1000);
     scene.groups.group(NEW).machine.on_feature_level(Op::LOANS);
-    assert!(!scene.receive(&piece), "an older replica could not read it");
-    assert!(quorate_protocol::decode::<Piece>(&piece.encode()).is_err());
+    assert!(!scene.receive(&chunk), "an older replica could not read it");
+    assert!(quorate_protocol::decode::<Chunk>(&chunk.encode()).is_err());
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn out_of_order_copy_round_has_no_effect() {
 fn receiver_that_missed_a_copy_round_gets_the_whole_shard() {
     let mut scene = Move::new(0);
     scene.fill(50);
-    let first = scene.next_piece(1000);
+    let first = scene.next_chunk(1000);
     assert!(scene.receive(&first));
     scene.ask(OLD, &format!("del {}", first.pairs[0].key.escape_ascii()));
     scene.groups.run(OLD, OWN, Command::GiveUp { shard: SHARD, number: NUMBER });
@@ -392,7 +392,7 @@ fn large_hot_key_is_reported_and_moves_in_the_last_round() {
     scene.ask(OLD, &format!("rpush #still {item} {item} {item}"));
     while scene.begin_round() == Reply::Count(1) && scene.is_served(OLD) {
         scene.ask(OLD, "rpush #queue\n job");
-        let mut pairs = scene.round(1000).into_iter().flat_map(|piece| piece.pairs);
+        let mut pairs = scene.round(1000).into_iter().flat_map(|chunk| chunk.pairs);
         assert!(pairs.all(|pair| pair.key.ends_with(b"still")), "the queue would travel in vain");
     }
     let Moving { round, large_keys, .. } = moving(scene.groups.group(OLD)).unwrap();
@@ -403,7 +403,7 @@ fn large_hot_key_is_reported_and_moves_in_the_last_round() {
     assert!(scene.has_arrived_intact());
 }
 
-/// A piece must fit one message between nodes.
+/// A chunk must fit one message between nodes.
 #[test]
 fn maximum_size_values_are_transferred_one_per_chunk() {
     let (mut scene, key) = (Move::new(2000), tag(0));
@@ -414,7 +414,7 @@ fn maximum_size_values_are_transferred_one_per_chunk() {
     {
         scene.groups.run(OLD, OWN, write.into());
     }
-    let pairs: Vec<usize> = scene.round(1000).iter().map(|piece| piece.pairs.len()).collect();
+    let pairs: Vec<usize> = scene.round(1000).iter().map(|chunk| chunk.pairs.len()).collect();
     assert_eq!(pairs[..3], [1, 1, 1]);
     scene.finish();
     assert!(scene.has_arrived_intact());
@@ -433,8 +433,8 @@ fn ttl_keeps_running_during_a_shard_copy_if_either_log_clock_pauses() {
         scene.groups.group(NEW).at.time_ms += new_ms;
         scene.fill(50);
         scene.ask(OLD, "set #late 1 px 3000");
-        let piece = scene.next_piece(1000);
-        assert_eq!(scene.receive(&piece), new_ms >= old_ms, "a copy that has stalled starts over");
+        let chunk = scene.next_chunk(1000);
+        assert_eq!(scene.receive(&chunk), new_ms >= old_ms, "a copy that has stalled starts over");
         scene.finish();
         assert_eq!(scene.ask(NEW, "pttl #early"), Reply::Redis(Value::Integer(80_000)));
         assert_eq!(scene.ask(NEW, "pttl #late"), Reply::Redis(Value::Integer(3000)));

@@ -1,11 +1,11 @@
-//! Shard migration. The resulting state must not depend on the sending replica, the piece size or
+//! Shard migration. The resulting state must not depend on the sending replica, the chunk size or
 //! restarts.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, Cursor, HashSlot, KvError, Load, Machine, Moving, Op, Phase, Piece, RedisCall, Reply,
+    Chunk, Command, Cursor, HashSlot, KvError, Load, Machine, Moving, Op, Phase, RedisCall, Reply,
     Value, View,
 };
 use quorate_protocol::{GroupId, NodeId, log::Index};
@@ -107,14 +107,14 @@ impl Replica {
         self.count(Command::Delete { shard, number })
     }
 
-    fn receive(&mut self, shard: ShardId, number: u64, piece: &Piece) -> u64 {
-        self.count(Command::Receive { shard, number, piece: piece.encode() })
+    fn receive(&mut self, shard: ShardId, number: u64, chunk: &Chunk) -> u64 {
+        self.count(Command::Receive { shard, number, piece: chunk.encode() })
     }
 
-    fn piece(&self, shard: ShardId, number: u64, after: &Cursor, bytes_max: u32) -> Option<Piece> {
+    fn chunk(&self, shard: ShardId, number: u64, after: &Cursor, bytes_max: u32) -> Option<Chunk> {
         let command = Command::Piece { shard, number, after: after.clone(), bytes_max };
         match self.machine.query(&command) {
-            Reply::Piece(piece) => piece.map(|piece| Piece::decode(&piece).expect("our own")),
+            Reply::Piece(chunk) => chunk.map(|chunk| Chunk::decode(&chunk).expect("our own")),
             reply => panic!("{reply:?}"),
         }
     }
@@ -178,11 +178,11 @@ impl Replica {
         Replica { machine, scopes: self.scopes.clone(), index: self.index }
     }
 
-    /// Fetches a shard from `giver` in pieces of `bytes_max` bytes.
+    /// Fetches a shard from `giver` in chunks of `bytes_max` bytes.
     fn fetch(&mut self, giver: &Replica, shard: ShardId, number: u64, bytes_max: u32) {
         while let Some(cursor) = self.cursor(shard) {
-            let piece = giver.piece(shard, number, &cursor, bytes_max).expect("it is given up");
-            assert_eq!(self.receive(shard, number, &piece), 1);
+            let chunk = giver.chunk(shard, number, &cursor, bytes_max).expect("it is given up");
+            assert_eq!(self.receive(shard, number, &chunk), 1);
         }
     }
 }
@@ -256,7 +256,7 @@ fn outgoing_shard_is_served_until_given_up_and_kept_until_received() {
         "until it is asked for, it is served there"
     );
     assert_eq!(a.apply(put(&k, "later")), Reply::Redis(Value::OK));
-    assert!(a.piece(S2, 2, &Cursor::Start, WHOLE).is_none(), "what is served does not travel");
+    assert!(a.chunk(S2, 2, &Cursor::Start, WHOLE).is_none(), "what is served does not travel");
     assert_eq!(a.delete(S2, 2), 0, "nor is it deleted");
 
     assert_eq!(a.give_up(S2, 1), 0, "by another configuration");
@@ -270,7 +270,7 @@ fn outgoing_shard_is_served_until_given_up_and_kept_until_received() {
     let refused = Reply::Error(KvError::WrongGroup { ask: B, number: 2 });
     assert_eq!(a.apply(put(&k, "too late")), refused);
 
-    let (keys, total) = (20, a.piece(S2, 2, &Cursor::Start, 1).expect("given up").total);
+    let (keys, total) = (20, a.chunk(S2, 2, &Cursor::Start, 1).expect("given up").total);
     assert_eq!(a.phase(S2), Some(Phase::GivenUp(total)));
     assert_eq!(total.keys, keys);
     assert_eq!(a.delete(S2, 1), 0, "by another configuration");
@@ -279,7 +279,7 @@ fn outgoing_shard_is_served_until_given_up_and_kept_until_received() {
     assert_eq!((b.ask(&k), b.value(&k)), (None, Some("later".into())));
     assert_eq!(a.delete(S2, 2), 1);
     assert_eq!(a.delete(S2, 2), 0, "it is gone");
-    assert!(a.piece(S2, 2, &Cursor::Start, WHOLE).is_none());
+    assert!(a.chunk(S2, 2, &Cursor::Start, WHOLE).is_none());
     assert_eq!((a.phase(S2), a.ask(&k)), (None, Some(B)));
     assert_eq!(a.machine.store().len(), 60, "nothing is left of it");
     let garbage = a.machine.take_garbage().expect("it is to be freed");
@@ -353,14 +353,14 @@ fn commands_for_nonexistent_shards_have_no_effect() {
         assert_eq!(a.give_up(shard, 2), 0, "{shard}");
         assert_eq!(a.delete(shard, 2), 0, "{shard}");
         assert_eq!(a.count(Command::Receive { shard, number: 2, piece: Bytes::new() }), 0);
-        assert!(a.piece(shard, 2, &Cursor::Start, WHOLE).is_none());
+        assert!(a.chunk(shard, 2, &Cursor::Start, WHOLE).is_none());
     }
     assert_eq!(a.bytes(), before);
     // An unsharded machine also ignores shard commands.
     let mut whole = Replica { machine: Machine::whole(), ..Replica::new(A) };
     assert_eq!(whole.configure(1, [A; 4]), 0);
     assert_eq!((whole.give_up(S0, 0), whole.delete(S0, 0)), (0, 0));
-    assert!(whole.piece(S0, 0, &Cursor::Start, WHOLE).is_none());
+    assert!(whole.chunk(S0, 0, &Cursor::Start, WHOLE).is_none());
     assert_eq!(whole.apply(put(&"k".into(), "v")), Reply::Redis(Value::OK));
 }
 
@@ -379,36 +379,36 @@ fn an_operation_on_several_shards_is_refused() {
 fn out_of_order_chunk_has_no_effect() {
     let (mut a, mut b) = pair();
     assert_eq!((a.give_up(S2, 2), a.give_up(S3, 2)), (1, 1));
-    let first = a.piece(S2, 2, &Cursor::Start, 300).expect("given up");
+    let first = a.chunk(S2, 2, &Cursor::Start, 300).expect("given up");
     let next = first.next.clone().expect("there is more");
-    let second = a.piece(S2, 2, &next, 300).expect("given up");
+    let second = a.chunk(S2, 2, &next, 300).expect("given up");
     let before = b.bytes();
-    let nothing = |b: &mut Replica, piece: Bytes, shard, number, why: &str| {
-        assert_eq!(b.count(Command::Receive { shard, number, piece }), 0, "{why}");
+    let nothing = |b: &mut Replica, chunk: Bytes, shard, number, why: &str| {
+        assert_eq!(b.count(Command::Receive { shard, number, piece: chunk }), 0, "{why}");
     };
     for garbage in [&b""[..], b"garbage", &[0xc1; 50], &first.encode()[..20]] {
         nothing(&mut b, Bytes::copy_from_slice(garbage), S2, 2, "garbage");
     }
     nothing(&mut b, second.encode(), S2, 2, "the second before the first");
-    nothing(&mut b, first.encode(), S3, 2, "a piece of another shard");
+    nothing(&mut b, first.encode(), S3, 2, "a chunk of another shard");
     nothing(&mut b, first.encode(), S2, 1, "by another configuration");
     nothing(&mut b, first.encode(), S0, 2, "a shard that does not come");
-    // Empty pieces differ only in their shard and configuration number.
-    let empty = Piece { sessions: vec![], pairs: vec![], next: None, ..first.clone() };
-    let empty = Piece { total: Load::default(), ..empty };
-    nothing(&mut b, empty.encode(), S3, 2, "an empty piece of another shard");
-    nothing(&mut b, Piece { number: 3, ..empty }.encode(), S2, 2, "of another configuration");
-    let pair = &a.piece(S3, 2, &Cursor::Start, WHOLE).expect("given up").pairs[0];
-    let foreign = Piece { pairs: vec![pair.clone()], ..first.clone() };
+    // Empty chunks differ only in their shard and configuration number.
+    let empty = Chunk { sessions: vec![], pairs: vec![], next: None, ..first.clone() };
+    let empty = Chunk { total: Load::default(), ..empty };
+    nothing(&mut b, empty.encode(), S3, 2, "an empty chunk of another shard");
+    nothing(&mut b, Chunk { number: 3, ..empty }.encode(), S2, 2, "of another configuration");
+    let pair = &a.chunk(S3, 2, &Cursor::Start, WHOLE).expect("given up").pairs[0];
+    let foreign = Chunk { pairs: vec![pair.clone()], ..first.clone() };
     nothing(&mut b, foreign.encode(), S2, 2, "a pair of another shard");
-    let still = Piece { next: Some(Cursor::Start), ..first.clone() };
+    let still = Chunk { next: Some(Cursor::Start), ..first.clone() };
     nothing(&mut b, still.encode(), S2, 2, "one that leads nowhere");
     assert_eq!(b.bytes(), before);
 
     assert_eq!(b.receive(S2, 2, &first), 1);
     let after_first = b.bytes();
     assert_eq!(b.receive(S2, 2, &first), 0, "twice");
-    let other_total = Piece { total: Load { keys: 1, bytes: 1 }, ..second.clone() };
+    let other_total = Chunk { total: Load { keys: 1, bytes: 1 }, ..second.clone() };
     assert_eq!(b.receive(S2, 2, &other_total), 0, "of a shard with other contents");
     assert_eq!(b.bytes(), after_first);
     b.fetch(&a, S2, 2, 300);
@@ -423,8 +423,8 @@ fn out_of_order_chunk_has_no_effect() {
 fn incomplete_shard_is_discarded_and_fetched_again() {
     let (mut a, mut b) = pair();
     assert_eq!(a.give_up(S2, 2), 1);
-    let whole = a.piece(S2, 2, &Cursor::Start, WHOLE).expect("given up");
-    let cut = Piece { pairs: whole.pairs[1..].to_vec(), ..whole.clone() };
+    let whole = a.chunk(S2, 2, &Cursor::Start, WHOLE).expect("given up");
+    let cut = Chunk { pairs: whole.pairs[1..].to_vec(), ..whole.clone() };
     assert_eq!(b.receive(S2, 2, &cut), 0);
     let begins = Phase::Awaited { cursor: Cursor::Start, here: Load::default(), total: None };
     assert_eq!(b.phase(S2), Some(begins), "from the start");
@@ -434,8 +434,8 @@ fn incomplete_shard_is_discarded_and_fetched_again() {
     assert_eq!(b.machine.store().len(), 20);
 }
 
-/// The store and sessions are the same for any piece size, sending replica and restart, and with
-/// duplicate or late pieces.
+/// The store and sessions are the same for any chunk size, sending replica and restart, and with
+/// duplicate or late chunks.
 #[test]
 fn shard_content_is_independent_of_its_transfer() {
     let (mut a, b) = pair();
@@ -447,17 +447,17 @@ fn shard_content_is_independent_of_its_transfer() {
     for seed in 0..200 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut to = b.clone();
-        let mut seen: Vec<Piece> = vec![];
+        let mut seen: Vec<Chunk> = vec![];
         while let Some(cursor) = to.cursor(S2) {
-            assert!(lagging.piece(S2, 2, &cursor, WHOLE).is_none(), "it has not given it up yet");
+            assert!(lagging.chunk(S2, 2, &cursor, WHOLE).is_none(), "it has not given it up yet");
             let giver = &givers[rng.random_range(0..givers.len())];
             let bytes_max = rng.random_range(0..600);
-            let piece = giver.piece(S2, 2, &cursor, bytes_max).expect("it is given up");
+            let chunk = giver.chunk(S2, 2, &cursor, bytes_max).expect("it is given up");
             for old in &seen {
                 assert_eq!(to.receive(S2, 2, old), 0, "seed {seed}: twice");
             }
-            assert_eq!(to.receive(S2, 2, &piece), 1, "seed {seed}");
-            seen.push(piece);
+            assert_eq!(to.receive(S2, 2, &chunk), 1, "seed {seed}");
+            seen.push(chunk);
             if rng.random_ratio(1, 4) {
                 to = to.restarted(rng.random_range(1..500));
             }
@@ -514,14 +514,14 @@ fn snapshot_of_every_migration_phase_restores_exactly() {
         |_, _| {},
         |a, _| assert_eq!(a.give_up(S2, 2), 1),
         |a, b| {
-            let piece = a.piece(S2, 2, &Cursor::Start, 40).expect("given up");
-            assert!(matches!(piece.next, Some(Cursor::Client(_))), "amid the sessions");
-            assert_eq!(b.receive(S2, 2, &piece), 1);
+            let chunk = a.chunk(S2, 2, &Cursor::Start, 40).expect("given up");
+            assert!(matches!(chunk.next, Some(Cursor::Client(_))), "amid the sessions");
+            assert_eq!(b.receive(S2, 2, &chunk), 1);
         },
         |a, b| {
-            let piece = a.piece(S2, 2, &b.cursor(S2).expect("awaited"), 500).expect("given up");
-            assert!(matches!(piece.next, Some(Cursor::Key(_))), "amid the pairs");
-            assert_eq!(b.receive(S2, 2, &piece), 1);
+            let chunk = a.chunk(S2, 2, &b.cursor(S2).expect("awaited"), 500).expect("given up");
+            assert!(matches!(chunk.next, Some(Cursor::Key(_))), "amid the pairs");
+            assert_eq!(b.receive(S2, 2, &chunk), 1);
         },
         |a, b| b.fetch(a, S2, 2, 500),
         |a, _| assert_eq!(a.delete(S2, 2), 1),
@@ -577,7 +577,7 @@ fn truncated_or_malformed_snapshots_are_rejected() {
 fn corrupt_chunks_never_crash_a_replica() {
     let (mut a, b) = pair();
     assert_eq!(a.give_up(S2, 2), 1);
-    let bytes = a.piece(S2, 2, &Cursor::Start, 400).expect("given up").encode();
+    let bytes = a.chunk(S2, 2, &Cursor::Start, 400).expect("given up").encode();
     let mut refused = 0;
     for seed in 0..2000 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -587,8 +587,8 @@ fn corrupt_chunks_never_crash_a_replica() {
             damaged[at] = rng.random();
         }
         damaged.truncate(rng.random_range(1..=damaged.len() * 4).min(damaged.len()));
-        refused += usize::from(Piece::decode(&damaged).is_err());
-        // Checksums keep corrupt pieces out of the log. Even so, they must not crash a replica.
+        refused += usize::from(Chunk::decode(&damaged).is_err());
+        // Checksums keep corrupt chunks out of the log. Even so, they must not crash a replica.
         let mut to = b.clone();
         to.apply(Command::Receive { shard: S2, number: 2, piece: damaged.into() });
         assert_eq!(to.restarted(1000).bytes(), to.bytes(), "seed {seed}");
@@ -627,7 +627,7 @@ fn functions_users_and_limits_are_transferred_with_the_first_shard() {
     let many =
         "#!lua name=n\nfor i = 1, 90000 do redis.register_function('n' .. i, function() end) end";
     let many = call(S0, 5, &["function", "load", many]);
-    assert!(matches!(a.apply(many), Reply::Redis(Value::Error(_))), "they do not fit into a piece");
+    assert!(matches!(a.apply(many), Reply::Redis(Value::Error(_))), "they do not fit into a chunk");
     let again = call(S0, 3, &["function", "load", library]);
     assert!(matches!(a.apply(again), Reply::Redis(Value::Error(_))), "another request");
     a = a.restarted(100);
@@ -645,7 +645,7 @@ fn functions_users_and_limits_are_transferred_with_the_first_shard() {
     assert!(b.machine.figures().contains(&("maxmemory", 1 << 30)));
 }
 
-/// A collection larger than a piece arrives in parts, from any replica and across restarts.
+/// A collection larger than a chunk arrives in parts, from any replica and across restarts.
 #[test]
 fn large_collections_migrate_in_parts() {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
@@ -678,19 +678,19 @@ fn large_collections_migrate_in_parts() {
     let givers = [a.clone(), a.restarted(1000)];
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let (mut to, mut pieces) = (b.clone(), 0);
+        let (mut to, mut chunks) = (b.clone(), 0);
         while let Some(cursor) = to.cursor(S2) {
             let giver = &givers[rng.random_range(0..givers.len())];
-            let piece =
-                giver.piece(S2, 2, &cursor, rng.random_range(0..9000)).expect("it is given up");
-            assert_eq!(to.receive(S2, 2, &piece), 1, "seed {seed}");
-            assert_eq!(to.receive(S2, 2, &piece), 0, "seed {seed}: twice");
-            pieces += 1;
+            let chunk =
+                giver.chunk(S2, 2, &cursor, rng.random_range(0..9000)).expect("it is given up");
+            assert_eq!(to.receive(S2, 2, &chunk), 1, "seed {seed}");
+            assert_eq!(to.receive(S2, 2, &chunk), 0, "seed {seed}: twice");
+            chunks += 1;
             if rng.random_ratio(1, 4) {
                 to = to.restarted(rng.random_range(1..5000));
             }
         }
-        assert!(pieces > 5, "{pieces} pieces");
+        assert!(chunks > 5, "{chunks} chunks");
         assert!(to.machine.store() == reference.machine.store(), "seed {seed}");
     }
 }
@@ -722,18 +722,18 @@ fn collection_that_expires_in_transit_does_not_stall_its_shard() {
         assert_eq!(group.configure(2, [A, A, B, B]), 2);
     }
     assert_eq!(a.give_up(S2, 2), 1);
-    let mut pieces = 0;
+    let mut chunks = 0;
     while let Some(cursor) = b.cursor(S2) {
-        let piece = a.piece(S2, 2, &cursor, 500).expect("it is given up");
+        let chunk = a.chunk(S2, 2, &cursor, 500).expect("it is given up");
         // As the rsm does before each entry.
         b.machine.on_time(At { index: Index(b.index + 1), time_ms: (b.index + 1) * 10 });
-        assert_eq!(b.receive(S2, 2, &piece), 1, "piece {pieces}");
-        if pieces == 3 {
+        assert_eq!(b.receive(S2, 2, &chunk), 1, "chunk {chunks}");
+        if chunks == 3 {
             b = b.restarted(1000);
         }
-        pieces += 1;
+        chunks += 1;
     }
-    assert!(pieces > 20, "{pieces} pieces");
+    assert!(chunks > 20, "{chunks} chunks");
     b.machine.on_time(At { index: Index(b.index + 1), time_ms: (b.index + 10) * 10 });
     assert_eq!((b.machine.store().len(), b.machine.due()), (1, None), "one field stays");
 }
@@ -772,8 +772,8 @@ fn absolute_deadline_migrates_to_a_group_with_the_feature_level() {
     let set = ["set".into(), key.clone(), "v".into(), "pxat".into(), end.to_string().into()];
     assert_eq!(a.apply(Op::command(set).into()), Reply::Redis(Value::OK));
     assert_eq!(a.give_up(S2, 2), 1);
-    let piece = a.piece(S2, 2, &Cursor::Start, WHOLE).unwrap();
-    assert_eq!(b.receive(S2, 2, &piece), 0, "an older replica could not read it");
+    let chunk = a.chunk(S2, 2, &Cursor::Start, WHOLE).unwrap();
+    assert_eq!(b.receive(S2, 2, &chunk), 0, "an older replica could not read it");
     b.machine.on_feature_level(newest);
     b.fetch(&a, S2, 2, 100);
     assert_eq!(b.machine.query(&Op::command(["pexpiretime".into(), key]).into()), number(end));

@@ -49,9 +49,9 @@ fn configure(store: &mut Store, next: &Arc<Configuration>) {
 /// Has a group give up a shard. Returns the entry by which the new owner receives it.
 fn give_up(store: &mut Store, group: u32, (shard, number): (ShardId, u64)) -> Command {
     store.groups.run(group, (0, 0, 0), Command::GiveUp { shard, number });
-    let piece = Command::Piece { shard, number, after: Default::default(), bytes_max: u32::MAX };
-    match store.groups.group(group).machine.query(&piece) {
-        Reply::Piece(Some(piece)) => Command::Receive { shard, number, piece },
+    let chunk = Command::Piece { shard, number, after: Default::default(), bytes_max: u32::MAX };
+    match store.groups.group(group).machine.query(&chunk) {
+        Reply::Piece(Some(chunk)) => Command::Receive { shard, number, piece: chunk },
         reply => panic!("{reply:?}"),
     }
 }

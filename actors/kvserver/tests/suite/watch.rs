@@ -121,12 +121,12 @@ fn deletion_records_migrate_with_their_shard() {
         store.groups.run(2, (0, 0, 0), Command::GiveUp { shard, number });
         let mut after = Some(Default::default());
         while let Some(cursor) = after {
-            let piece = Command::Piece { shard, number, after: cursor, bytes_max: 1 };
-            let Reply::Piece(Some(piece)) = store.groups.group(2).machine.query(&piece) else {
-                panic!("no piece")
+            let chunk = Command::Piece { shard, number, after: cursor, bytes_max: 1 };
+            let Reply::Piece(Some(chunk)) = store.groups.group(2).machine.query(&chunk) else {
+                panic!("no chunk")
             };
-            after = quorate_kvserver::Piece::decode(&piece).unwrap().next;
-            let receive = Command::Receive { shard, number, piece };
+            after = quorate_kvserver::Chunk::decode(&chunk).unwrap().next;
+            let receive = Command::Receive { shard, number, piece: chunk };
             assert_eq!(store.groups.run(3, (0, 0, 0), receive), Reply::Count(1));
         }
         let mut at_new_group =

@@ -74,7 +74,7 @@ fn read(node: NodeId, seq: u64) -> Message {
 #[test]
 fn only_voters_of_the_slots_configuration_count() {
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
-    let third = N3.in_life(1);
+    let third = N3.in_generation(1);
     let mut leader = proposer(N1, at(600, replaced));
     let said = say(&mut leader, N1, Message::Log(Request::Propose(command(N1, 1))));
     assert_eq!(prepares(&said), [N1]);
@@ -83,7 +83,7 @@ fn only_voters_of_the_slots_configuration_count() {
     assert_eq!(prepares(&said), [N2, third], "the other voters, in their current generations");
     say(&mut leader, N3, promise(ballot, vec![]));
     say(&mut leader, N4, promise(ballot, vec![]));
-    assert!(!leader.leads(), "neither a dead life nor a stranger makes a majority");
+    assert!(!leader.leads(), "neither a dead generation nor a stranger makes a majority");
     let said = say(&mut leader, third, promise(ballot, vec![]));
     assert!(leader.leads());
     let sent = accepts(&said);
@@ -164,7 +164,7 @@ fn leader_fills_the_alpha_window_and_leads_the_new_configuration() {
     let until = 2 + ALPHA;
     assert_eq!(filled, (3..until).map(Slot).collect::<Vec<_>>());
     assert!(sent.iter().all(|(_, _, all)| all.iter().all(|(_, value)| value.is_none())));
-    assert!(sent[0].0.contains(&N3.in_life(1)), "the newcomer gets the log");
+    assert!(sent[0].0.contains(&N3.in_generation(1)), "the newcomer gets the log");
     // This configuration has no slots left for new requests. Offers are rejected.
     let offer = Request::Offer(command(N1, 2));
     let said = say(&mut leader, N1, Message::Log(offer));
@@ -184,8 +184,8 @@ fn leader_fills_the_alpha_window_and_leads_the_new_configuration() {
     assert!(leader.highest() > ballot && !leader.leads());
     let ballot = leader.highest();
     let said = say(&mut leader, N1, promise(ballot, vec![]));
-    assert_eq!(prepares(&said), [N2, N3.in_life(1)]);
-    let said = say(&mut leader, N3.in_life(1), promise(ballot, vec![]));
+    assert_eq!(prepares(&said), [N2, N3.in_generation(1)]);
+    let said = say(&mut leader, N3.in_generation(1), promise(ballot, vec![]));
     let sent = accepts(&said);
     assert_eq!(sent[0].2, [(Slot(until), Some(command(N1, 3)))]);
     assert!(!confirms(&said).is_empty(), "the read is asked for under the new configuration");
@@ -272,7 +272,7 @@ fn voter_campaigns_on_behalf_of_a_non_voter() {
 #[test]
 fn link_events_apply_to_the_current_generation_of_a_machine() {
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
-    let third = N3.in_life(1);
+    let third = N3.in_generation(1);
     let mut follower = proposer(N1, at(600, replaced));
     let ballot = Ballot::new(7, Member { node: third, incarnation: Incarnation(7) });
     say(&mut follower, N1, Message::Notice(Notice::Ballot(ballot)));
@@ -394,7 +394,7 @@ impl Five {
     fn chosen(&self, fifth: NodeId, history: &BTreeMap<NodeId, BTreeSet<(Ballot, u64)>>) -> usize {
         let mut votes: BTreeMap<(Ballot, u64), usize> = BTreeMap::new();
         for (node, voted) in history {
-            if node.home() != N5 || *node == fifth {
+            if node.machine() != N5 || *node == fifth {
                 voted.iter().for_each(|vote| *votes.entry(*vote).or_default() += 1);
             }
         }
@@ -443,7 +443,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
 
     // The disk is lost.
     group.acceptors.remove(&N5);
-    let fifth = if naive { N5 } else { N5.in_life(1) };
+    let fifth = if naive { N5 } else { N5.in_generation(1) };
     let reported = [N1, N3, N4].map(|node| group.acceptors[&node].promised());
     let promised = reported.into_iter().max().expect("three have answered");
     assert!(promised < high.highest());
@@ -489,7 +489,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
             late.extend(say(&mut high, N3, Message::Answer(answer)));
         }
     }
-    assert!(high.leads(), "n2, n3 and the dead life of n5 have promised");
+    assert!(high.leads(), "n2, n3 and the dead generation of n5 have promised");
     deliver(&mut group, &mut high, late, &[N2, N3, fifth]);
     // A new generation's votes do not count in slots where the old generation is the voter.
     (group.chosen(N5, &history), low, high, group)
@@ -500,7 +500,7 @@ fn promise_from_a_lost_disk_cannot_get_a_second_value_chosen() {
     let (chosen, ..) = a_disk_is_lost(true);
     assert_eq!(chosen, 2, "a blank node that asks around, and votes, breaks agreement");
     let (chosen, _, mut high, mut group) = a_disk_is_lost(false);
-    assert_eq!(chosen, 0, "neither has a majority without the dead life's vote");
+    assert_eq!(chosen, 0, "neither has a majority without the dead generation's vote");
 
     // n2 goes on, with n3 and n4: its value is chosen, and n5 is replaced.
     say(&mut high, N2, Message::LinkUp(N4));
@@ -510,7 +510,7 @@ fn promise_from_a_lost_disk_cannot_get_a_second_value_chosen() {
     go_on(&mut group, &mut high, &mut learner, &[N2, N3, N4], change, rules);
     assert_eq!(learner.chosen()[&Slot(1)], Some(command(N2, 1)));
     let members = learner.members().expect("they are known").configuration;
-    let fifth = N5.in_life(1);
+    let fifth = N5.in_generation(1);
     assert_eq!((members.admitted(member(N5, 7)), members.is_joint()), (Some(fifth), false));
     // The new member's vote now counts. The majority needs it without n1 and n3.
     let put = || Request::Propose(command(N2, 2));
@@ -672,7 +672,7 @@ fn restarted_learner_reports_the_configuration_before_its_progress() {
 fn new_member_fetches_the_log_from_the_start_until_it_is_a_voter() {
     let formed = of(&[1, 2, 3]);
     let next = formed.after(&Change::Replace(member(N3, 7))).unwrap();
-    let third = N3.in_life(1);
+    let third = N3.in_generation(1);
     let mut newcomer = learner(third, next.clone(), 1);
     assert_eq!(newcomer.members(), None, "what it was told does not rule from slot 1 on");
     let said = wake(&mut newcomer, LearnerTimer::Fetch);
@@ -695,7 +695,7 @@ fn new_member_fetches_the_log_from_the_start_until_it_is_a_voter() {
 #[test]
 fn new_member_gets_a_checkpoint_if_the_log_is_trimmed() {
     let next = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
-    let third = N3.in_life(1);
+    let third = N3.in_generation(1);
     let mut newcomer = learner(third, next.clone(), 1);
     let before = Some(at(899, next.clone()));
     let (from, entries, forgotten) = (Slot(1), vec![], Slot(900));
@@ -720,11 +720,11 @@ fn new_member_addresses_peers_by_machine_not_by_obsolete_member_id() {
     let one = replace(&formed, N1).unwrap();
     let two = replace(&one, N2).unwrap();
     let now = replace(&two, N3).unwrap();
-    let mut newcomer = learner(N3.in_life(1), now, 1);
+    let mut newcomer = learner(N3.in_generation(1), now, 1);
     let mut said = wake(&mut newcomer, LearnerTimer::Fetch);
     let (from, forgotten, before) = (Slot(1), Slot(0), Some(at(0, formed)));
     let taught = ToLearner::Taught { from, entries: no_ops(1..10), forgotten, before };
-    said.extend(say(&mut newcomer, N1.in_life(1), taught));
+    said.extend(say(&mut newcomer, N1.in_generation(1), taught));
     for _ in 0..20 {
         said.extend(wake(&mut newcomer, LearnerTimer::Fetch));
     }

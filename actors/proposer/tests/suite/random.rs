@@ -69,7 +69,7 @@ impl Run {
             }
             6 => {
                 if let Some(other) = self.anybody() {
-                    self.world.cut.insert((id.home(), other.home()));
+                    self.world.cut.insert((id.machine(), other.machine()));
                 }
             }
             _ => self.world.cut.clear(),
@@ -92,11 +92,11 @@ impl Run {
         let victim = leader.filter(|_| self.world.below(2) == 0).unwrap_or(members[of_members]);
         self.incarnation += 1;
         match self.world.below(3) {
-            0 if all_run => self.world.lose_disk(victim.home(), self.incarnation),
+            0 if all_run => self.world.lose_disk(victim.machine(), self.incarnation),
             1 if members.len() < 5 => {
                 let is_free = |machine: &u32| now.member_at(NodeId(*machine)).is_none();
                 if let Some(machine) = (1..=MACHINES_MAX).find(is_free) {
-                    let node = NodeId(machine).in_life(now.last_life(NodeId(machine)));
+                    let node = NodeId(machine).in_generation(now.last_generation(NodeId(machine)));
                     let newcomer = member(node, self.incarnation);
                     self.world.change = Some(Change::Add(newcomer));
                 }

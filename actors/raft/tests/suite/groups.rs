@@ -35,7 +35,7 @@ fn members(world: &World, number: u32) -> Configuration {
 
 /// The node id of a machine that joins a group for the first time.
 fn newcomer(machine: u32) -> u32 {
-    node(machine).in_life(1).0
+    node(machine).in_generation(1).0
 }
 
 /// Section 5.2: a group quickly elects a stable leader with few messages. While idle, it sends only

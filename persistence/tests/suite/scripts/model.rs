@@ -81,7 +81,7 @@ pub(super) struct Model {
     /// The hard state only grows; its preamble is the number.
     pub(super) hard: u64,
     hard_committed: u64,
-    life: u64,
+    epoch: u64,
     /// The last number written to the pins file. `pins_saved` is the last durable one.
     pub(super) pins: u64,
     pub(super) pins_saved: u64,
@@ -101,7 +101,7 @@ impl Model {
     pub(super) fn record(&mut self, bytes: usize, fill: u8) -> (u64, Vec<u8>) {
         self.appended += 1;
         let slot = self.appended;
-        let mut record = [&b"D"[..], &slot.to_le_bytes(), &self.life.to_le_bytes()].concat();
+        let mut record = [&b"D"[..], &slot.to_le_bytes(), &self.epoch.to_le_bytes()].concat();
         record.resize(bytes.max(record.len()), fill);
         self.slots.insert(slot, record.clone());
         (slot, record)
@@ -171,7 +171,7 @@ impl Model {
         assert!(self.hard_committed <= hard && hard <= self.hard, "the hard state is {hard}");
         (self.committed, self.appended, self.written) = (last, last, None);
         (self.hard, self.hard_committed) = (hard, hard);
-        self.life += 1;
+        self.epoch += 1;
     }
 
     fn on_files(&mut self, disk: &SimDisk) {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Value;
 
-/// Maximum total size of all libraries and their functions. They must fit the first piece of a
+/// Maximum total size of all libraries and their functions. They must fit the first chunk of a
 /// shard.
 pub const LIBRARIES_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Number of recent changes kept for deduplication.

@@ -23,7 +23,7 @@ use crate::Value;
 /// The user of a connection that has not logged in.
 pub const DEFAULT: &[u8] = b"default";
 
-/// Maximum total size of all users. They must fit the first piece of a shard.
+/// Maximum total size of all users. They must fit the first chunk of a shard.
 const USERS_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A key that a request names.

@@ -172,7 +172,8 @@ impl Copies {
         }
         let net = world.net.clone();
         elsewhere.net.set_tamper(move |envelope| {
-            if envelope.to.node.home() == called && heard.contains(&envelope.from.node.home()) {
+            if envelope.to.node.machine() == called && heard.contains(&envelope.from.node.machine())
+            {
                 net.send(envelope.clone());
             }
         });

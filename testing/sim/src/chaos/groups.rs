@@ -23,7 +23,7 @@ pub(super) type Groups = BTreeMap<GroupId, Vec<NodeId>>;
 /// The sharding of a run's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Divided {
+pub struct ShardLayout {
     /// The number of groups: g1, g2, ... Each group and the shardmaster have a replica on every
     /// server.
     pub groups: u32,
@@ -76,8 +76,8 @@ impl fmt::Display for Change {
 }
 
 /// Creates the shards and assigns them to the first group.
-pub(super) async fn form(world: &World, admin: &Client, divided: Divided) {
-    admin.administer(Command::Form { shards: divided.shards }).await;
+pub(super) async fn form(world: &World, admin: &Client, layout: ShardLayout) {
+    admin.administer(Command::Form { shards: layout.shards }).await;
     admin.administer(Change::Join(1).command(world)).await;
 }
 

@@ -1,4 +1,4 @@
-//! Runs of a store that grows: it begins undivided, servers join and leave, and the placement must come to rest.
+//! Runs of a store that grows: it begins unsharded, servers join and leave, and the placement must come to rest.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -92,7 +92,7 @@ impl Resize {
                 _ => world.sleep_ms(100).await,
             }
         };
-        let voters = cluster(world).voters.into_iter().map(NodeId::home);
+        let voters = cluster(world).voters.into_iter().map(NodeId::machine);
         let staying = voters.filter(|node| !plan.leaving.contains(node));
         if !matches!(self, Resize::Remove(_)) || staying.count() > FOUNDERS as usize {
             admin.call(Command::Set(setting)).await;
@@ -167,8 +167,8 @@ async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
     if cluster(world).awaits(node) {
         return;
     }
-    let life = cluster(world).last_life(node);
-    if life > 0 {
+    let generation = cluster(world).last_generation(node);
+    if generation > 0 {
         // Its old directory may still be needed.
         if !world.has_left(node) {
             return;
@@ -176,7 +176,7 @@ async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
         wipe(node);
     }
     // It may join and be removed again between two looks.
-    while !cluster(world).awaits(node) && cluster(world).last_life(node) == life {
+    while !cluster(world).awaits(node) && cluster(world).last_generation(node) == generation {
         request(world, MASTERS, &cluster(world).locate(node, Address::default()));
         tokio::time::sleep(LOOK).await;
     }
@@ -195,11 +195,11 @@ pub(super) async fn settle(
 ) -> Result<BTreeMap<GroupId, Vec<NodeId>>, Violation> {
     let broken = |text: String| Violation::new("placement-rests", text);
     let resume = Resize::Resume.make(world, admin, |_| {});
-    timeout(SETTLE_MAX, resume).await.map_err(|_| broken("the store is not divided".into()))?;
+    timeout(SETTLE_MAX, resume).await.map_err(|_| broken("the store is not sharded".into()))?;
     let (begun, mut rounds) = (Instant::now(), 0);
     let (nodes, last) = loop {
         let now = cluster(world);
-        let nodes: Vec<NodeId> = now.members().into_iter().map(NodeId::home).collect();
+        let nodes: Vec<NodeId> = now.members().into_iter().map(NodeId::machine).collect();
         let mut all = vec![];
         for node in &nodes {
             all.push(progress(world, *node).await.unwrap_or_default());

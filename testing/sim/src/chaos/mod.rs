@@ -34,9 +34,13 @@ pub mod transcript;
 mod workers;
 
 pub use fault::{Fault, Kind, Profile};
-pub use groups::{Change, Divided};
+pub use groups::{Change, ShardLayout};
 pub use growth::{Resize, resize};
 pub use play::{Failed, Played, play, play_hashed, play_recorded, play_traced};
 pub use schedule::{Ask, Op, Plan, Schedule, ScheduleError, Step};
 pub use shrink::shrink;
 pub use transcript::transcript;
+
+/// The former name of [`ShardLayout`].
+#[deprecated(note = "use `ShardLayout`")]
+pub type Divided = ShardLayout;

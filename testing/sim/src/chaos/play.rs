@@ -113,11 +113,11 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
         reads_in_log: schedule.reads_in_log,
         expects_loss: schedule.expects_loss,
         sync_delay_max: Duration::from_millis(schedule.sync_ms_max),
-        // Shards are small here. They move in several rounds only if pieces are small too.
+        // Shards are small here. They move in several rounds only if chunks are small too.
         piece_bytes: [options.piece_bytes, 256, 2048][(schedule.seed % 3) as usize],
-        sharding: schedule.divided.map(|divided| Sharding {
-            shards: divided.shards,
-            groups: divided.groups,
+        sharding: schedule.divided.map(|layout| Sharding {
+            shards: layout.shards,
+            groups: layout.groups,
             first: 1,
             replicas: schedule.servers,
             apart: false,
@@ -275,9 +275,9 @@ impl Player {
             world.spawn(self.clone().expel_copies());
         }
         let admin = match schedule.divided {
-            Some(divided) => {
+            Some(layout) => {
                 let admin = Client::new(world, vec![]);
-                groups::form(world, &admin, divided).await;
+                groups::form(world, &admin, layout).await;
                 if schedule.newest && schedule.has_transfers() {
                     groups::await_loans(world, &placed, "groups-lend-keys").await?;
                 }

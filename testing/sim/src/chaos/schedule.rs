@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     fault::{self, Fault, Kind, Profile},
-    groups::{Change, Divided},
+    groups::{Change, ShardLayout},
     growth::Resize,
 };
 use crate::layout::Growth;
@@ -32,7 +32,7 @@ pub struct Plan {
     pub servers: Option<u32>,
     /// The number of groups, or 0 for an unsharded store.
     pub groups: u32,
-    /// Whether the store begins undivided on three servers, and others join and leave. `groups` has no effect then.
+    /// Whether the store begins unsharded on three servers, and others join and leave. `groups` has no effect then.
     pub grows: bool,
 }
 
@@ -155,8 +155,8 @@ pub struct Schedule {
     pub sync_ms_max: u64,
     /// The sharding of the store, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub divided: Option<Divided>,
-    /// Set if the store is divided while it runs.
+    pub divided: Option<ShardLayout>,
+    /// Set if the store is sharded while it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
     /// The settings for heavy traffic, if any.
@@ -186,7 +186,7 @@ enum Flaw {
     Format(u32),
     #[error("{is} {what}: must be from {least} to {most}")]
     Range { what: &'static str, is: u64, least: u64, most: u64 },
-    #[error("a store that grows begins undivided, and with `newest`")]
+    #[error("a store that grows begins unsharded, and with `newest`")]
     Growth,
     #[error("the store is not sharded")]
     NotSharded,
@@ -245,7 +245,7 @@ impl Schedule {
             value_bytes: pick(rng, &[0, 0, 100, 700, 700]),
             sync_ms_max: pick(rng, &[0, 1, 2, 10, 30]),
             clients,
-            divided: (plan.groups > 0 && !plan.grows).then(|| Divided {
+            divided: (plan.groups > 0 && !plan.grows).then(|| ShardLayout {
                 groups: plan.groups,
                 shards: pick(rng, &[2, 4, 10, 64]) as u16,
             }),
@@ -263,8 +263,8 @@ impl Schedule {
         for number in 0..plan.steps as u64 {
             at_ms += rng.below(2 * gap_ms);
             let change = schedule.divided.filter(|_| rng.permille(changes));
-            let action = if let Some(divided) = change {
-                Action::Change(draw_change(rng, divided))
+            let action = if let Some(layout) = change {
+                Action::Change(draw_change(rng, layout))
             } else if !kinds.is_empty() && rng.permille(faults) {
                 let kind = kinds[rng.below(kinds.len() as u64) as usize];
                 Action::Fault(fault::draw(rng, kind, &nodes, schedule.clients.len()))
@@ -453,7 +453,7 @@ impl Schedule {
         within("keys", self.keys, 1, 1_000_000)?;
         within("bytes of a value", self.value_bytes, 0, 1 << 20)?;
         within("steps", self.steps.len() as u64, 0, STEPS_MAX as u64)?;
-        if let Some(Divided { groups, shards }) = self.divided {
+        if let Some(ShardLayout { groups, shards }) = self.divided {
             within("groups", groups.into(), 1, GROUPS_MAX.into())?;
             within("shards", shards.into(), 1, 1024)?;
         }
@@ -524,12 +524,12 @@ impl Schedule {
 }
 
 /// Draws a request to the shardmaster.
-fn draw_change(rng: &mut Rng, divided: Divided) -> Change {
-    let group = 1 + rng.below(divided.groups.into()) as u32;
+fn draw_change(rng: &mut Rng, layout: ShardLayout) -> Change {
+    let group = 1 + rng.below(layout.groups.into()) as u32;
     match rng.below(10) {
         0..3 => Change::Join(group),
         3..5 => Change::Leave(group),
-        5..9 => Change::Move(rng.below(divided.shards.into()) as u16, group),
+        5..9 => Change::Move(rng.below(layout.shards.into()) as u16, group),
         _ => Change::Rebalance,
     }
 }

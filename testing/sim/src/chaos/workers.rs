@@ -70,17 +70,17 @@ pub(super) async fn work(
         let bytes = if is_put && ask.number.is_multiple_of(2) { long } else { short };
         let mut value = format!("{};", ask.number);
         value.extend(std::iter::repeat_n('.', bytes.saturating_sub(value.len())));
-        let lives = Duration::from_millis(TTLS_MS[ask.number as usize % TTLS_MS.len()]);
+        let ttl = Duration::from_millis(TTLS_MS[ask.number as usize % TTLS_MS.len()]);
         match ask.op {
             Op::Get if ask.number.is_multiple_of(4) && client.has_newest() => {
                 client.reads_its_write(&value).await;
             }
             Op::Get => note(&mut known, ask.key, client.get(&key).await),
             Op::Put => client.put(&key, &value).await,
-            Op::PutFor if client.has_newest() => client.put_for(&key, &value, lives).await,
+            Op::PutFor if client.has_newest() => client.put_for(&key, &value, ttl).await,
             Op::PutFor => client.put(&key, &value).await,
             Op::PutFieldFor if !client.has_newest() => {}
-            Op::PutFieldFor => client.put_field_for(&key, &value, lives).await,
+            Op::PutFieldFor => client.put_field_for(&key, &value, ttl).await,
             Op::Together if !client.has_newest() => {}
             Op::Together if ask.number.is_multiple_of(16) => client.fill_store(FULL),
             Op::Together if ask.number.is_multiple_of(2) => client.get_together(ask.key).await,

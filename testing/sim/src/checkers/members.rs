@@ -65,17 +65,16 @@ pub(super) struct Members {
 impl Members {
     /// Creates the checker for a group with these first members.
     pub(super) fn new(formation: &Configuration) -> Self {
-        let given = formation
-            .lives
-            .iter()
-            .map(|(machine, life)| (machine.in_life(life.number), life.incarnation));
+        let given = formation.lives.iter().map(|(machine, generation)| {
+            (machine.in_generation(generation.number), generation.incarnation)
+        });
         Members { newest: formation.clone(), given: given.collect(), ended: BTreeMap::new() }
     }
 
     /// Whether a name belongs to a directory, in any of its stays. `incarnation` is `None` for a founder's directory.
     fn is_of(&self, node: NodeId, incarnation: Option<Incarnation>) -> bool {
-        let directory = incarnation.map_or(node.home().0.into(), |incarnation| incarnation.0);
-        match node.life() {
+        let directory = incarnation.map_or(node.machine().0.into(), |incarnation| incarnation.0);
+        match node.generation() {
             0 => incarnation.is_none(),
             _ => {
                 self.given.get(&node).is_some_and(|given| given.0 % (1 << STAY_SHIFT) == directory)
@@ -90,20 +89,22 @@ impl Members {
 
     /// The next configuration is chosen.
     pub(super) fn on_chosen(&mut self, next: &Configuration, at: (LogIndex, Term)) -> Checked {
-        for (machine, life) in &next.lives {
-            let node = machine.in_life(life.number);
-            let before = self.newest.lives.get(machine).map_or(0, |life| life.number);
-            let same = self.given.get(&node).is_none_or(|to| *to == life.incarnation);
-            if life.number < before || !same {
-                let text = format!("{node} was assigned to {}: {next}", life.incarnation);
+        for (machine, generation) in &next.lives {
+            let node = machine.in_generation(generation.number);
+            let before = self.newest.lives.get(machine).map_or(0, |generation| generation.number);
+            let same = self.given.get(&node).is_none_or(|to| *to == generation.incarnation);
+            if generation.number < before || !same {
+                let text = format!("{node} was assigned to {}: {next}", generation.incarnation);
                 return broken("a-life-is-given-once", text);
             }
-            self.given.insert(node, life.incarnation);
+            self.given.insert(node, generation.incarnation);
         }
         let former = std::mem::replace(&mut self.newest, next.clone());
         let members = self.newest.members();
-        let last = |node: &NodeId| next.lives.get(&node.home()).map_or(0, |life| life.number);
-        let former = former.members().into_iter().filter(|node| node.life() < last(node));
+        let last = |node: &NodeId| {
+            next.lives.get(&node.machine()).map_or(0, |generation| generation.number)
+        };
+        let former = former.members().into_iter().filter(|node| node.generation() < last(node));
         let ended = former.filter(|node| !members.contains(node));
         ended.for_each(|node| _ = self.ended.entry(node).or_insert(at));
         if let Some(back) = members.iter().find(|node| self.ended.contains_key(node)) {
@@ -114,12 +115,12 @@ impl Members {
 
     /// Checks a configuration that `node` reports.
     pub(super) fn on_report(&self, node: NodeId, reported: &Configuration) -> Checked {
-        for (machine, life) in &reported.lives {
-            let name = machine.in_life(life.number);
-            if self.given.get(&name) != Some(&life.incarnation) {
+        for (machine, generation) in &reported.lives {
+            let name = machine.in_generation(generation.number);
+            if self.given.get(&name) != Some(&generation.incarnation) {
                 let text = format!(
                     "{node} reports that {name} is {}, but that was never chosen",
-                    life.incarnation
+                    generation.incarnation
                 );
                 return broken("only-the-chosen-are-members", text);
             }

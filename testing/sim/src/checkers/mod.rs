@@ -200,7 +200,7 @@ impl Checkers {
 
     /// Checks a core after a step.
     pub(crate) fn on_step(&mut self, actor: Name, core: &dyn Any) -> Checked {
-        if self.outdated == Some(actor.node.home()) {
+        if self.outdated == Some(actor.node.machine()) {
             return Ok(());
         }
         self.on_act(actor)?;
@@ -220,7 +220,7 @@ impl Checkers {
 
     /// Checks a message that a core sends.
     pub(crate) fn on_say(&mut self, actor: Name, outbound: &dyn Any) -> Checked {
-        if self.outdated == Some(actor.node.home()) {
+        if self.outdated == Some(actor.node.machine()) {
             return Ok(());
         }
         if let Some(Outbound::Order(order)) = outbound.downcast_ref() {
@@ -337,7 +337,7 @@ impl Checkers {
         }
         match self.groups.get(&actor.group).filter(|_| actor.role.is_of_engine()) {
             Some(group) => {
-                let incarnation = self.incarnations.get(&actor.node.home()).copied();
+                let incarnation = self.incarnations.get(&actor.node.machine()).copied();
                 group.members.on_act(actor.node, incarnation)
             }
             None => Ok(()),

@@ -126,7 +126,7 @@ impl Checker {
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.observed.keys().copied().filter(|node| node.home() == machine);
+        let here = self.observed.keys().copied().filter(|node| node.machine() == machine);
         for node in here.collect::<Vec<_>>() {
             self.on_restart(node);
         }
@@ -134,7 +134,7 @@ impl Checker {
 
     /// A machine has lost its disk.
     pub(super) fn on_wiped(&mut self, machine: NodeId) {
-        self.observed.retain(|node, _| node.home() != machine);
+        self.observed.retain(|node, _| node.machine() != machine);
     }
 
     pub(super) fn on_other_disk(&mut self, node: NodeId) {
@@ -144,7 +144,7 @@ impl Checker {
 
     /// The last slot whose votes a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
-        let here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        let here = self.observed.iter().filter(|(node, _)| node.machine() == machine);
         let first = here.map(|(_, observed)| observed.forgotten.0).max().unwrap_or_default();
         Index(first.saturating_sub(1))
     }
@@ -378,7 +378,7 @@ impl Checker {
     /// previously chosen values (ACCEPTOR-5). Always true for a Raft group: its newcomers catch up
     /// first, and this checker sees no chosen slot.
     pub(super) fn counts(&self, machine: NodeId) -> bool {
-        let mut here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        let mut here = self.observed.iter().filter(|(node, _)| node.machine() == machine);
         self.bound == Slot::default()
             || here.next_back().is_some_and(|(_, observed)| !observed.waits)
     }

@@ -74,7 +74,7 @@ impl Checker {
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.observed.keys().copied().filter(|node| node.home() == machine);
+        let here = self.observed.keys().copied().filter(|node| node.machine() == machine);
         for node in here.collect::<Vec<_>>() {
             self.on_restart(node);
         }
@@ -82,7 +82,7 @@ impl Checker {
 
     /// A machine has lost its disk.
     pub(super) fn on_wiped(&mut self, machine: NodeId) {
-        self.observed.retain(|node, _| node.home() != machine);
+        self.observed.retain(|node, _| node.machine() != machine);
     }
 
     pub(super) fn on_other_disk(&mut self, node: NodeId) {
@@ -92,7 +92,7 @@ impl Checker {
 
     /// The last log index that a server has discarded.
     pub(super) fn forgotten(&self, machine: NodeId) -> Index {
-        let here = self.observed.iter().filter(|(node, _)| node.home() == machine);
+        let here = self.observed.iter().filter(|(node, _)| node.machine() == machine);
         here.map(|(_, observed)| observed.base).max().unwrap_or_default()
     }
 
@@ -173,7 +173,7 @@ impl Checker {
         let voted = |voter: NodeId| {
             // The votes of a founder whose disk was swapped are unknown.
             let commitments = self.commitments.get(&voter);
-            commitments.map_or(voter.life() == 0, |commitments| {
+            commitments.map_or(voter.generation() == 0, |commitments| {
                 commitments.votes.get(&term) == Some(&node)
             }) && members.counts_in(voter, term)
         };

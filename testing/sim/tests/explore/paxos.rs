@@ -573,7 +573,7 @@ impl Engine for Paxos {
 
     fn wipe(&self, node: &mut Node, fx: &mut Effects<Self>) {
         let acceptor = Acceptor::recover([]).of_newcomer();
-        node.me = node.me.in_life(1);
+        node.me = node.me.in_generation(1);
         node.acceptor = HashedCow::new(DrivenCore::new(acceptor, vec![]));
         self.crash(node, &Part::Learner, 0, fx);
         self.crash(node, &Part::Proposer, 0, fx);

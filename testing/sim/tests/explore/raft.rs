@@ -113,7 +113,7 @@ impl fmt::Display for Wire {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             // The route already identifies the machine.
-            Wire::Peer(from, message) if from.life() == 0 => message.fmt(f),
+            Wire::Peer(from, message) if from.generation() == 0 => message.fmt(f),
             Wire::Peer(from, message) => write!(f, "({from}) {message}"),
             Wire::Log(event) => write!(f, "{event:?}"),
             Wire::Testify(lost) => write!(f, "testify of {lost}"),
@@ -178,9 +178,9 @@ impl<'a> Run<'a> {
                     for node in nodes {
                         let wire = Wire::Peer(self.me, message.clone());
                         // A message to any generation of a machine reaches its current generation.
-                        match node.home() == self.me.home() {
+                        match node.machine() == self.me.machine() {
                             true => self.queue.push_back((self.me, wire)),
-                            false => self.fx.sends.push((node.home(), wire)),
+                            false => self.fx.sends.push((node.machine(), wire)),
                         }
                     }
                 }
@@ -198,7 +198,7 @@ impl<'a> Run<'a> {
                     Wire::Peer(from, message) => self.handle(node, from, message),
                     Wire::Log(event) => self.on_event(node, event),
                     Wire::Testify(lost) => self.ask(Request::Testify { lost }),
-                    Wire::Testimony(testimony) if testimony.lost.home() == node.me.home() => {
+                    Wire::Testimony(testimony) if testimony.lost.machine() == node.me.machine() => {
                         let others = [testimony.by, testimony.lost];
                         let third = self.raft.nodes.iter().find(|node| !others.contains(node));
                         let to = *third.expect("there are three");
@@ -420,7 +420,7 @@ impl Engine for Raft {
                 }
                 _ => {
                     let lost = node.me;
-                    node.me = node.me.in_life(1);
+                    node.me = node.me.in_generation(1);
                     let others = self.nodes.iter().filter(|other| self.carries && **other != lost);
                     fx.sends.extend(others.map(|other| (*other, Wire::Testify(lost))));
                 }
@@ -437,7 +437,7 @@ impl Engine for Raft {
     }
 
     fn wipe(&self, node: &mut Node, fx: &mut Effects<Self>) {
-        node.me = node.me.in_life(1);
+        node.me = node.me.in_generation(1);
         self.come_back(node, vec![], fx);
     }
 

@@ -177,10 +177,10 @@ impl Wiped {
                     let proposer = node.proposer.change();
                     let outgoing = proposer.step(|core, out| core.on_timer(Timer::Resend, out));
                     self.proposer_says(node, outgoing, &mut queue, fx);
-                    let request = Request::Testify { lost: from.home() };
+                    let request = Request::Testify { lost: from.machine() };
                     queue.push_back((node.me, Body::Proposer(ToProposer::Log(request))));
                 }
-                Body::Testimony(testimony) if testimony.lost.home() == node.me.home() => {
+                Body::Testimony(testimony) if testimony.lost.machine() == node.me.machine() => {
                     let others = [testimony.by, testimony.lost];
                     let third = self.nodes.iter().find(|node| !others.contains(node));
                     let testimony = self.carried(testimony);
@@ -253,9 +253,9 @@ impl Wiped {
         queue: &mut VecDeque<(NodeId, Body)>,
         fx: &mut Effects<Self>,
     ) {
-        match to.home() == node.me.home() {
+        match to.machine() == node.me.machine() {
             true => queue.push_back((node.me, what)),
-            false => fx.sends.push((to.home(), Wire { from: node.me, what })),
+            false => fx.sends.push((to.machine(), Wire { from: node.me, what })),
         }
     }
 }
@@ -323,7 +323,7 @@ impl Engine for Wiped {
         let others = self.nodes.iter().copied().filter(|other| *other != node.me);
         if !self.naive {
             let others: Vec<NodeId> = others.filter(|_| self.carries.is_some()).collect();
-            node.me = node.me.in_life(1);
+            node.me = node.me.in_generation(1);
             let asks =
                 others.into_iter().map(|to| (to, Wire { from: node.me, what: Body::Testify }));
             return fx.sends.extend(asks);

@@ -14,8 +14,8 @@ use quorate_protocol::{FeatureLevel, GroupId, NodeId, log::Index};
 use quorate_rsm::{At, StateMachine};
 use quorate_shardmaster::{Command, Reply, ShardMaster};
 
-mod divided;
 pub(crate) mod redis;
+mod sharded;
 
 pub(crate) fn member(n: u8) -> Member {
     Member {
@@ -52,28 +52,28 @@ pub(crate) fn groups(groups: &[(u32, &[u32])]) -> BTreeMap<GroupId, Vec<NodeId>>
 
 /// Node 1 of three. Node 2 leads the only group.
 pub(crate) fn node() -> NodeInfo {
-    let mut node = undivided();
+    let mut node = unsharded();
     node.on_status(&status(&[(1, 2)]));
     node
 }
 
 /// Like [`node`], with its group at this feature level.
 pub(crate) fn node_at(level: FeatureLevel) -> NodeInfo {
-    let (mut node, mut status) = (undivided(), status(&[(1, 2)]));
+    let (mut node, mut status) = (unsharded(), status(&[(1, 2)]));
     status.groups.values_mut().for_each(|group| group.feature_level = level);
     node.on_status(&status);
     node
 }
 
 /// Node 1 of four. g1 runs on n1, n2, n3; g2 on n2, n3, n4; g3 on n4. No shard is assigned yet.
-pub(crate) fn divided() -> NodeInfo {
-    let mut node = undivided();
+pub(crate) fn sharded() -> NodeInfo {
+    let mut node = unsharded();
     node.topology = Topology::new(member(1), (2..=4).map(member).collect());
     node.topology.on_groups(groups(&[(1, &[1, 2, 3]), (2, &[2, 3, 4]), (3, &[4])]));
     node
 }
 
-fn undivided() -> NodeInfo {
+fn unsharded() -> NodeInfo {
     NodeInfo {
         topology: Topology::new(member(1), vec![member(2), member(3)]),
         program: Program { version: "0.1.0".into(), process_id: 42, ..Program::default() },
@@ -136,8 +136,8 @@ impl Server {
     }
 
     /// A sharded cluster in which g1 owns all shards.
-    pub(crate) fn divided(shards: u16) -> Server {
-        let mut server = Server::of(divided());
+    pub(crate) fn sharded(shards: u16) -> Server {
+        let mut server = Server::of(sharded());
         server.administer(Command::Form { shards });
         assert_eq!(server.command("SHARDS JOIN g1"), ":1\\r\\n");
         server.configure();

@@ -17,7 +17,7 @@ use quorate_kvserver::{Changes, Machine, Op, Value, commands::StoreCommand};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
 
-use super::{connection, deliver_users, divided::Divided, node_at, request};
+use super::{connection, deliver_users, node_at, request, sharded::Sharded};
 
 /// A Redis server that is killed on drop.
 pub(crate) struct Redis {
@@ -138,7 +138,7 @@ pub(crate) struct Ours {
     node: NodeInfo,
     machine: Machine,
     /// Takes the place of the machine.
-    divided: Option<Divided>,
+    sharded: Option<Sharded>,
     begun: Instant,
     at: At,
 }
@@ -148,13 +148,13 @@ impl Ours {
         let mut machine = Machine::whole();
         machine.on_feature_level(FeatureLevel::NEWEST);
         let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(FeatureLevel::NEWEST));
-        Ours { connection: connection(), node, machine, divided: None, begun: Instant::now(), at }
+        Ours { connection: connection(), node, machine, sharded: None, begun: Instant::now(), at }
     }
 
     /// A store of three groups. Values above `small_bytes_max` count as large.
-    pub(crate) fn divided(small_bytes_max: u64) -> Ours {
+    pub(crate) fn sharded(small_bytes_max: u64) -> Ours {
         let mut ours = Ours::new();
-        ours.divided = Some(Divided::new(small_bytes_max, &mut ours.node));
+        ours.sharded = Some(Sharded::new(small_bytes_max, &mut ours.node));
         ours
     }
 
@@ -183,8 +183,8 @@ impl Ours {
                 let Work::Operate(op) = work else { panic!("{work:?} is no operation") };
                 let time_ms = self.begun.elapsed().as_millis() as u64;
                 self.at = At { index: self.at.index.next(), time_ms };
-                if let Some(divided) = &mut self.divided {
-                    self.connection.complete(seq, divided.run(self.at, op));
+                if let Some(sharded) = &mut self.sharded {
+                    self.connection.complete(seq, sharded.run(self.at, op));
                     continue;
                 }
                 self.machine.on_time(self.at);
@@ -199,9 +199,9 @@ impl Ours {
             self.connection.drain_output(&mut out);
             let (connection, node) = (&mut self.connection, &mut self.node);
             let ask = |op: Op| match self
-                .divided
+                .sharded
                 .as_mut()
-                .map(|divided| divided.run(self.at, op.clone()))
+                .map(|sharded| sharded.run(self.at, op.clone()))
             {
                 Some(Outcome::Done(reply)) => reply,
                 _ => self.machine.read(self.at, &op.into()).expect("the log has decided"),

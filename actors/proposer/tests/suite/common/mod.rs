@@ -85,11 +85,11 @@ pub enum Timer {
 }
 
 enum Task {
-    Deliver { from: NodeId, to: NodeId, wire: Wire, life: Option<u64> },
+    Deliver { from: NodeId, to: NodeId, wire: Wire, epoch: Option<u64> },
     Timer { node: NodeId, version: u64, timer: Timer },
-    Sync { node: NodeId, life: u64 },
-    Drain { node: NodeId, life: u64 },
-    Fetch { node: NodeId, life: u64, ask: NodeId, index: Index },
+    Sync { node: NodeId, epoch: u64 },
+    Drain { node: NodeId, epoch: u64 },
+    Fetch { node: NodeId, epoch: u64, ask: NodeId, index: Index },
 }
 
 struct Roles {
@@ -104,7 +104,7 @@ pub struct Node {
     incarnation: Incarnation,
     told: Configuration,
     /// The number of process starts.
-    life: u64,
+    epoch: u64,
     timers: BTreeMap<Timer, u64>,
     disk: Vec<Record>,
     unsynced: VecDeque<(Vec<Record>, Vec<AcceptorSays>)>,
@@ -123,7 +123,7 @@ pub struct Node {
 /// The acceptor of a node, from its disk.
 fn recovered(id: NodeId, disk: &[Record]) -> Acceptor {
     let acceptor = Acceptor::recover(disk.iter().cloned());
-    if id.life() > 0 { acceptor.of_newcomer() } else { acceptor }
+    if id.generation() > 0 { acceptor.of_newcomer() } else { acceptor }
 }
 
 impl Node {
@@ -203,7 +203,7 @@ impl World {
             roles: None,
             incarnation,
             told,
-            life: 0,
+            epoch: 0,
             timers: BTreeMap::new(),
             disk: vec![],
             unsynced: VecDeque::new(),
@@ -264,7 +264,7 @@ impl World {
         let on = self.nodes.get_mut(&id).unwrap();
         let acceptor = recovered(id, &on.disk);
         on.roles = Some(Roles { acceptor, proposer, learner });
-        on.life += 1;
+        on.epoch += 1;
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
         self.learner_step(id, Learner::start);
@@ -327,9 +327,9 @@ impl World {
         let applied = self.applied;
         let on = self.nodes.get_mut(&id).unwrap();
         on.asked += 1;
-        let (life, seq) = (on.life + 1000, on.asked);
+        let (epoch, seq) = (on.epoch + 1000, on.asked);
         on.barriers.insert(seq, applied + 1);
-        self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life, seq } });
+        self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
     }
 
     pub fn ask(&mut self, id: NodeId, request: Request) {
@@ -345,8 +345,8 @@ impl World {
     }
 
     fn post_own(&mut self, id: NodeId, wire: Wire) {
-        let (now, life) = (self.now_us, self.nodes[&id].life);
-        self.push(now, Task::Deliver { from: id, to: id, wire, life: Some(life) });
+        let (now, epoch) = (self.now_us, self.nodes[&id].epoch);
+        self.push(now, Task::Deliver { from: id, to: id, wire, epoch: Some(epoch) });
     }
 
     fn take<C: Core>(&mut self, id: NodeId, out: Out<C>, of: fn(C::Timer) -> Option<Timer>) {
@@ -369,10 +369,10 @@ impl World {
             self.alarms.push(format!("{id}: {alarm}"));
         }
         if out.drain && !self.nodes[&id].draining {
-            let life = self.nodes[&id].life;
+            let epoch = self.nodes[&id].epoch;
             self.nodes.get_mut(&id).unwrap().draining = true;
             let now = self.now_us;
-            self.push(now, Task::Drain { node: id, life });
+            self.push(now, Task::Drain { node: id, epoch });
         }
     }
 
@@ -440,12 +440,12 @@ impl World {
             on.unsynced.push_back((records, said.clone()));
         }
         let syncs = !at_once && !std::mem::replace(&mut on.syncing, true);
-        let life = on.life;
+        let epoch = on.epoch;
         self.acceptor_says(id, std::mem::take(&mut out.sends_at_once));
         self.take(id, out, |_| None);
         if syncs {
             let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, Task::Sync { node: id, life });
+            self.push(at, Task::Sync { node: id, epoch });
         }
         if at_once {
             self.acceptor_says(id, said);
@@ -530,21 +530,21 @@ impl World {
         if from == to {
             return self.post_own(from, wire);
         }
-        if self.cut.contains(&(from.home(), to.home())) || self.permille(self.loss_permille) {
+        if self.cut.contains(&(from.machine(), to.machine())) || self.permille(self.loss_permille) {
             return;
         }
         // Learn is addressed to a machine, so deliver it to the latest generation.
         let to = match &wire {
             Wire::Learner(ToLearner::Learn { .. }) => {
-                let lives = self.nodes.keys().filter(|node| node.home() == to.home());
-                lives.max().copied().unwrap_or(to)
+                let generations = self.nodes.keys().filter(|node| node.machine() == to.machine());
+                generations.max().copied().unwrap_or(to)
             }
             _ => to,
         };
         let copies = 1 + u64::from(self.permille(self.duplicates_permille));
         for _ in 0..copies {
             let at = self.now_us + self.rng.random_range(self.delay_us.0..=self.delay_us.1);
-            self.push(at, Task::Deliver { from, to, wire: wire.clone(), life: None });
+            self.push(at, Task::Deliver { from, to, wire: wire.clone(), epoch: None });
         }
     }
 
@@ -553,10 +553,10 @@ impl World {
         let Some(((at, _), due)) = self.queue.pop_first() else { return false };
         self.now_us = self.now_us.max(at);
         match due {
-            Task::Deliver { from, to, wire, life } => {
+            Task::Deliver { from, to, wire, epoch } => {
                 let is_there = self.runs(to)
-                    && life.is_none_or(|life| life == self.nodes[&to].life)
-                    && (from == to || !self.cut.contains(&(from.home(), to.home())));
+                    && epoch.is_none_or(|epoch| epoch == self.nodes[&to].epoch)
+                    && (from == to || !self.cut.contains(&(from.machine(), to.machine())));
                 if is_there {
                     self.deliver(to, from, wire);
                 }
@@ -575,9 +575,9 @@ impl World {
                     }
                 }
             }
-            Task::Sync { node, life } => {
+            Task::Sync { node, epoch } => {
                 let on = self.nodes.get_mut(&node).unwrap();
-                if on.life == life && on.syncing {
+                if on.epoch == epoch && on.syncing {
                     on.syncing = false;
                     let blocks: Vec<_> = on.unsynced.drain(..).collect();
                     for (records, said) in blocks {
@@ -588,14 +588,14 @@ impl World {
                     }
                 }
             }
-            Task::Drain { node, life } => {
+            Task::Drain { node, epoch } => {
                 let on = self.nodes.get_mut(&node).unwrap();
-                if on.life == life && on.draining {
+                if on.epoch == epoch && on.draining {
                     on.draining = false;
                     self.proposer_step(node, |core, out| core.on_drained(out));
                 }
             }
-            Task::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
+            Task::Fetch { node, epoch, ask, index } => self.fetch(node, epoch, ask, index),
         }
         true
     }
@@ -614,11 +614,11 @@ impl World {
     }
 
     /// Installs another node's checkpoint, if it reaches `index`.
-    fn fetch(&mut self, id: NodeId, life: u64, ask: NodeId, index: Index) {
+    fn fetch(&mut self, id: NodeId, epoch: u64, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
         let Some(theirs) = theirs.filter(|saved| saved.index >= index) else { return };
-        if on.life != life || on.roles.is_none() || theirs.index.0 <= on.applied {
+        if on.epoch != epoch || on.roles.is_none() || theirs.index.0 <= on.applied {
             return;
         }
         on.applied = theirs.index.0;
@@ -676,8 +676,8 @@ impl World {
                 }
             }
             Event::Barrier { id: read, from } => {
-                let life = on.life + 1000;
-                if read.life == life {
+                let epoch = on.epoch + 1000;
+                if read.life == epoch {
                     let later = on.barriers.split_off(&(read.seq + 1));
                     for above in std::mem::replace(&mut on.barriers, later).into_values() {
                         assert!(from.0 >= above, "{id} reads from {from}, and {above} was applied");
@@ -694,8 +694,8 @@ impl World {
                 }
             }
             Event::Behind { ask, index } => {
-                let (life, at) = (on.life, self.now_us + 5000);
-                self.push(at, Task::Fetch { node: id, life, ask, index });
+                let (epoch, at) = (on.epoch, self.now_us + 5000);
+                self.push(at, Task::Fetch { node: id, epoch, ask, index });
             }
             Event::SubscribeAgain => self.subscribe(id),
             Event::ProposeAgain => {
@@ -705,8 +705,11 @@ impl World {
                 }
                 let on = &self.nodes[&id];
                 if let Some(seq) = on.barriers.last_key_value().map(|(seq, _)| *seq) {
-                    let life = on.life + 1000;
-                    self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life, seq } });
+                    let epoch = on.epoch + 1000;
+                    self.ask(
+                        id,
+                        Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } },
+                    );
                 }
             }
             Event::Role { .. }

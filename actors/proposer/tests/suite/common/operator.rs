@@ -56,7 +56,7 @@ impl World {
             let to = live[self.below(live.len() as u64) as usize];
             let change = match change {
                 Change::Replace(member) => {
-                    let node = member.node.in_life(now.last_life(member.node));
+                    let node = member.node.in_generation(now.last_generation(member.node));
                     Change::Replace(Member { node, ..member })
                 }
                 other => other,
@@ -79,7 +79,7 @@ impl World {
                 _ => {}
             }
             // A blank node learns its machine's latest generation and names it in the request.
-            let node = member.node.in_life(known.last_life(member.node));
+            let node = member.node.in_generation(known.last_generation(member.node));
             let change = Change::Replace(Member { node, ..member });
             if known.after(&change).is_ok() {
                 self.ask(id, Request::Reconfigure(change));

@@ -58,16 +58,16 @@ impl Journal {
 enum ScheduledEvent {
     Deliver { from: NodeId, to: NodeId, message: Message },
     Timer { node: NodeId, version: u64, timer: Timer },
-    Sync { node: NodeId, life: u64 },
-    Drain { node: NodeId, life: u64 },
-    Fetch { node: NodeId, life: u64, ask: NodeId, index: Index },
+    Sync { node: NodeId, epoch: u64 },
+    Drain { node: NodeId, epoch: u64 },
+    Fetch { node: NodeId, epoch: u64, ask: NodeId, index: Index },
 }
 
 /// One peer of a world, with its disk and its rsm.
 pub struct Node {
     pub peer: Option<Peer>,
     formation: Configuration,
-    life: u64,
+    epoch: u64,
     timers: BTreeMap<Timer, u64>,
     journal: Journal,
     syncing: bool,
@@ -168,7 +168,7 @@ impl World {
         let new = Node {
             peer: None,
             formation,
-            life: 0,
+            epoch: 0,
             timers: BTreeMap::new(),
             journal: Journal::default(),
             syncing: false,
@@ -214,7 +214,7 @@ impl World {
         };
         let peer = Peer::recover(config, on.journal.records());
         on.peer = Some(peer.unwrap_or_else(|error| panic!("{id} cannot recover: {error}")));
-        on.life += 1;
+        on.epoch += 1;
         on.events.clear();
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
@@ -272,12 +272,12 @@ impl World {
     pub fn read(&mut self, number: u32) {
         let through = self.chosen.last_key_value().map_or(0, |(index, _)| index.0);
         let id = NodeId(number);
-        let life = self.nodes[&id].life;
+        let epoch = self.nodes[&id].epoch;
         let on = self.nodes.get_mut(&id).unwrap();
         on.asked += 1;
         let seq = on.asked;
         on.barriers.insert(seq, through + 1);
-        self.tell(id, Request::ReadBarrier { id: ProposalId { node: id, life, seq } });
+        self.tell(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
     }
 
     /// Asks the leader for a membership change. New members start with an empty disk.
@@ -296,8 +296,8 @@ impl World {
     pub fn member(&self, machine: u32, incarnation: u64) -> Member {
         let machine = NodeId(machine);
         let leader = self.leader().expect("somebody leads");
-        let last = self.peer(leader).status().configuration.last_life(machine);
-        Member { node: machine.in_life(last), incarnation: Incarnation(incarnation) }
+        let last = self.peer(leader).status().configuration.last_generation(machine);
+        Member { node: machine.in_generation(last), incarnation: Incarnation(incarnation) }
     }
 
     /// Adds and removes machines, one after the other, until these are the members.
@@ -306,12 +306,14 @@ impl World {
             self.run_ms(10);
             let Some(leader) = self.leader() else { continue };
             let now = self.peer(leader).status().configuration;
-            let is_voter = |machine: &u32| now.voters.iter().any(|node| node.home().0 == *machine);
+            let is_voter =
+                |machine: &u32| now.voters.iter().any(|node| node.machine().0 == *machine);
             let missing = machines.iter().find(|machine| !is_voter(machine));
-            let surplus = now.members().into_iter().find(|node| !machines.contains(&node.home().0));
+            let surplus =
+                now.members().into_iter().find(|node| !machines.contains(&node.machine().0));
             match (missing, surplus) {
                 (Some(machine), _) => self.change(Change::Add(self.member(*machine, 1))),
-                (None, Some(node)) => self.change(Change::Remove(node.home())),
+                (None, Some(node)) => self.change(Change::Remove(node.machine())),
                 (None, None) if now.is_joint() => {}
                 (None, None) => return,
             }
@@ -382,11 +384,11 @@ impl World {
         }
         self.want_sync(id);
         let on = self.nodes.get_mut(&id).unwrap();
-        let (life, drains) = (on.life, out.drain && !on.draining);
+        let (epoch, drains) = (on.epoch, out.drain && !on.draining);
         on.draining |= out.drain;
         if drains {
             let now = self.now_us;
-            self.push(now, ScheduledEvent::Drain { node: id, life });
+            self.push(now, ScheduledEvent::Drain { node: id, epoch });
         }
         for outbound in released {
             self.perform(id, outbound);
@@ -397,9 +399,9 @@ impl World {
         let on = self.nodes.get_mut(&id).unwrap();
         if !on.syncing && !on.journal.unsynced.is_empty() {
             on.syncing = true;
-            let life = on.life;
+            let epoch = on.epoch;
             let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, ScheduledEvent::Sync { node: id, life });
+            self.push(at, ScheduledEvent::Sync { node: id, epoch });
         }
     }
 
@@ -469,10 +471,10 @@ impl World {
                     self.step(node, |peer, out| peer.on_timer(timer, out));
                 }
             }
-            ScheduledEvent::Sync { node, life } => {
+            ScheduledEvent::Sync { node, epoch } => {
                 let begin_segment = self.permille(300);
                 let on = self.nodes.get_mut(&node).unwrap();
-                if on.life == life && on.syncing {
+                if on.epoch == epoch && on.syncing {
                     on.syncing = false;
                     let count = on.journal.unsynced.len();
                     for outbound in on.journal.sync(count, begin_segment) {
@@ -481,23 +483,25 @@ impl World {
                     self.want_sync(node);
                 }
             }
-            ScheduledEvent::Drain { node, life } => {
+            ScheduledEvent::Drain { node, epoch } => {
                 let on = self.nodes.get_mut(&node).unwrap();
-                if on.life == life && on.draining {
+                if on.epoch == epoch && on.draining {
                     on.draining = false;
                     self.step(node, |peer, out| peer.on_drained(out));
                 }
             }
-            ScheduledEvent::Fetch { node, life, ask, index } => self.fetch(node, life, ask, index),
+            ScheduledEvent::Fetch { node, epoch, ask, index } => {
+                self.fetch(node, epoch, ask, index)
+            }
         }
         true
     }
 
     /// Installs another node's snapshot, if it is recent enough.
-    fn fetch(&mut self, id: NodeId, life: u64, ask: NodeId, index: Index) {
+    fn fetch(&mut self, id: NodeId, epoch: u64, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
-        if on.life != life || !on.fetching {
+        if on.epoch != epoch || !on.fetching {
             return;
         }
         on.fetching = false;
@@ -604,9 +608,9 @@ impl World {
             Event::Behind { ask, index } => {
                 if !on.fetching {
                     on.fetching = true;
-                    let life = on.life;
+                    let epoch = on.epoch;
                     let at = self.now_us + self.below(50_000);
-                    self.push(at, ScheduledEvent::Fetch { node: id, life, ask, index });
+                    self.push(at, ScheduledEvent::Fetch { node: id, epoch, ask, index });
                 }
             }
             Event::Offered { id: offer, at: Some(log_index) } => {

@@ -1,4 +1,4 @@
-//! Makes the pieces of an outgoing shard.
+//! Makes the chunks of an outgoing shard.
 
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
@@ -8,7 +8,7 @@ use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
-    messages::{Cursor, Load, Piece, PieceExtras, PieceRound},
+    messages::{Chunk, ChunkExtras, ChunkRound, Cursor, Load},
     table::ShardState,
 };
 use crate::{
@@ -17,25 +17,25 @@ use crate::{
 
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
-/// The work for one moving key, as a number of bytes that take as long. It keeps pieces of
-/// short keys small, because the clients of both groups wait behind each piece.
+/// The work for one moving key, as a number of bytes that take as long. It keeps chunks of
+/// short keys small, because the clients of both groups wait behind each chunk.
 pub const KEY_COST: usize = 512;
 
-/// The approximate size of a session in a piece.
+/// The approximate size of a session in a chunk.
 pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {
     image.weight() + image.replies().map(Reply::weight).sum::<usize>()
 }
 
 impl Machine {
-    /// Returns the piece that follows a cursor, or `None` if this replica cannot supply it.
+    /// Returns the chunk that follows a cursor, or `None` if this replica cannot supply it.
     /// `time_ms` is the log time now.
-    pub(super) fn piece(
+    pub(super) fn chunk(
         &self,
         (shard, number): (ShardId, u64),
         after: &Cursor,
         bytes_max: u32,
         time_ms: u64,
-    ) -> Option<Piece> {
+    ) -> Option<Chunk> {
         let (state, round) = (self.table.as_ref()?.state(shard), self.rounds.get(&shard));
         let (way, total, sessions) = match state {
             ShardState::GivenUp(given) => (&given.0, given.1, &given.2),
@@ -58,7 +58,7 @@ impl Machine {
         };
         let (is_first, is_last) =
             (*within == Cursor::Start, matches!(state, ShardState::GivenUp(_)));
-        let mut piece = Piece {
+        let mut chunk = Chunk {
             shard,
             number,
             after: after.clone(),
@@ -66,8 +66,8 @@ impl Machine {
             pairs: vec![],
             next: None,
             total,
-            extras: if is_first && is_last { self.extras(shard) } else { PieceExtras::default() },
-            round: round.map(|_| PieceRound { is_first, is_last, time_ms, replaced: vec![] }),
+            extras: if is_first && is_last { self.extras(shard) } else { ChunkExtras::default() },
+            round: round.map(|_| ChunkRound { is_first, is_last, time_ms, replaced: vec![] }),
         };
         // Another replica may have started the transfer at a different feature level.
         let by_key = || match within {
@@ -79,26 +79,26 @@ impl Machine {
         };
         let changes = round.filter(|_| !is_whole);
         let mut builder =
-            PieceBuilder::new((&self.store, time_ms), &mut piece, within, bytes_max as usize);
+            ChunkBuilder::new((&self.store, time_ms), &mut chunk, within, bytes_max as usize);
         let ends_round = builder.add_sessions(sessions, changes.map(|round| &round.clients))
             && match by_key() {
                 Some(last) => builder.add_by_key(self.slots(shard), last),
                 None => builder.add_by_hash(self.slots(shard), changes.map(|round| &round.keys)),
             };
         let of_round = |round, is_whole, within| Cursor::Round { round, is_whole, within };
-        piece.next = match piece.next.take() {
+        chunk.next = match chunk.next.take() {
             _ if ends_round => (!is_last).then(|| of_round(current + 1, false, Box::default())),
             Some(next) if round.is_some() => Some(of_round(current, is_whole, next.into())),
             next => next,
         };
-        Some(piece)
+        Some(chunk)
     }
 
-    fn extras(&self, shard: ShardId) -> PieceExtras {
+    fn extras(&self, shard: ShardId) -> ChunkExtras {
         let SharedState { version, limit, functions, users } =
             self.loans.sharing.state(&self.store);
         let deleted = self.store.deletions(self.slots(shard)).filter(|_| self.loans.is_one_store());
-        PieceExtras {
+        ChunkExtras {
             deleted: deleted.map(|(slot, deletions)| (slot, deletions.clone())).collect(),
             lost: self.store.lost(self.slots(shard)).collect(),
             limit,
@@ -116,9 +116,9 @@ impl Machine {
 }
 
 /// Each `add_` method continues after the cursor, and returns whether all the rest has fitted.
-struct PieceBuilder<'a> {
+struct ChunkBuilder<'a> {
     store: &'a Store,
-    piece: &'a mut Piece,
+    chunk: &'a mut Chunk,
     after: &'a Cursor,
     bytes: usize,
     bytes_max: usize,
@@ -128,18 +128,18 @@ struct PieceBuilder<'a> {
     since: u64,
 }
 
-impl<'a> PieceBuilder<'a> {
+impl<'a> ChunkBuilder<'a> {
     fn new(
         (store, time_ms): (&'a Store, u64),
-        piece: &'a mut Piece,
+        chunk: &'a mut Chunk,
         after: &'a Cursor,
         bytes_max: usize,
     ) -> Self {
-        let (pair_bytes, since) = match piece.round {
+        let (pair_bytes, since) = match chunk.round {
             Some(_) => (KEY_COST, 0),
             None => (PAIR_BYTES, time_ms),
         };
-        PieceBuilder { store, piece, after, bytes: 0, bytes_max, pair_bytes, since }
+        ChunkBuilder { store, chunk, after, bytes: 0, bytes_max, pair_bytes, since }
     }
 
     fn add_sessions(&mut self, sessions: &Sessions<Reply>, only: Option<&BTreeSet<u64>>) -> bool {
@@ -154,8 +154,8 @@ impl<'a> PieceBuilder<'a> {
                 return false;
             }
             self.bytes += session_bytes(&image);
-            self.piece.sessions.push((client_id, image));
-            self.piece.next = Some(Cursor::Client(client_id));
+            self.chunk.sessions.push((client_id, image));
+            self.chunk.next = Some(Cursor::Client(client_id));
         }
         true
     }
@@ -166,8 +166,8 @@ impl<'a> PieceBuilder<'a> {
                 return false;
             }
             self.bytes += entry.weight() as usize + self.pair_bytes;
-            self.piece.pairs.push(self.pair(&entry));
-            self.piece.next = self.piece.pairs.last().map(|pair| Cursor::Key(pair.key.clone()));
+            self.chunk.pairs.push(self.pair(&entry));
+            self.chunk.next = self.chunk.pairs.last().map(|pair| Cursor::Key(pair.key.clone()));
         }
         true
     }
@@ -194,7 +194,7 @@ impl<'a> PieceBuilder<'a> {
 
     fn add_slot(&mut self, from: (u16, u32), is_begun: bool) -> bool {
         if !is_begun {
-            if self.is_full() && self.piece.round.is_some() {
+            if self.is_full() && self.chunk.round.is_some() {
                 return false;
             }
             self.replace(from.0, None);
@@ -223,8 +223,8 @@ impl<'a> PieceBuilder<'a> {
         let is_dirty = self.store.is_dirty(place);
         if self.is_full() {
             // The cursor must not pass over other keys with the same hash.
-            if self.piece.next == Some(Cursor::Hash(place.0, place.1)) && !is_dirty {
-                self.piece.next = at_item(0);
+            if self.chunk.next == Some(Cursor::Hash(place.0, place.1)) && !is_dirty {
+                self.chunk.next = at_item(0);
             }
             return false;
         }
@@ -246,26 +246,26 @@ impl<'a> PieceBuilder<'a> {
         if let Some((part, items, to)) = entry.part(first, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));
             if !part.is_last {
-                self.piece.next = at_item(to);
-                self.piece.pairs.push(pair);
+                self.chunk.next = at_item(to);
+                self.chunk.pairs.push(pair);
                 return false;
             }
         }
         let bytes = pair.key.len() + pair.value.len() + self.pair_bytes;
-        self.piece.pairs.push(pair);
+        self.chunk.pairs.push(pair);
         self.pass(place, bytes)
     }
 
     /// Moves the cursor behind a place. Returns true.
     fn pass(&mut self, (slot, hash): (u16, u32), bytes: usize) -> bool {
         self.bytes += bytes;
-        self.piece.next = Some(Cursor::Hash(slot, hash));
+        self.chunk.next = Some(Cursor::Hash(slot, hash));
         true
     }
 
     /// Has the receiver remove what earlier rounds have put into a hash slot, or at one hash of it.
     fn replace(&mut self, slot: u16, hash: Option<u32>) {
-        if let Some(round) = &mut self.piece.round {
+        if let Some(round) = &mut self.chunk.round {
             round.replaced.push((slot, hash));
         }
     }

@@ -1,4 +1,4 @@
-//! A divided store behind a real clerk, for differential tests.
+//! A sharded store behind a real clerk, for differential tests.
 
 #[path = "../../../../kvserver/tests/suite/groups.rs"]
 #[expect(dead_code, reason = "the kvserver's own tests use the rest")]
@@ -21,14 +21,14 @@ use self::groups::{Groups, configuration};
 const OWNERS: [u32; 8] = [1, 2, 3, 1, 2, 3, 2, 3];
 
 /// Three groups and a clerk.
-pub(crate) struct Divided {
+pub(crate) struct Sharded {
     groups: Groups,
     clerk: ClerkCore<(), ()>,
 }
 
-impl Divided {
+impl Sharded {
     /// Values above `small_bytes_max` stay with their groups until a command needs them.
-    pub(crate) fn new(small_bytes_max: u64, node: &mut NodeInfo) -> Divided {
+    pub(crate) fn new(small_bytes_max: u64, node: &mut NodeInfo) -> Sharded {
         let mut groups = Groups::new(&OWNERS);
         groups
             .groups
@@ -44,9 +44,9 @@ impl Divided {
         let configuration: Arc<Configuration> = configuration(1, &OWNERS);
         node.topology.on_groups(configuration.groups.clone());
         node.on_configured(configuration.clone());
-        let mut divided = Divided { groups, clerk };
-        divided.tell(Inbound::Notice(Notice::Told(configuration)));
-        divided
+        let mut sharded = Sharded { groups, clerk };
+        sharded.tell(Inbound::Notice(Notice::Told(configuration)));
+        sharded
     }
 
     /// Executes an operation at this log time.

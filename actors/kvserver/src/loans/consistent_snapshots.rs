@@ -1,7 +1,7 @@
-//! Backups that show all groups at one moment, so that they hold no half of an operation.
+//! Consistent snapshots: a backup captures all groups at one moment, so it never holds half of an operation.
 //!
-//! A cut borrows the whole store. Each group captures its state before it unlocks its keys, and keeps the capture until
-//! the backup asks for it.
+//! A consistent snapshot locks the whole store. Each group captures its state before it unlocks its keys, and keeps the
+//! capture until the backup asks for it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -9,22 +9,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Store, backup::Capture, shards::Table};
 
-/// How many cuts a group remembers.
-const CUTS_MAX: usize = 16;
+/// How many consistent snapshots a group remembers.
+const SNAPSHOTS_MAX: usize = 16;
 /// How long a replica keeps a capture. It costs memory, since later writes copy what they change.
 const KEPT_MS: u64 = 10_000;
 
-/// The latest cuts of a group.
+/// The latest consistent snapshots of a group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Cuts {
-    /// A backup asks every group for its cut. Only the first cut with an id counts.
+pub(crate) struct ConsistentSnapshots {
+    /// A backup sends its id to every group. Only the first request with an id takes a snapshot.
     ids: VecDeque<u64>,
     /// A replica that restores a checkpoint lacks them. The backup then starts over.
     #[serde(skip)]
     captures: Vec<(u64, Arc<Capture>)>,
 }
 
-impl Cuts {
+impl ConsistentSnapshots {
     pub(super) fn has(&self, id: u64) -> bool {
         self.ids.contains(&id)
     }
@@ -32,7 +32,7 @@ impl Cuts {
     pub(super) fn take(&mut self, id: u64, store: &Store, table: &Table) {
         if !self.has(id) {
             self.ids.push_front(id);
-            self.ids.truncate(CUTS_MAX);
+            self.ids.truncate(SNAPSHOTS_MAX);
             self.captures.retain(|(id, _)| self.ids.contains(id));
             self.captures.push((id, Arc::new(Capture::of(store, Some(table), store.index()))));
         }

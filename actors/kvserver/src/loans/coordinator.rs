@@ -1,4 +1,4 @@
-//! A group as the home of operations: it borrows their keys, has them executed, and returns the keys.
+//! A group as the coordinator of operations: it borrows their keys, has them executed, and returns the keys.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -30,13 +30,13 @@ const REPEATED_RETURNS_MAX: usize = 1024;
 enum Unsettled {
     /// It belongs to this operation.
     InUse(u64),
-    /// The home repeats the return until the lender confirms it.
+    /// The coordinator repeats the return until the lender confirms it.
     Returning(Peer, Arc<Effect>),
 }
 
 /// The deferred operations of a group.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Home {
+pub(super) struct Coordinator {
     last_number: u64,
     operations: BTreeMap<u64, Operation>,
     bytes: usize,
@@ -55,7 +55,7 @@ fn session_of(job: &Job) -> Option<(u64, u64)> {
     job.op().and_then(Op::session)
 }
 
-impl Home {
+impl Coordinator {
     pub(super) fn len(&self) -> usize {
         self.operations.len()
     }
@@ -98,7 +98,7 @@ impl Home {
         }
     }
 
-    /// The groups that this home has loans from, or may still ask.
+    /// The groups that this coordinator has loans from, or may still ask.
     pub(super) fn partners(&self) -> impl Iterator<Item = GroupId> {
         let lenders = self.loans.iter().filter(|(_, loans)| !loans.is_empty());
         let asked = self.operations.values().flat_map(Operation::partners);
@@ -139,12 +139,12 @@ impl Home {
     pub(super) fn start(&mut self, turn: &mut Turn<'_>) -> bool {
         let startable = std::mem::take(&mut self.startable);
         for number in &startable {
-            self.with(*number, turn, |home, operation, turn| {
+            self.with(*number, turn, |coordinator, operation, turn| {
                 operation.phase = Phase::Borrowing;
                 let (scope, time_ms) = (operation.caller.scope, turn.store.time_ms());
                 let session = session_of(&operation.job);
                 let former = session.and_then(|id| once::check(turn.scopes, scope, id, time_ms));
-                former.or_else(|| home.advance(*number, operation, turn))
+                former.or_else(|| coordinator.advance(*number, operation, turn))
             });
         }
         !startable.is_empty()
@@ -158,7 +158,7 @@ impl Home {
         turn: &mut Turn<'_>,
     ) {
         let Some(number) = self.user_of(lender, loan) else { return };
-        self.with(number, turn, |home, operation, turn| {
+        self.with(number, turn, |coordinator, operation, turn| {
             let loan = operation.loans.get_mut(&lender).filter(|loan| loan.round == round)?;
             match (&loan.state, &state) {
                 (LoanState::Requested, _) | (LoanState::Queued, LoanState::Held(_)) => {
@@ -166,7 +166,7 @@ impl Home {
                 }
                 _ => return None,
             }
-            home.advance(number, operation, turn)
+            coordinator.advance(number, operation, turn)
         });
     }
 
@@ -178,18 +178,18 @@ impl Home {
         turn: &mut Turn<'_>,
     ) {
         let Some(number) = self.user_of(lender, loan) else { return };
-        self.with(number, turn, |home, operation, turn| {
+        self.with(number, turn, |coordinator, operation, turn| {
             let is_open =
                 |loan: &&Loan| loan.round == round && matches!(loan.state, LoanState::Requested);
             operation.loans.get(&lender).filter(is_open)?;
-            home.give_back_if(operation, |_| true, turn);
+            coordinator.give_back_if(operation, |_| true, turn);
             operation.redirect(owners, turn.table);
             // The first detour usually leads to the shard.
             if operation.detours > 0 {
-                return Home::pause(number, operation, turn);
+                return Coordinator::pause(number, operation, turn);
             }
             operation.detours += 1;
-            home.advance(number, operation, turn)
+            coordinator.advance(number, operation, turn)
         });
     }
 
@@ -200,20 +200,20 @@ impl Home {
         turn: &mut Turn<'_>,
     ) {
         let Some(number) = self.user_of(lender, loan) else { return };
-        self.with(number, turn, |home, operation, turn| {
+        self.with(number, turn, |coordinator, operation, turn| {
             if !matches!(operation.phase, Phase::Executing(_)) || operation.attempts != attempt {
                 return None;
             }
             operation.phase = Phase::Borrowing;
             match result {
                 Execution::Done { reply, .. } => {
-                    home.commit(operation, result, turn);
+                    coordinator.commit(operation, result, turn);
                     Some(reply.clone())
                 }
                 Execution::Incomplete { keys, is_about_all }
                     if operation.learn(keys, *is_about_all, turn.table.group) =>
                 {
-                    home.advance(number, operation, turn)
+                    coordinator.advance(number, operation, turn)
                 }
                 _ => Some(Reply::Error(KvError::TooMuchToBorrow)),
             }
@@ -228,10 +228,10 @@ impl Home {
     }
 
     pub(super) fn on_resume(&mut self, number: u64, detours: u32, turn: &mut Turn<'_>) {
-        self.with(number, turn, |home, operation, turn| {
+        self.with(number, turn, |coordinator, operation, turn| {
             if matches!(operation.phase, Phase::Paused) && operation.detours == detours {
                 operation.phase = Phase::Borrowing;
-                return home.advance(number, operation, turn);
+                return coordinator.advance(number, operation, turn);
             }
             None
         });
@@ -292,7 +292,7 @@ impl Home {
         &mut self,
         number: u64,
         turn: &mut Turn<'_>,
-        step: impl FnOnce(&mut Home, &mut Operation, &mut Turn<'_>) -> Option<Reply>,
+        step: impl FnOnce(&mut Coordinator, &mut Operation, &mut Turn<'_>) -> Option<Reply>,
     ) {
         let Some(mut operation) = self.operations.remove(&number) else { return };
         match step(self, &mut operation, turn) {
@@ -319,7 +319,7 @@ impl Home {
         let Some(mut plan) = operation.plan(turn.table) else {
             self.give_back_if(operation, |_| true, turn);
             operation.redirect(vec![], turn.table);
-            return Home::pause(number, operation, turn);
+            return Coordinator::pause(number, operation, turn);
         };
         // LOANS-4. While it waits in one group, it holds nothing in higher ones.
         let queued =
@@ -333,7 +333,7 @@ impl Home {
         plan.retain(|group, (_, claim)| {
             !operation.loans.get(group).is_some_and(|loan| loan.covers(claim))
         });
-        // The home's own answer comes within this entry, and may spare the other requests.
+        // The coordinator's own answer comes within this entry, and may spare the other requests.
         if let Some(own) = plan.remove_entry(&me) {
             plan = BTreeMap::from([own]);
         }
@@ -348,7 +348,7 @@ impl Home {
             true => loans.all(|(group, loan)| loan.grant().is_some() || *group > me),
             false => loans.all(|(_, loan)| loan.grant().is_some()),
         };
-        if is_held { Home::execute(number, operation, turn) } else { None }
+        if is_held { Coordinator::execute(number, operation, turn) } else { None }
     }
 
     fn borrow(
@@ -373,7 +373,7 @@ impl Home {
         if !operation.has_all_shards(turn.table) {
             // No further shard leaves while the loans are held, so those in transit are the last.
             operation.loans.values_mut().for_each(|loan| loan.state = LoanState::Outdated);
-            return Home::pause(number, operation, turn);
+            return Coordinator::pause(number, operation, turn);
         }
         let is_full = operation.loans.values().filter_map(Loan::grant).any(|grant| grant.is_full);
         if is_full && operation.job.op().is_some_and(Op::may_grow) {
