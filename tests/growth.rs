@@ -1,9 +1,10 @@
-//! A store grows from three nodes to six and back, under load, as docs/operate/growing.md tells it.
+//! A store grows from three nodes to six and back, under load, as described in
+//! docs/operate/growing.md.
 //!
-//! The nodes have the default deadline, and no client may get an error. A node that gets no CPU cannot keep that, so these
-//! tests run one at a time, in a binary of their own.
+//! The nodes use the default deadline, and no client may get an error. A node that is starved of
+//! CPU cannot meet that deadline, so these tests run one at a time, in their own binary.
 //!
-//! `QUORATE_GROWTH_KEYS=1000000` runs the story at full size. `--nocapture` shows its figures.
+//! `QUORATE_GROWTH_KEYS=1000000` runs the scenario at full size. `--nocapture` shows its figures.
 
 #[path = "processes/common/mod.rs"]
 mod common;
@@ -40,12 +41,13 @@ const CLIENTS: u64 = 32;
 /// The keys that the clients use. They fall into most shards.
 const BUSY_KEYS: u64 = 256;
 
-/// Checks that a subscriber hears of keys in all groups once, although its node has only some of them.
+/// Checks that a subscriber gets each event from every group exactly once, although its node hosts
+/// only some groups.
 fn check_events(subscriber: SocketAddr, writer: SocketAddr) {
     let (mut listening, mut writing) = (connect(subscriber).unwrap(), connect(writer).unwrap());
     let mut events = listening.as_pubsub();
     events.psubscribe("__keyspace@0__:event:*").unwrap();
-    // The request to relay has gone to each other node, and this read follows it on the links.
+    // The relay request was sent to each other node, and this read follows it on the same links.
     redis::cmd("DBSIZE").exec(&mut connect(subscriber).unwrap()).unwrap();
     for key in (0..100).map(|number| format!("event:{number}")) {
         redis::cmd("SET").arg(&key).arg(1).exec(&mut writing).unwrap();
@@ -88,7 +90,7 @@ fn story(cluster: Cluster, name: &str) {
     fill(home, keys);
     let load = Load::new();
     load.pace_ms.store(if keys < 100_000 { 50 } else { 10 }, SeqCst);
-    // A connection to a node that goes would break, so the clients use the one that stays.
+    // A connection to a leaving node would break, so the clients use the node that stays.
     let clients = clients(&load, CLIENTS, &[home], 45, BUSY_KEYS);
     wait_until("the clients write", || (load.acknowledged.load(SeqCst) > 200).then_some(()));
     let bytes = status(cluster.debug(2)).unwrap()["groups"][0]["size"][1].clone();
@@ -121,7 +123,7 @@ fn story(cluster: Cluster, name: &str) {
     let file = cluster.dir.path().join("backup");
     assert!(saved_keys(quorate().args(["backup", "--debug", &urls.join(",")]), &file) >= keys);
     stage("two are removed", 4, &mut || {
-        // One is asked itself.
+        // One of the nodes receives the request for its own removal.
         thread::scope(|scope| {
             scope.spawn(|| operate(cluster.resp(0), &["members", "remove", "1"]));
             operate(home, &["members", "remove", "2"]);
@@ -142,7 +144,7 @@ fn story(cluster: Cluster, name: &str) {
     let errors = (load.refused.lock().unwrap().clone(), load.unknown.lock().unwrap().clone());
     assert!(errors.0.is_empty() && errors.1.is_empty(), "{name}: clients got errors: {errors:?}");
     judge(&load);
-    // No `node.toml` names the group that has all keys now.
+    // All keys are now in a group that no `node.toml` names.
     cluster.kill(2);
     joiners.iter_mut().for_each(Joiner::kill);
     cluster.start(2);

@@ -181,7 +181,7 @@ enum AttemptError {
     Final(Failure),
 }
 
-/// The way to a replica: a debug URL, and the replica's node if that URL only relays.
+/// A route to a replica: a debug URL, and the replica's node if that URL is a relay.
 type Route<'a> = (&'a String, Option<u32>);
 
 /// The replicas that can be reached.
@@ -253,8 +253,8 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
         })?;
         opened.push((group, Ok(first)));
     }
-    // Older versions ignore the id. So open the others concurrently, and fewer shards move between
-    // their captures.
+    // Older versions ignore the id. Opening the other groups concurrently leaves less time for
+    // shards to move between the captures.
     std::thread::scope(|scope| {
         let asked: Vec<_> = routes
             .iter()

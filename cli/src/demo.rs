@@ -1,4 +1,4 @@
-//! `quorate demo`: a real cluster survives faults, and the demo says what it sees.
+//! `quorate demo`: injects faults into a real cluster, and narrates what happens.
 
 mod cluster;
 mod witnesses;

@@ -29,7 +29,7 @@ impl Endpoint {
         Endpoint { url, id: None }
     }
 
-    /// Fetches the node's status; `None` if no node answers, or another one.
+    /// Fetches the node's status; `None` if nothing answers, or if a different node does.
     pub(crate) fn ask(&self) -> Option<Status> {
         // Older versions do not report their cluster.
         status::ask(&self.url).ok().filter(|status| match (&self.id, &status.cluster) {

@@ -85,7 +85,7 @@ impl Failure {
         Failure::new(Kind::Usage, text)
     }
 
-    /// Something was definitely not done.
+    /// The operation was definitely not executed.
     pub(crate) fn refused(text: impl fmt::Display) -> Failure {
         Failure::new(Kind::Refused, text)
     }

@@ -73,7 +73,8 @@ fn export(args: Args) -> Done {
         Server::Valkey9 => Flavor::Valkey9,
         Server::Redis70 => Flavor::Redis70,
     };
-    // The header has the version, and the lowest one suits the most servers.
+    // The version goes into the header, so find it first. The lowest possible version loads on the
+    // most servers.
     let mut version = 0;
     let (heading, keys) =
         each_record(&backup, name, Progress::new("checked", 0, json), |record| {
@@ -99,7 +100,7 @@ fn export(args: Args) -> Done {
     })
 }
 
-/// Takes a backup into a file without a name.
+/// Takes a backup into an anonymous temporary file.
 fn temporary_backup(
     nodes: Nodes,
     new_file: &NewFile,

@@ -14,7 +14,7 @@ pub(crate) fn urls(given: Vec<String>) -> Vec<String> {
     }
 }
 
-/// Calls `ask` with each URL until it succeeds. The error is that of the first.
+/// Calls `ask` with each URL until it succeeds. If all fail, returns the first error.
 pub(crate) fn first<T, E>(
     urls: &[String],
     mut ask: impl FnMut(&str) -> Result<T, E>,
@@ -37,7 +37,7 @@ fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T
     Err(Failure::refused(format!("{url}: {why}")))
 }
 
-/// Asks one node for the answers of all.
+/// Fetches the answers of all nodes through one node.
 pub(crate) fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<Answers<T>, Failure> {
     request("GET", url, path)
 }

@@ -15,7 +15,7 @@ use quorate_node::config::NodeConfig;
 use crate::clock;
 use crate::exit::{Done, Failure};
 
-/// Carries the order, as JSON, to the next run.
+/// The environment variable that passes the kill order, as JSON, to the next run.
 const VARIABLE: &str = "QUORATE_KILLED";
 
 /// Replaces this process. It returns only if that fails.
@@ -30,13 +30,14 @@ pub(crate) fn kill(order: Kill) {
     tracing::error!(%error, "the injected kill has failed, and the node runs on");
 }
 
-/// If this run follows an injected kill, stays down for its time. Returns whether the disk is to be lost.
+/// If this run follows an injected kill, sleeps for the ordered downtime. Returns whether to wipe
+/// the disk.
 pub(crate) fn stay_down() -> bool {
     let order = env::var(VARIABLE).ok().and_then(|order| serde_json::from_str::<Kill>(&order).ok());
     order.inspect(|order| clock::pause(order.down)).is_some_and(|order| order.wipes)
 }
 
-/// Moves a node's data aside, and replaces what was moved aside before.
+/// Moves a node's data aside, replacing any data that was moved aside earlier.
 pub(crate) fn wipe(config: &mut NodeConfig) -> Done {
     let mut aside = config.dir.components().as_path().as_os_str().to_owned();
     aside.push(".wiped");

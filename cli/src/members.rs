@@ -123,7 +123,7 @@ fn manage(args: Args) -> Done {
         _ => vec![],
     };
     let mut answer = ask(&args.node, LIMIT, &words);
-    // A removed node may stop before it answers. Another one confirms the removal then.
+    // A removed node may stop before it answers. Another node then confirms the removal.
     let is_repeated = matches!(answer, Err(RequestError::NoAnswer(_)));
     if is_repeated {
         let mut rest = others.iter().filter(|other| **other != args.node);
@@ -155,7 +155,8 @@ fn manage(args: Args) -> Done {
     }
 }
 
-/// Shows how a node's replicas move away, until it is removed. Returns the members then.
+/// Shows the progress of moving a node's replicas away, until the node is removed. Returns the
+/// remaining members.
 fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
     let (mut asked, mut was_leaving) = (&clients[0], false);
     placement::follow(|| {

@@ -1,4 +1,4 @@
-//! Atomic file creation: the file appears complete or not at all. A pipe may take its place.
+//! Atomic file creation: the file appears complete or not at all. The target may also be a pipe.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -43,7 +43,8 @@ impl NewFile {
         Ok(NewFile { path: path.to_path_buf(), place: Place::Directory(dir) })
     }
 
-    /// Creates a file without a name on the same disk. For a pipe, it is in `TMPDIR`.
+    /// Creates an anonymous temporary file on the same disk, or in `TMPDIR` if the target is a
+    /// pipe.
     pub(crate) fn temporary(&self) -> io::Result<File> {
         match &self.place {
             Place::Directory(dir) => tempfile::tempfile_in(dir),

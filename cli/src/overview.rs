@@ -1,4 +1,5 @@
-//! Asks one node's debug endpoints for the replicas of all nodes, which it reaches over its links.
+//! Fetches the replicas of all nodes through one node's debug endpoints. That node asks the others
+//! over its links.
 
 use quorate_dashboard::{Answers, GroupStatus, NodeAnswer, Replicas};
 

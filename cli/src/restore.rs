@@ -3,8 +3,9 @@
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
 //! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
 //!
-//! The lost store may have given out versions after the backup. So all versions of the new one start above a floor: the
-//! time of the restore in microseconds. A version rises by one with each write, which is slower than that clock.
+//! The lost store may have issued versions after the backup. So all versions in the new store start
+//! above a floor: the time of the restore in microseconds. Versions rise by one per write, so they
+//! never overtake that clock.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
@@ -34,7 +35,7 @@ const NAMED: usize = 5;
 /// A floor is a multiple of this, and the restored versions lie below the next multiple. So `--continue` finds the floor
 /// again after keys have been deleted.
 const FLOOR_STEP: u64 = 10_000;
-/// How older versions refuse a floor.
+/// The errors with which older versions refuse a floor.
 const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments"];
 
 /// `quorate restore`.
@@ -94,7 +95,7 @@ fn restore(args: Args) -> Done {
     }
     sender.floor = sender.set_floor(there > 0)?;
     if sender.floor.is_none() {
-        // The restore goes on without this line.
+        // Failing to print this line must not stop the restore.
         let _ = writeln!(
             std::io::stderr(),
             "warning: the cluster is below feature level 5, so it may give out versions and fencing tokens of the lost \
@@ -210,8 +211,8 @@ fn key_of_each_slot() -> Vec<String> {
     keys
 }
 
-/// The version at which a key is restored. The keys keep their order, since a deleted version makes VRESTORE raise the
-/// lower ones of its hash slot.
+/// The version at which a key is restored. The mapping preserves the order of versions, because a
+/// deleted version makes VRESTORE raise the lower versions in its hash slot.
 fn restored_version(saved: u64, floor: Option<u64>) -> u64 {
     floor.map_or(saved, |floor| saved.max(floor + (saved % FLOOR_STEP).max(1)))
 }
@@ -269,7 +270,8 @@ impl Sender {
         Ok(self.raise_floor(&keys, floor)?.map(|_| floor))
     }
 
-    /// Raises the floor of each shard. Returns the lowest one before, or `None` if the store has no floors.
+    /// Raises the floor of each shard. Returns the lowest previous floor, or `None` if the store
+    /// does not support floors.
     fn raise_floor(&mut self, keys: &[String], floor: u64) -> Result<Option<u64>, Failure> {
         let (mut slot, mut lowest, floor) = (0, u64::MAX, floor.to_string());
         while let Some(key) = keys.get(slot) {

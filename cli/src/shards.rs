@@ -121,7 +121,7 @@ fn change(args: Args) -> Done {
     let mut words: Vec<String> = vec!["SHARDS".into()];
     let steer = |words: &[&str]| {
         ask(&args.node, &[&["SHARDS"], words].concat())?;
-        // The node's next survey shows the change.
+        // Wait for the node's next survey, which shows the change.
         clock::pause(2 * LOOK);
         status(&args, !args.no_wait && words != ["PAUSE"])
     };
@@ -173,10 +173,11 @@ fn change(args: Args) -> Done {
     }
 }
 
-/// Prints the placement, at once or when it has come to rest.
+/// Prints the placement, immediately or after all moves have finished.
 fn status(args: &Args, waits: bool) -> Done {
     if waits {
-        // The node catches up on the members for this. If it fails, the next request says why.
+        // This request makes the node catch up on the members. If it fails, the next request
+        // reports why.
         let _ = ask(&args.node, &["MEMBERS", "LIST"]);
         placement::follow(|| {
             Ok(placement::progress(&args.node).map_err(failed)?.filter(|now| !now.settled))

@@ -85,7 +85,7 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Returns the other nodes of a sharded store, as a named one reaches them.
+/// Returns the nodes of a sharded store that the user did not name, queried through a named node.
 fn unnamed(rows: &[Row]) -> Vec<Row> {
     let named = || rows.iter().filter_map(|row| Some((row, row.answer.as_ref().ok()?.as_ref()?)));
     let Some((via, _)) = named().find(|(_, status)| status.is_sharded()) else { return vec![] };

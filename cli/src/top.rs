@@ -93,7 +93,8 @@ fn node_at(url: &str) -> Option<u32> {
     health["node"].as_u64()?.try_into().ok()
 }
 
-/// Asks for all nodes. One that is stuck does not answer over its links, so it is asked directly.
+/// Fetches the state of all nodes. A stuck node does not answer over its links, so it is asked
+/// directly.
 fn ask<T: DeserializeOwned>(
     url: &str,
     path: &str,

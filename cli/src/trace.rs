@@ -129,7 +129,7 @@ fn line(event: &EventView, first_us: u64) -> String {
     let (us, actor) =
         (event.at_us.saturating_sub(first_us), event.actor.as_deref().unwrap_or_default());
     let from = event.from.as_ref().map_or(String::new(), |from| format!("{from} → "));
-    // A client's text must not steer the terminal.
+    // Text from a client must not send control sequences to the terminal.
     let text = event.text.replace(char::is_control, "\u{fffd}");
     let times = format!("waited {}, ran {}", time(event.wait_us), time(event.run_us));
     format!("{:>4}.{:06} {from}{actor}  {text}  ({times})", us / 1_000_000, us % 1_000_000)

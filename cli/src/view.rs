@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::exit::{Done, Failure};
 use crate::output::{say, thousands};
 
-/// The largest trace. A browser holds no longer text.
+/// The maximum size of a trace. A browser cannot hold a longer string.
 const BYTES_MAX: u64 = 256 << 20;
 
 /// `quorate view`.

@@ -187,7 +187,7 @@ impl Hub {
         }
     }
 
-    /// Injected faults spare the debug endpoints, which have to show and heal them.
+    /// Injected faults spare the debug endpoints, which are needed to show and heal the faults.
     fn verdict(&self, (from, to): (NodeId, NodeId), receiver: Role, class: Class) -> Verdict {
         let faults = self.retained.faults.borrow();
         if faults.is_none() || receiver == Role::Outside {

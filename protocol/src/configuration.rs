@@ -104,8 +104,8 @@ pub enum Change {
     /// Sets a machine's address. A non-member is then expected to join from there, with any data
     /// directory. See [`Configuration::locate`] for the generation in the id.
     Locate(NodeId, Address),
-    /// Hands the cluster's nodes to the shardmaster's group, and expects these further machines. Requires
-    /// [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
+    /// Transfers the cluster's membership to the shardmaster's group, and expects these machines to
+    /// join. Requires [`FeatureLevel::GROWTH`](crate::FeatureLevel::GROWTH).
     Divide(Vec<(NodeId, Address)>),
     /// Admits an expected machine as a learner, or replaces a learner that lost its disk. `node` names the latest known
     /// generation, as in Replace. Requires [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
@@ -312,7 +312,7 @@ impl Configuration {
         Ok(next)
     }
 
-    /// Returns the configuration with a further learner.
+    /// Returns the configuration with one more learner.
     fn with_learner(&self, member: Member) -> Result<Configuration, ChangeError> {
         if self.admitted(member).is_some() {
             return Err(ChangeError::AlreadySo);
@@ -351,7 +351,7 @@ impl Configuration {
         }
     }
 
-    /// Returns the configuration with its division.
+    /// Returns the configuration after [`Change::Divide`].
     fn divided(&self, machines: &[(NodeId, Address)]) -> Result<Configuration, ChangeError> {
         if self.division.is_some() {
             return Err(ChangeError::AlreadySo);

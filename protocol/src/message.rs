@@ -8,9 +8,9 @@ use crate::Protocol;
 
 /// An actor's message type. Each actor has one enum.
 pub trait Message: fmt::Display + Send + 'static {
-    /// The names of its kinds, as metrics have them.
+    /// The names of the message kinds, as used in metrics.
     const KINDS: &'static [&'static str];
-    /// The names that people read. They differ for kinds that were renamed after a release.
+    /// The display names. They differ from `KINDS` for kinds that were renamed after a release.
     const NAMES: &'static [&'static str] = Self::KINDS;
     /// This message's index in [`Message::KINDS`].
     fn kind(&self) -> usize;

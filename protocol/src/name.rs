@@ -122,7 +122,8 @@ impl Name {
         Name { node, ..self }
     }
 
-    /// The name as releases have written it. Labels of metrics must not change.
+    /// The name in the spelling of earlier releases. Metric labels use it, because they must not
+    /// change.
     pub fn released(self) -> String {
         let text = self.to_string();
         match RELEASED.iter().find(|(role, _)| *role == self.role) {

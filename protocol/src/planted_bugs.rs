@@ -292,7 +292,7 @@ bugs! {
     DeferredWriteOvertaken = "deferred-write-overtaken",
     /// A shard that splits loses its sessions.
     SplitForgetsSessions = "split-forgets-sessions",
-    /// A node that gets a replica back votes under its former name, before it has learned anything.
+    /// A node that gets a replica back votes under its former id, before it has caught up.
     ReturningReplicaVotes = "returning-replica-votes",
     /// A group is deleted while its shards are still on their way.
     DissolvedTooEarly = "dissolved-too-early",
@@ -303,13 +303,13 @@ bugs! {
 
     // The order of a connection's commands.
 
-    /// The gateway lets a connection's reads run beside its writes.
+    /// The gateway runs a connection's reads concurrently with its writes.
     ReadsBesideWrites = "reads-beside-writes",
     /// The gateway publishes a message before the earlier commands have taken effect.
     PublishedEarly = "published-early",
     /// The clerk orders only the operations of one shard.
     ShardsOvertakeEachOther = "shards-overtake-each-other",
-    /// The clerk takes the answer to a read although an earlier read has none yet.
+    /// The clerk accepts the answer to a read while an earlier read is still unanswered.
     ReadsOvertakeEachOther = "reads-overtake-each-other",
 }
 

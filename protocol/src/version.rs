@@ -39,7 +39,7 @@ impl Protocol {
     pub const LINEAGE: Protocol = Protocol(11);
     /// The first protocol in which groups lend keys to each other.
     pub const LOANS: Protocol = Protocol(12);
-    /// The first protocol in which a store is sharded, and its groups change, while it serves.
+    /// The first protocol in which a running store can become sharded and change its groups.
     pub const GROWTH: Protocol = Protocol(13);
     /// The first protocol in which the debug endpoints of nodes ask each other.
     pub const INSPECTION: Protocol = Protocol(14);
@@ -77,7 +77,7 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
     pub const NEWEST: FeatureLevel = FeatureLevel(5);
-    /// The first level at which a store is sharded, and its groups change, while it serves.
+    /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
     pub const ONE_STORE: FeatureLevel = FeatureLevel(5);

@@ -22,7 +22,8 @@ pub trait Actor: Sized + Unpin + 'static {
     type Message: Message;
     /// The timers that the actor can set.
     type Timer: Ord + Clone + Unpin + 'static;
-    /// Whether the trace shows its steps. An actor that only carries the messages of others is left out.
+    /// Whether the trace shows the actor's steps. It is false for actors that only forward
+    /// messages.
     const IS_TRACED: bool = true;
 
     /// Called after each start, to send initial messages and set timers.
@@ -142,7 +143,7 @@ impl<A: Actor> Context<A> {
         }
     }
 
-    /// Says in the trace that this step is about one client connection.
+    /// Tags the current trace step with a client connection.
     pub fn trace_client(&self, client: u64) {
         trace::amend(|step| step.client = Some(client));
     }

@@ -113,7 +113,7 @@ struct Shared {
     seed: u64,
     limits: Limits,
     actors: Mutex<BTreeMap<Name, Entry>>,
-    /// How often the actors of each group were stopped for good.
+    /// How often each group's actors were permanently stopped.
     departures: Mutex<BTreeMap<GroupId, u64>>,
     fatal: Box<dyn Fn(Fatal) + Send + Sync>,
     observer: Option<Arc<dyn Observer>>,
@@ -197,8 +197,9 @@ impl Node {
         self.0.base
     }
 
-    /// The seed for the actors of a group. It changes when the group leaves the node. Actors draw their client ids from
-    /// it, and a group that returns would take their requests for duplicates.
+    /// The random seed for the actors of a group. It changes whenever the group leaves the node.
+    /// Actors draw their client ids from it, so with the same seed a returning group's requests
+    /// would look like duplicates.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
         let departures = self.departures().get(&group).copied().unwrap_or_default();
         self.0.seed.wrapping_add(departures.wrapping_mul(0x9e37_79b9_7f4a_7c15))
@@ -234,7 +235,7 @@ impl Node {
         self.actors().insert(stats.name(), Entry { stats, faults, inspections });
     }
 
-    /// Forgets the actors of a group, which were stopped for good.
+    /// Removes the actors of a group after they were permanently stopped.
     pub fn unregister(&self, group: GroupId) {
         self.actors().retain(|name, _| name.group != group);
         *self.departures().entry(group).or_default() += 1;

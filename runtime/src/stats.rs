@@ -54,9 +54,9 @@ pub struct KindView {
     pub enqueued: u64,
     /// How many were taken out of it.
     pub handled: u64,
-    /// How long those waited in all, in nanoseconds.
+    /// Their total time in the mailbox, in nanoseconds.
     pub wait_ns: u64,
-    /// How long their handlers ran in all, in nanoseconds.
+    /// The total run time of their handlers, in nanoseconds.
     pub run_ns: u64,
 }
 
@@ -129,7 +129,7 @@ pub(crate) enum OwnStep {
     Stall,
 }
 
-/// Their names. In the counters they follow the kinds of messages.
+/// The names of the [`OwnStep`] variants. Their counters follow those of the message kinds.
 const OWN_STEPS: [&str; 3] = ["Flush", "Timer", "Stall"];
 
 impl OwnStep {
@@ -276,7 +276,7 @@ impl Stats {
         self.kinds.iter().chain(&OWN_STEPS).nth(index as usize).copied().unwrap_or("?")
     }
 
-    /// The name that people read for a kind in these statistics.
+    /// The display name of a message kind.
     pub fn name_of(&self, kind: &'static str) -> &'static str {
         self.kinds.iter().position(|known| *known == kind).map_or(kind, |index| self.names[index])
     }

@@ -3,7 +3,8 @@
 //! A message carries the id of the step that sent it. A message between nodes carries nothing extra: sender and
 //! receiver both record a fingerprint of its bytes. While the tracer is off, a step reads one flag.
 //!
-//! Most of a traced step's cost is the text of its message and core. So a reader limits how many steps are described.
+//! Formatting the message and the core's state is most of a traced step's cost. So a reader limits
+//! how many steps get such a description.
 
 use std::{
     cell::{Cell, RefCell},
@@ -19,12 +20,12 @@ use quorate_protocol::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The events that wait for [`Tracer::take`]. Further ones are only counted.
+/// The maximum number of events buffered for [`Tracer::take`]. Further ones are only counted.
 const EVENTS_MAX: usize = 1 << 16;
-/// The bytes of a message's text that are kept.
+/// The maximum length of a message's text, in bytes.
 const TEXT_BYTES_MAX: usize = 160;
 
-/// What has put a message into a mailbox.
+/// The origin of a message in a mailbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cause {
     /// A socket, a timer, or a step from before the trace.
@@ -39,7 +40,7 @@ pub enum Cause {
 /// One step of an actor, or a note about what has happened.
 #[derive(Clone, Debug, Default)]
 pub struct Event {
-    /// Its number, in the order of beginnings.
+    /// The event's number. Events are numbered in the order in which they begin.
     pub id: u64,
     /// The actor; `None` for a note about the simulated world.
     pub actor: Option<Name>,
@@ -47,7 +48,7 @@ pub struct Event {
     pub from: Option<Name>,
     /// The kind of message or note.
     pub kind: &'static str,
-    /// The message or note as people read it; empty if the step is not described.
+    /// The message or note as readable text; empty if the step is not described.
     pub text: String,
     /// When it began, since the tracer was created.
     pub at: Duration,
@@ -61,11 +62,11 @@ pub struct Event {
     pub sent: Vec<(Name, &'static str, u32)>,
     /// The actor's core after the step; empty if the core took no step, or the step is not described.
     pub state: String,
-    /// The client connection that it is about, if only one.
+    /// The client connection that the step concerns, if there is exactly one.
     pub client: Option<u64>,
 }
 
-/// An [`Event`] as JSON has it. docs/reference/debug-endpoints.md explains the fields.
+/// The JSON form of an [`Event`]. docs/reference/debug-endpoints.md explains the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventView {
@@ -79,7 +80,7 @@ pub struct EventView {
     pub from: Option<String>,
     /// The kind of message or note.
     pub kind: String,
-    /// The message or note as people read it.
+    /// The message or note as readable text.
     pub text: String,
     /// When it began.
     pub at_us: u64,
@@ -99,13 +100,14 @@ pub struct EventView {
     /// The actor's core after the step.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub state: String,
-    /// The client connection that it is about.
+    /// The client connection that the step concerns.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<u64>,
 }
 
 impl Event {
-    /// The JSON form. `epoch_us` is added to the time, and to the ids, so that those of two runs of a node differ.
+    /// Returns the JSON form. Adds `epoch_us` to the time and to the ids, so that ids stay unique
+    /// across restarts.
     pub fn view(&self, epoch_us: u64) -> EventView {
         let (cause, wire) = match self.cause {
             Cause::Unknown => (None, None),
@@ -135,7 +137,7 @@ impl Event {
 thread_local! {
     /// The id of the traced step that this thread is in.
     static CAUSE: Cell<Cause> = const { Cell::new(Cause::Unknown) };
-    /// That step.
+    /// The event of the step that this thread is in.
     static STEP: RefCell<Option<Event>> = const { RefCell::new(None) };
 }
 
@@ -144,14 +146,14 @@ pub(crate) fn cause() -> Cause {
     CAUSE.get()
 }
 
-/// Adds to the present step, if it is traced.
+/// Modifies the current step's event, if the step is traced.
 pub(crate) fn amend(change: impl FnOnce(&mut Event)) {
     if cause() != Cause::Unknown {
         STEP.with_borrow_mut(|step| step.as_mut().map(change));
     }
 }
 
-/// Adds the state of its core to the present step, if it is described.
+/// Adds the core's state to the current step, if the step is described.
 pub(crate) fn describe_core(summary: impl FnOnce() -> String) {
     amend(|step| {
         if !step.text.is_empty() {
@@ -160,7 +162,8 @@ pub(crate) fn describe_core(summary: impl FnOnce() -> String) {
     });
 }
 
-/// Identifies a message between two nodes. Its ends hold the numbers that tell it from others.
+/// Identifies a message between two nodes. Hashes only the first and last bytes of the body, which
+/// hold the distinguishing numbers.
 pub(crate) fn fingerprint(from: Name, to: Name, body: &[u8]) -> u32 {
     let route =
         [from.node.machine().0, to.node.machine().0, to.group.0, to.role as u32, body.len() as u32];
@@ -172,7 +175,7 @@ pub(crate) fn fingerprint(from: Name, to: Name, body: &[u8]) -> u32 {
         .fold(0x811c_9dc5, |hash, word| (hash ^ word).wrapping_mul(0x0100_0193))
 }
 
-/// Keeps the beginning of a text. Its error ends the formatting.
+/// A writer that keeps only the start of a text. It returns an error to stop the formatting.
 struct Beginning {
     text: String,
     bytes_max: usize,
@@ -246,23 +249,24 @@ impl Tracer {
         Instant::now().saturating_duration_since(self.base)
     }
 
-    /// Removes the events in the order of their ends. Also returns how many found no room. It holds up no actor.
+    /// Takes the events, in the order in which they ended. Also returns the number of dropped
+    /// events. It never blocks an actor for long.
     pub fn take(&self) -> (Vec<Event>, u64) {
-        // Growing the next buffer would copy it, on an actor's thread.
+        // Preallocate here, so that no actor's thread has to grow the buffer.
         let events = Vec::with_capacity(self.recorded().events.len() * 5 / 4);
         let next = Recorded { events, dropped: 0 };
         let Recorded { events, dropped } = std::mem::replace(&mut *self.recorded(), next);
         (events, dropped)
     }
 
-    /// Copies the events in the order of their beginnings.
+    /// Copies the events, in the order in which they began.
     pub fn events(&self) -> Vec<Event> {
         let mut events = self.recorded().events.clone();
         events.sort_by_key(|event| event.id);
         events
     }
 
-    /// Records something that is not a step. The present step is its cause, and gives it its time.
+    /// Records an event that is not a step. It takes its cause and its time from the current step.
     pub fn note(&self, event: Event, text: &dyn fmt::Display) {
         if self.is_on() {
             let (id, text) = (self.next_id(), self.text(text));
@@ -323,7 +327,7 @@ pub struct TraceBatch {
     pub version: u32,
     /// The events, by time.
     pub events: Vec<EventView>,
-    /// How many events were left out since the batch before.
+    /// How many events were dropped since the previous batch.
     pub lost: u64,
     /// The nodes that have not answered. Their events may follow.
     pub silent: Vec<NodeId>,

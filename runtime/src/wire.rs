@@ -209,7 +209,7 @@ struct Entries<M: Message> {
     here: BTreeMap<GroupId, Mailbox<M>>,
     /// The present nodes of the groups that may have moved.
     nodes: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Counts the diverted messages, so that they take turns among those nodes.
+    /// Counts the diverted messages, to spread them round-robin over those nodes.
     diverted: usize,
 }
 
@@ -236,8 +236,8 @@ impl<M: WireMessage> Directory<M> {
         self.entries().here.remove(&group);
     }
 
-    /// Sets the present nodes of the groups. A message for another node goes to one of these, since senders may have
-    /// their addresses from old log entries.
+    /// Sets the current nodes of each group. A message for any other node is diverted to one of
+    /// them, because senders may take addresses from old log entries.
     pub fn locate(&self, nodes: BTreeMap<GroupId, Vec<NodeId>>) {
         self.entries().nodes = nodes;
     }
@@ -261,7 +261,8 @@ impl<M: WireMessage> Directory<M> {
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
         let mut entries = self.entries();
         let Entries { here, nodes, diverted } = &mut *entries;
-        // A replica that is about to be dropped still talks to itself, but would lose the messages of others.
+        // A replica that is about to be dropped still gets its own messages. Messages from others
+        // are diverted, because it would lose them.
         let is_own = node == self.node && from.group == group && here.contains_key(&group);
         let node = match nodes.get(&group) {
             Some(nodes) if !is_own && !nodes.is_empty() && !nodes.contains(&node) => {

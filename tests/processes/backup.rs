@@ -181,7 +181,7 @@ fn restored_store_never_reuses_a_version_of_the_lost_store() {
     let path = backup(&lost, "backup");
     let mut given = ["later", "later", "saved"].map(|name| write_versions(&lost, name)).concat();
     lost.kill(0);
-    // The second restore has the same backup, and follows the loss of the first.
+    // The second restore uses the same backup, as if the first restored cluster was lost.
     for is_sharded in [true, false] {
         let mut new = if is_sharded { Cluster::new(1).sharded(2, 8) } else { Cluster::new(1) };
         new.start_all();

@@ -21,7 +21,7 @@ use crate::{
     growth::{await_level, operate},
 };
 
-/// What every run must see, or its generator has lost its point.
+/// Events that every run must produce. If one is missing, the generator no longer covers it.
 const EVENTS: [&str; 9] = [
     "aborted by the other",
     "committed beside the other",
@@ -73,7 +73,7 @@ fn matches_redis(engine: Engine, first_seed: u64) {
     let cluster = Cluster::started_on(engine, 3);
     (0..2).for_each(|node| await_level(cluster.debug(node)));
     if cluster.shape == Shape::Grown {
-        // The load could move shards. That is the subject of a growing store, and no seed replays it.
+        // The load could move shards, which no seed can replay. The growing store covers moves.
         operate(cluster.resp(0), &["shards", "pause"]);
     }
     let [mut theirs, mut ours] = [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]]

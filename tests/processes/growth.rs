@@ -13,7 +13,7 @@ use crate::common::{
 
 /// The time for one change of the nodes. A million keys move within it.
 const CHANGE: Duration = Duration::from_secs(600);
-/// The product's `request_deadline_ms`. Tests that use it need the machine for themselves.
+/// The product's `request_deadline_ms`. Tests that use it must run alone.
 const DEFAULT_DEADLINE_MS: u64 = 1800;
 
 /// Starts a cluster with that deadline. A change of the nodes must delay no command beyond it.
@@ -55,7 +55,7 @@ pub(crate) fn operate(via: SocketAddr, words: &[&str]) -> String {
     out
 }
 
-/// Waits until every group of a node may be sharded.
+/// Waits until every group of a node has the feature level that sharding needs.
 pub(crate) fn await_level(debug: SocketAddr) {
     wait_until("the feature level rises", || {
         let has_level =

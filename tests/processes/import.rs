@@ -1,4 +1,5 @@
-//! `quorate import` and `quorate export` with a real Redis. Ordinary read commands judge the result.
+//! `quorate import` and `quorate export` with a real Redis. Ordinary read commands verify the
+//! result.
 
 mod source;
 

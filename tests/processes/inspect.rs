@@ -37,7 +37,7 @@ fn all<T: DeserializeOwned>(via: SocketAddr, path: &str) -> Vec<T> {
 fn inject(via: SocketAddr, fault: &str) {
     all::<NodeState>(via, "nodes");
     let answer = http_post(via, &format!("/debug/v1/faults/{fault}")).unwrap();
-    // A busy node may confirm late. The caller looks for the effect.
+    // A busy node may confirm late. The caller checks the effect.
     assert!(["202", "504"].contains(&&answer[9..12]), "{answer}");
 }
 
@@ -61,7 +61,7 @@ impl Stream {
         serde_json::from_str(&json.expect("the stream goes on")).unwrap()
     }
 
-    /// Waits until all nodes record.
+    /// Waits until all nodes are recording.
     fn begun(mut self) -> Stream {
         wait_until("all nodes record", || self.next().silent.is_empty().then_some(()));
         self
@@ -222,7 +222,7 @@ fn slow_trace_reader_gets_a_count_of_dropped_events() {
     }
     assert!(got + lost == writes && lost > 0, "{got} and {lost}");
 
-    // This one does not read until the sockets are full. The clients go on.
+    // This stream does not read until its socket is full. The clients must not be affected.
     let mut slow = Stream::open(via, "rate=20000").unwrap();
     let mut counted = Stream::open(via, "rate=0").unwrap();
     let load = Load::new();

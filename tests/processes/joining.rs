@@ -27,7 +27,7 @@ fn the_placement_is_not_settled_while_a_node_joins() {
 #[test]
 fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
     let mut cluster = Cluster::new(3).fixed("joining");
-    // It stands for a node of the former version.
+    // This node acts as a node of the previous version.
     cluster.configs[2].feature_level_max = Some(FeatureLevel(3));
     cluster.start_all();
     let home = cluster.resp(0);
@@ -68,13 +68,13 @@ fn two_nodes_can_swap_their_addresses() {
     };
     let refusal = replace("4", cluster.configs[0].listen_peer).unwrap_err();
     assert!(refusal.contains("n1 is at"), "{refusal}");
-    // First the two are down, and the others learn the addresses from the log.
+    // First, both nodes are down, and the others learn their addresses from the log.
     (3..5).for_each(|node| cluster.kill(node));
     register(["5", "4"]);
     (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fifth, fourth);
     (3..5).for_each(|node| cluster.start(node));
     cluster.wait_ready();
-    // Then they swap back and run, and the others find them by their settings.
+    // Then both swap back and run, and the others find them through their settings.
     (3..5).for_each(|node| cluster.kill(node));
     (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fourth, fifth);
     (3..5).for_each(|node| cluster.start(node));

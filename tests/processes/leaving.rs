@@ -90,7 +90,7 @@ fn the_directory_of_a_removed_node_never_reports_ready() {
     operate(cluster.resp(0), &["members", "remove", "3"]);
     assert_eq!(cluster.running[2].take().unwrap().wait(), Some(REMOVED));
     let before = cluster.log(2).len();
-    // Nobody confirms the removal, so the node stays for as long as the test looks.
+    // No other node confirms the removal, so this node keeps running during the checks.
     (0..2).for_each(|node| cluster.kill(node));
     cluster.start(2);
     let status = wait_until("the replica recovers", || {

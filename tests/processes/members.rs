@@ -483,7 +483,7 @@ fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
     assert!(code == Some(1) && err.contains("needs feature level 4"), "{out}{err}");
 }
 
-/// The others may remove a node faster than it looks at its own request. A stall makes that certain.
+/// The other nodes may remove a node before it checks its own request. A stall forces that order.
 fn a_node_that_is_asked_for_its_own_removal_reports_it(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let mut four = Joiner::new(&cluster, "four");

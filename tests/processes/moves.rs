@@ -17,7 +17,7 @@ fn status(cluster: &Cluster, group: u32) -> Option<Value> {
     status["groups"].as_array()?.iter().find(|status| status["group"] == group).cloned()
 }
 
-/// The bytes of the shard that the new owner has, if that is more than none and less than all.
+/// The bytes of the shard that the new owner has received, while the copy is incomplete.
 fn bytes_copied(cluster: &Cluster) -> Option<u64> {
     let awaited = &status(cluster, 2)?["shards"]["moving"][0];
     let (bytes, total) = (awaited["bytes"].as_u64()?, awaited["total"].as_u64()?);

@@ -68,7 +68,7 @@ fn isolate(cluster: &Cluster, alone: usize) {
     }
 }
 
-/// Injects one fault after another, and leaves the cluster whole.
+/// Injects one fault after another, and heals the cluster at the end.
 fn strike(cluster: &mut Cluster, rng: &mut StdRng) {
     let end = now() + Duration::from_secs(seconds());
     let (mut done, mut longest) = (BTreeMap::<&str, u64>::new(), Duration::ZERO);
@@ -143,7 +143,7 @@ fn everything_befalls_transfers(engine: Engine) {
         ((0..NODES).map(|node| cluster.resp(node)).collect(), Arc::<AtomicBool>::default());
     let pace = (stop.clone(), 2000);
     let changes = thread::spawn(move || groups::change(nodes, pace, seed));
-    // Transfers on few accounts take turns, so a busy machine needs more time for them.
+    // Transfers on a few accounts are serialized, so a busy machine needs more time for them.
     let mut rng = StdRng::seed_from_u64(seed);
     let is_served = (0..4).any(|_| {
         strike(&mut cluster, &mut rng);

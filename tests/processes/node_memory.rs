@@ -1,4 +1,5 @@
-//! `maxmemory` bounds a node, and its groups share it by need. So a further node never lowers what fits.
+//! `maxmemory` limits a node, and its groups share it by need. So adding a node never lowers the
+//! capacity.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use crate::{
 };
 
 const LIMIT: u64 = 2_000_000;
-/// They take four fifths of the limit.
+/// These keys fill 80% of the limit.
 const KEYS: u64 = 9_400;
 
 fn limited(engine: Engine, policy: &str) -> Cluster {
@@ -77,7 +78,7 @@ fn one_key_may_fill_a_node_and_a_node_removal_that_overflows_is_refused() {
         let mut connection = connect(home).unwrap();
         (0..32).try_for_each(|number| set(number).exec(&mut connection)).ok()
     });
-    // Four nodes hold four thirds of the limit. Writes that are under way when a node fills up go beyond it.
+    // Four nodes hold 4/3 of the limit. Writes in flight when a node fills up may exceed it.
     let stored = until_full(home, set);
     assert!((220..500).contains(&stored), "four nodes took {stored} values of 10 kB");
     let remove = ["members", "remove", "1", "--node", &home.to_string()];

@@ -94,7 +94,7 @@ fn the_page_follows_a_write_and_injects_faults() {
     let Some(mut script) = script("inside.mjs") else { return };
     let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let load = Load::new();
-    // So few commands that the trace has all their steps.
+    // Send few enough commands that the trace has all their steps.
     load.pace_ms.store(5 * PACE_MS, SeqCst);
     let at_work = clients(&load, 1, &[cluster.resp(0)], 1, 10);
     let has_passed = script.arg(address(&cluster)).status().unwrap().success();
@@ -107,7 +107,7 @@ fn the_page_follows_a_write_and_injects_faults() {
 struct Viewer(Child);
 
 impl Viewer {
-    /// Returns it with the address of its page.
+    /// Returns the viewer and the address of its page.
     fn open(file: &Path, flags: &[&str]) -> (Viewer, String) {
         let mut command = quorate();
         command.args(["view", "--json"]).arg(file).args(flags).stdout(Stdio::piped());
@@ -125,7 +125,7 @@ impl Drop for Viewer {
     }
 }
 
-/// A kept schedule breaks its rule again only with its bug, and only a debug build has that.
+/// A stored schedule fails only with its planted bug, and only debug builds have planted bugs.
 #[cfg(debug_assertions)]
 #[test]
 fn the_page_replays_a_regression_and_a_saved_trace() {

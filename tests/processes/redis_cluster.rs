@@ -66,7 +66,7 @@ pub(crate) fn launch(mut cluster: Cluster, (redirect, groups): (Redirect, u32)) 
     cluster
 }
 
-/// Like `launch`, with leaders that stay.
+/// Like `launch`, with stable leaders.
 pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
     launch(Cluster::of(engine, 3).at_rest("redirections are counted against one slot map"), kind)
 }

@@ -1,4 +1,4 @@
-//! Nodes leave a store that has grown, and no group gets weaker for it.
+//! Nodes leave a grown store without reducing any group's fault tolerance.
 
 use std::net::SocketAddr;
 

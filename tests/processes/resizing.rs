@@ -1,7 +1,7 @@
 //! A cache that is four fifths full grows from three nodes to six, splits its shards, and shrinks again. No client of any
 //! node gets an error, and no key is evicted.
 //!
-//! `QUORATE_RUNS=10` repeats the story.
+//! `QUORATE_RUNS=10` repeats the scenario.
 
 use std::{
     env,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 const LIMIT: &str = "5000000";
-/// They take four fifths of the limit.
+/// These keys fill 80% of the limit.
 const KEYS: u64 = 23_500;
 const CLIENTS: usize = 30;
 const PACE_MS: u64 = 50;
@@ -85,7 +85,7 @@ struct Clients {
     stop: AtomicBool,
 }
 
-/// Stops the clients, also when the story fails.
+/// Stops the clients, also when the test fails.
 struct Running<'a>(&'a Clients);
 
 impl Drop for Running<'_> {
@@ -95,8 +95,8 @@ impl Drop for Running<'_> {
 }
 
 impl Clients {
-    /// Runs a client that uses `own` from the moment when it listens until it closes the connection, and `home` otherwise.
-    /// Returns the number of its pipelines, and its longest wait.
+    /// Runs a client. It uses the node `own` from when that node listens until it closes the
+    /// connection, and `home` otherwise. Returns the number of pipelines and the longest wait.
     fn run(&self, id: usize, own: SocketAddr) -> (u64, Duration) {
         let mut rng = StdRng::seed_from_u64(id as u64);
         let (mut at, mut connection) = (self.home, connect(self.home).unwrap());

@@ -1,4 +1,4 @@
-//! A share of the suites runs on a grown and on a growing store in every test run.
+//! Every test run repeats some of the suites on a grown and on a growing store.
 
 use std::{env, process::Command, time::Duration};
 
@@ -11,7 +11,8 @@ use crate::{
     growth::progress,
 };
 
-/// Runs tests of this program in a process of its own, because the switch holds for a whole process.
+/// Runs some of this binary's tests in a child process, because `QUORATE_STORE` applies to a whole
+/// process.
 fn run_on(shape: &str, tests: &[&str]) {
     let mut program = Command::new(env::current_exe().unwrap());
     program.env(SWITCH, shape).args(["--test-threads", "1", "--exact"]).args(tests);

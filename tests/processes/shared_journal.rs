@@ -1,4 +1,5 @@
-//! The groups of a real node share a journal, and what is only there survives the death of all.
+//! The groups of a real node share a journal. Records that exist only there survive a crash of all
+//! nodes.
 
 use std::{path::Path, thread};
 
@@ -8,7 +9,7 @@ use quorate_persistence::{DataDir, RealDisk, journal, look_group};
 use quorate_protocol::GroupId;
 
 const GROUPS: u32 = 6;
-/// Keys written between two looks at the journals.
+/// Keys written between two checks of the journals.
 const KEYS: usize = 60;
 const KEYS_PER_CLIENT: usize = 5;
 

@@ -1,4 +1,4 @@
-//! Users, functions and settings of a sharded store change as those of one Redis do.
+//! Users, functions and settings of a sharded store change as they do in a single Redis.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ fn users_functions_and_settings_change_once_in_1024_shards() {
 
 #[test]
 fn function_load_sent_to_every_node_succeeds_on_each() {
-    // A client may take a node for a leader although that leads nothing.
+    // A client may treat a node as a leader although the node leads no group.
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 12);
     cluster.configs.iter_mut().for_each(|config| config.redirect = Redirect::Always);
     start(&mut cluster);

@@ -1,4 +1,4 @@
-//! Operators steer the placement of a store, as docs/operate/growing.md tells it.
+//! Operators steer the placement of a store, as described in docs/operate/growing.md.
 
 use crate::{
     common::{
@@ -11,7 +11,8 @@ use crate::{
     growth::{await_level, check_stock, fill, join, operate, saved_keys, settled},
 };
 
-/// A store whose `node.toml` names its groups takes a node too, and keeps its shards where they are.
+/// A store whose `node.toml` names its groups also accepts a new node, and keeps its shards in
+/// place.
 #[test]
 fn sharded_store_from_a_release_adds_and_removes_a_node() {
     let mut cluster = copy_of("008dd5c", "divided");
@@ -38,7 +39,8 @@ fn sharded_store_from_a_release_adds_and_removes_a_node() {
     assert_eq!((settled(home, 3).groups.len(), count()), (1, keys));
 }
 
-/// An operator divides a store, pauses it, and changes its settings. A node loses its disk meanwhile.
+/// An operator shards a store, pauses its moves, and changes its settings. A node loses its disk
+/// meanwhile.
 #[test]
 fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
     on_each_engine(|engine| {
@@ -69,7 +71,7 @@ fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
         });
         cluster.kill(2);
         check_stock(cluster.resp(1), 2000);
-        // The first group's log has the keys from before the division.
+        // The first group's log has the keys from before the store was sharded.
         cluster.kill(0);
         let mut recover = quorate();
         recover.args(["recover", "--force-new-group", "--from"]).arg(&cluster.configs[0].dir);

@@ -17,7 +17,7 @@ use crate::{
 const TTL_MS: u64 = 600_000;
 /// How long nothing is written.
 const IDLE_MS: u64 = 4_000;
-/// What the steps between the nodes may add on a busy machine.
+/// The extra delay allowed for messages between nodes on a busy machine.
 const LATE_MAX: Duration = Duration::from_secs(2);
 
 /// When a key and a hash field got their times to live.

@@ -39,7 +39,8 @@ pub(crate) fn samples<T: DeserializeOwned>() -> Vec<Sample<T>> {
         sampler.full = found.len() % 2 == 0;
         let value = match T::deserialize(&mut sampler) {
             Ok(value) => value,
-            // Numbered commands check their content. The logs in the stores of a release hold them.
+            // Numbered commands validate their content, so random samples fail. The logs of the
+            // released stores cover them.
             Err(_) if sampler.is_numbered => {
                 (sampler.lists, fruitless) = (0, fruitless + 1);
                 continue;

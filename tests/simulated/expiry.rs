@@ -191,7 +191,7 @@ fn lease_never_expires_early_or_reappears() {
     });
 }
 
-/// Partitions of every kind add next to nothing to a time to live, whether or not writes wait.
+/// No kind of partition noticeably extends a time to live, whether or not writes are waiting.
 #[test]
 fn ttl_keeps_running_through_partitions() {
     const TTL: Duration = Duration::from_secs(600);

@@ -1,4 +1,5 @@
-//! A store that grows, on virtual time: faults during its moves, and what a further server saves.
+//! A growing store on virtual time: faults during its moves, and the load that an added server
+//! takes off the others.
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -37,7 +38,8 @@ fn groups_are_made_moved_and_dissolved_under_faults() {
     }
 }
 
-/// The messages that the busiest server gets from other servers for a thousand puts, and those of all servers.
+/// Counts the messages between servers for a thousand puts: those that the busiest server receives,
+/// and the total.
 fn messages(engine: Engine, servers: u32) -> (u64, u64) {
     const BEGIN_MS: u64 = 15_000;
     const GAP_MS: u64 = 2;
@@ -99,10 +101,10 @@ const COMMANDS: [&str; 9] = [
 
 /// Sends commands for ever, and records those that take too long.
 async fn time_commands(world: World, mut chance: u64, slow: Rc<RefCell<Vec<String>>>) {
-    /// A clerk asks another server after half a second. No change may need that.
+    /// A clerk tries another server after half a second. No change may delay a command that long.
     const LIMIT: Duration = Duration::from_millis(450);
     let client = Client::new(&world, (1..=3).map(NodeId).collect());
-    // The clerk of a node follows the node's shardmaster. This one has to ask.
+    // A node's clerk gets configurations from the local shardmaster. This clerk must ask for them.
     let (clerk, clock) = (client.clerk().clone(), world.clone());
     world.spawn(async move {
         loop {

@@ -25,8 +25,9 @@ fn number(outcome: &Outcome) -> i64 {
     }
 }
 
-/// One client lengthens some keys in turn, and another one measures them in the reverse order. So no length may be below
-/// the one before it. Meanwhile another group keeps borrowing one of the keys. Returns the lengths that break the rule.
+/// One client appends to some keys in turn, and another reads their lengths in reverse order. So no
+/// length may be smaller than the previous one. Meanwhile another group keeps borrowing one of the
+/// keys. Returns the lengths that break this rule.
 fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
     run(seed, Options { engine, ..Options::sharded(Sharding::LABS) }, async |world| {
         world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));

@@ -18,7 +18,7 @@ const HEAD_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum size of a buffered response.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Why a debug endpoint gave no usable response. Each variant begins with its address.
+/// Why a debug endpoint gave no usable response. The first field of each variant is the address.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

@@ -1,9 +1,9 @@
 //! Copies a running Redis, or one of its files, into an empty store.
 //!
-//! The import of a server loads its snapshot and then follows its replication stream. The stream
-//! says which keys have changed, and the import copies those again. A copy can be repeated at any
-//! time, so it survives crashes on all three sides, and keys that expire in transit. Only commands
-//! on large values are replayed. Any doubt about a replay leads to a copy.
+//! To import a server, this loads its snapshot and then follows its replication stream. The stream
+//! names the changed keys, and the import copies them again. Copying is idempotent, so the import
+//! tolerates crashes of Redis, Quorate and itself, and keys that expire in transit. Only commands
+//! on large values are replayed. If a replay is in doubt, the key is copied.
 
 mod batch;
 mod changes;
@@ -48,7 +48,7 @@ pub use self::{
 };
 use crate::{clock, output::thousands};
 
-/// Changes of one key within this time share a copy.
+/// Changes to one key within this interval cause a single copy.
 const ROUND: Duration = Duration::from_millis(50);
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
@@ -181,11 +181,11 @@ fn follow(
         clock::pause(ROUND);
         follower.follow()?;
     }
-    // The order holds for this moment only, so a failed switch is not retried.
+    // The order to switch is valid only now, so a failed switch is not retried.
     switch::switch(&mut follower, login).map_err(|stop| Stop::Fatal(stop.into()))
 }
 
-/// Yields each line `switch` of the standard input. The end of the input is not an order.
+/// Yields once for each line `switch` on standard input. End of input does not trigger a switch.
 fn switch_orders() -> Receiver<()> {
     let (send, orders) = channel();
     std::thread::spawn(move || {

@@ -1,11 +1,11 @@
-//! The filter that `log` in `node.toml` holds.
+//! The `log` filter in `node.toml`.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
 /// The default filter: info for Quorate's crates, warnings for dependencies.
 pub const USUAL: &str = "warn,quorate=info";
 
-/// A text that is no filter.
+/// The text is not a valid filter.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "`log` = {0:?} is not a valid filter: write a level (error, warn, info, debug or trace), or levels for parts of \

@@ -21,7 +21,7 @@ const LIST: [&str; 2] = ["MEMBERS", "LIST"];
 pub struct Member {
     /// The node's number.
     pub number: i64,
-    /// It rises when the node returns with an empty directory.
+    /// The member's generation. It rises when the node returns with an empty directory.
     pub generation: i64,
     /// Such as `voter`, `learner`, `leaving` or `expected`.
     pub role: String,
@@ -107,7 +107,7 @@ pub fn is_member(client: &str, node: u32) -> bool {
     groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
 }
 
-/// Queries each member for its applied index, and adds the groups that only others have.
+/// Queries each member for its applied index, and adds the groups that only other nodes host.
 fn look(groups: &mut Vec<Group>) {
     let mut clients: Vec<String> = groups
         .iter()

@@ -1,4 +1,4 @@
-//! Pipes in the place of files. The path `-` means standard input or standard output.
+//! Lets pipes stand in for files. The path `-` means standard input or standard output.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, IsTerminal, Seek};

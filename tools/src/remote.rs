@@ -47,11 +47,11 @@ pub enum RequestError {
     Json(#[from] serde_json::Error),
 }
 
-/// What has happened to a connection. Each variant begins with the node's address.
+/// A failure of a connection. The first field of each variant is the node's address.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LinkError {
-    /// It could not be opened.
+    /// The connection could not be opened.
     #[error("{0} cannot be reached: {1}; is a node running there? (--node names another)")]
     Connect(String, io::Error),
     /// The TLS handshake failed.
@@ -60,10 +60,10 @@ pub enum LinkError {
     /// The node was silent for this long.
     #[error("{0} has not answered within {ms} ms", ms = .1.as_millis())]
     Timeout(String, Duration),
-    /// It ended during a request.
+    /// The connection closed during a request.
     #[error("the connection to {0} was lost before an answer came: {1}")]
     Lost(String, io::Error),
-    /// It ended, or timed out, during a pipeline.
+    /// The connection closed or timed out during a pipeline.
     #[error("the connection to {0} was lost: {1}")]
     PipelineLost(String, io::Error),
 }

@@ -32,7 +32,7 @@ pub struct Status {
     /// Whether the node has recovered, and serves.
     #[serde(default)]
     pub ready: bool,
-    /// Whether full disks make it refuse writes.
+    /// Whether the node refuses writes because disks are full.
     #[serde(default)]
     pub full: bool,
     /// The feature level in force.

@@ -1,8 +1,9 @@
 //! Reads keys of several groups without locks.
 //!
-//! The clerk fetches copies of the keys, and then their versions. Versions are never reused. So if they are equal, all
-//! copies were current between the two rounds, and the clerk answers the read from them. Otherwise the read goes to one
-//! group, which borrows the keys.
+//! The clerk fetches copies of the keys, and then fetches their versions again. Versions are never
+//! reused, so equal versions prove that all copies were current between the two rounds. The clerk
+//! then answers the read from the copies. Otherwise it sends the read to one group, which borrows
+//! the keys.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +34,7 @@ pub(crate) struct Comparison {
     copies: Vec<Option<Arc<Copies>>>,
     open: usize,
     refusal: Option<Refusal>,
-    /// The copies of the first round, and the reply that follows from them.
+    /// The copies of the first round, and the reply computed from them.
     first: Option<(Vec<Arc<Copies>>, Reply)>,
 }
 
@@ -65,7 +66,8 @@ impl Comparison {
             .collect()
     }
 
-    /// Takes the outcome of a fetch. Returns the next step after the last one of the round. `store` is empty.
+    /// Records the outcome of a fetch. Returns the next step once the round is complete. `store`
+    /// must be empty.
     pub(crate) fn take(
         &mut self,
         part: usize,

@@ -143,7 +143,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         }
     }
 
-    /// Places the operations that need not wait any longer.
+    /// Routes the waiting operations that can proceed now.
     fn place_waiting(&mut self) {
         let Some(shards) = self.routes.shards() else { return };
         if self.unplaced.first().is_some_and(|first| !self.operations.postpones(&first.op, shards))

@@ -1,7 +1,8 @@
-//! Commands that run shard by shard: a part for each shard, and one outcome out of theirs.
+//! Scatter and gather: splits a command into one part per shard, and merges the parts' outcomes.
 //!
-//! Each part is atomic, and the whole is not. This serves reads of all keys. It also serves MSET and its like until all
-//! groups can lend keys, and changes of users, functions and settings until all have feature level 5.
+//! Each part is atomic, but the whole command is not. Reads of all keys run this way. So do
+//! commands like MSET until all groups can lend keys, and changes to users, functions and settings
+//! until all groups have feature level 5.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,7 @@ pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
 
 /// Splits a command on all keys of some hash slots.
 fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
-    // A cluster client sends its change to every leader, so each covers only its own slots.
+    // A cluster client sends its change to every leader, so each leader covers only its own slots.
     let is_broadcast = call.slots.len() > 1 && call.changes_shared_state();
     let in_slots =
         call.slots.iter().skip(if is_broadcast { 2 } else { 0 }).flat_map(|&(first, last)| {

@@ -24,7 +24,7 @@ impl Masters {
         self.nodes == nodes
     }
 
-    /// Turns back to the shardmaster on the clerk's node, if there is one.
+    /// Switches back to the shardmaster on the clerk's node, if there is one.
     pub(crate) fn prefer_local(&mut self) {
         self.current = self.local.unwrap_or(self.current);
     }

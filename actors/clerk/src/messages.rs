@@ -54,8 +54,8 @@ pub enum Inbound<U, A> {
     /// From the node: whether another node can be reached.
     #[serde(skip)]
     Peer(NodeId, bool),
-    /// From a user that serves many clients: execute these operations. Only the operations of one
-    /// stream keep their order, so one that waits for its key delays no other stream.
+    /// From a user that serves many clients: execute these operations. Order is kept only within a
+    /// stream, so an operation that waits for its key does not delay other streams.
     #[serde(skip)]
     SubmitInStreams {
         /// Each with its token and its stream.

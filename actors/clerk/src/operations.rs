@@ -35,7 +35,7 @@ const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
 /// The work for one key, field or member, as a number of bytes that take as long.
 const ITEM_COST: usize = 64;
 
-/// For this long after a split, users may still order their operations by the former shards.
+/// How long after a split the clerk's users may still order operations by the old shards.
 const SPLIT_NOTICE: Duration = Duration::from_millis(500);
 
 /// An operation as its user submitted it.
@@ -51,7 +51,7 @@ pub(crate) struct Submission<U> {
 struct Pending<U> {
     op: Op,
     shard: ShardId,
-    /// The shard under which the session has it.
+    /// The shard under which the session tracks the operation.
     scope: ShardId,
     token: u64,
     stream: Stream,
@@ -78,7 +78,7 @@ impl<U> Pending<U> {
 /// An operation that is about to be sent.
 struct Attempt {
     serial: u64,
-    /// The write that it follows, or 0.
+    /// The serial of the preceding write, or 0.
     after: u64,
     weight: usize,
 }
@@ -142,8 +142,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.pending.len()
     }
 
-    /// Whether an operation is a read of many shards, and must wait until earlier ones have ended. Their parts would
-    /// otherwise leave no room for other operations.
+    /// Whether an operation is a multi-shard read that must wait for earlier ones. Otherwise their
+    /// parts would crowd out other operations.
     pub(crate) fn postpones(&self, op: &Op, shards: u16) -> bool {
         self.parts >= self.config.under_way_max / 2
             && op.is_read()
@@ -177,7 +177,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         &self.load
     }
 
-    /// Follows a split: there are this many shards now.
+    /// Handles a split. `shards` is the new number of shards.
     pub(crate) fn on_split(&mut self, shards: u16, now: Duration) {
         self.split = Some((shards, now + SPLIT_NOTICE));
         self.session.on_split();
@@ -223,7 +223,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         routes: &Routes,
     ) {
         let Submission { op, token, stream, user, since } = submission;
-        // A later round of an old operation comes after newer ones, so it cannot count as older.
+        // A later round of an old operation is opened after newer operations, so it must not be
+        // ordered before them.
         let is_before_split =
             self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
         let scope = if is_before_split { BEFORE_SPLIT } else { shard };
@@ -253,15 +254,15 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.fresh.push(serial);
     }
 
-    /// Whether an operation has not been sent yet, or need not stay parked.
+    /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
         !self.fresh.is_empty() || self.order.has_advances()
     }
 
-    /// Takes the serials that are parked no longer, and those that were never sent.
+    /// Takes the serials of the unparked and the unsent operations.
     pub(crate) fn take_fresh(&mut self, now: Duration) -> Vec<u64> {
         let mut fresh = std::mem::take(&mut self.fresh);
-        // A timer or a new configuration may have ended, parked or sent some.
+        // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
         fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
         if self.order.has_advances() {
@@ -356,7 +357,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.since);
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
-            // A new cluster lends keys after a moment. One that has refused before runs an older version.
+            // A new cluster needs a moment before it lends keys. A cluster that has refused before
+            // runs an older version.
             let is_expected = self.spanning.expects_refusal()
                 && matches!(answer, Answer::Done(Reply::Error(KvError::CrossShard)));
             let case = Circumstances {
@@ -489,7 +491,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 silent.insert(server);
             }
         }
-        // A server that the clerk has already left says nothing about the present one.
+        // Ignore timeouts at a server that the clerk has already switched away from.
         silent.retain(|(group, node)| routes.asks(Lane::Operations, *group) == Some(*node));
         silent.into_iter().for_each(|(group, _)| routes.turn(Lane::Operations, group, now));
         serials
@@ -500,7 +502,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.serials(|pending| pending.server.is_some_and(|(_, receiver)| receiver == node))
     }
 
-    /// The serials that no server is working on, or only one that the configuration no longer has.
+    /// The serials that are at no server, or at a server that has left the configuration.
     pub(crate) fn without_server(&self, routes: &Routes) -> Vec<u64> {
         self.serials(|pending| {
             pending.server.is_none_or(|server| !routes.has(server))

@@ -13,7 +13,7 @@ use crate::messages::Stream;
 /// The place of an operation in its stream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Place {
-    /// It follows only the writes of its shard, if it is a write.
+    /// In no chain. A write still follows the earlier writes of its shard.
     Unchained,
     /// A write in this group's chain.
     Write(GroupId),
@@ -21,12 +21,12 @@ pub(crate) enum Place {
     Read(GroupId, Option<u64>),
 }
 
-/// What an operation has to follow.
+/// The operation that must take effect first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Predecessor {
     None,
     One(u64),
-    /// Two writes, neither of which follows the other. A request cannot name both.
+    /// Two writes that are not ordered with each other. A request can name only one predecessor.
     Two,
 }
 
@@ -78,7 +78,8 @@ impl Order {
         }
     }
 
-    /// The predecessor of a write. `in_shard` is the stream's last open write before it on its shard.
+    /// The predecessor of a write. `in_shard` is the stream's previous open write on the same
+    /// shard.
     pub(crate) fn before_write(
         &self,
         (stream, serial): (Stream, u64),

@@ -15,8 +15,9 @@ use quorate_shardmaster::{Configuration, ShardId};
 const AWAY: Duration = Duration::from_secs(1);
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// How long an unused redirection holds. The shard soon reaches its configured group. The hinted group may then be dissolved,
-/// which takes three seconds, and a request to it would wait for a timeout.
+/// How long an unused redirection stays valid. The shard soon reaches its configured group. The
+/// hinted group may then be dissolved, which takes three seconds, and a request to it would time
+/// out.
 const HINT: Duration = Duration::from_secs(1);
 
 /// Requests that choose their server together.
@@ -203,7 +204,7 @@ impl Routes {
         turn.nodes.get(turn.now).copied()
     }
 
-    /// Whether the configuration has a group, and the group has a replica on this node.
+    /// Whether the group is in the configuration and has a replica on the given node.
     pub(crate) fn has(&self, (group, node): (GroupId, NodeId)) -> bool {
         let nodes = self.configuration.as_ref().and_then(|known| known.groups.get(&group));
         nodes.is_some_and(|nodes| nodes.contains(&node))

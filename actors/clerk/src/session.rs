@@ -23,14 +23,16 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) const FORMATION: Duration = Duration::from_millis(500);
 /// The first pause before a retry while a shard moves.
 const DETOUR: Duration = Duration::from_millis(4);
-/// So many redirections get that pause. They last about as long as a shard may be unserved.
+/// The number of redirections that use the short pause. Together they last about as long as a shard
+/// may be unavailable.
 const QUICK_DETOURS: u32 = 24;
 /// The bits of a token that number the attempt. The serial has the other 48.
 const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this one on share a token, so no answer proves that one of them had no effect.
 const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
 
-/// Stands for all shards in the operations that were opened before a split. They may concern any of the new shards.
+/// A pseudo-shard for operations that were opened before a split. They may belong to any of the new
+/// shards.
 pub(crate) const BEFORE_SPLIT: ShardId = ShardId(u16::MAX);
 
 /// The serials of one client (CLERK-1).
@@ -73,7 +75,8 @@ impl Session {
         self.last_serial
     }
 
-    /// Moves all open operations to [`BEFORE_SPLIT`]. Later ones follow them in every shard.
+    /// Moves all open operations to [`BEFORE_SPLIT`]. Later operations are ordered after them in
+    /// every shard.
     pub(crate) fn on_split(&mut self) {
         let open = std::mem::take(&mut self.open).into_values().flatten().collect();
         self.open.insert(BEFORE_SPLIT, open);
@@ -191,12 +194,12 @@ impl Attempts {
         self.is_last_in_doubt
     }
 
-    /// Whether an attempt before the last one may take effect, or may have.
+    /// Whether an attempt before the last one may have taken effect, or still may.
     pub(crate) fn is_earlier_in_doubt(&self) -> bool {
         self.is_earlier_in_doubt
     }
 
-    /// Whether any attempt may take effect, or may have.
+    /// Whether any attempt may have taken effect, or still may.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_last_in_doubt || self.is_earlier_in_doubt
     }
@@ -289,7 +292,8 @@ impl Attempts {
             Reply::Error(KvError::FeatureLevel { .. }) if self.is_earlier_in_doubt => {
                 Decision::Wait
             }
-            // An earlier attempt may arrive after the groups have reached the level.
+            // An earlier attempt may still succeed, if it arrives after the groups reach the
+            // feature level.
             Reply::Error(KvError::CrossShard) if self.is_earlier_in_doubt && !case.op.is_read() => {
                 Decision::Wait
             }
@@ -302,7 +306,7 @@ impl Attempts {
             Reply::Error(KvError::OutOfMemory | KvError::Unavailable) if may_repeat => {
                 Decision::Retry(PAUSE)
             }
-            // The session keeps this reply, so it holds for every attempt.
+            // The session stores this reply, so every attempt gets the same one.
             Reply::Error(KvError::Unavailable) => {
                 Decision::Finish(Outcome::Refused(Refusal::KeysUnavailable))
             }

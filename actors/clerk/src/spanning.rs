@@ -1,4 +1,4 @@
-//! Operations on several shards: whether they go to one group as a whole, or to each shard in parts.
+//! Multi-shard operations. Each goes either whole to one group, or in parts to its shards.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::{
     routes::Routes,
 };
 
-/// Whether the groups lend keys to each other, by their last answer to an operation on several shards.
+/// Whether the groups lend keys to each other, judging by their last answer to a multi-shard
+/// operation.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Support {
     #[default]
@@ -21,7 +22,7 @@ enum Support {
     Present,
 }
 
-/// How the parts of an operation make its outcome.
+/// How the outcomes of an operation's parts are combined.
 #[expect(clippy::large_enum_variant, reason = "its round is boxed")]
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
@@ -46,7 +47,7 @@ impl Round {
 
 /// What the clerk does next for an operation.
 pub(crate) enum Next {
-    /// It sends these parts, and passes their outcomes to the round.
+    /// Send these parts, and pass their outcomes to the round.
     Send(Box<Round>, Vec<(ShardId, Op)>),
     Finish(Outcome),
 }
@@ -54,7 +55,7 @@ pub(crate) enum Next {
 /// The operations on several shards.
 #[derive(Default)]
 pub(crate) struct Spanning {
-    /// By the serial of their first part.
+    /// The rounds in progress, by the serial of their first part.
     rounds: BTreeMap<u64, Box<Round>>,
     support: Support,
     /// An empty store that executes reads on copies.
@@ -126,7 +127,7 @@ impl Spanning {
         self.support == Support::Lacking
     }
 
-    /// Takes the outcome of a part. Returns what follows after the last part of its round.
+    /// Records the outcome of a part. Returns the next step once its round is complete.
     pub(crate) fn take(&mut self, first: u64, part: usize, outcome: Outcome) -> Option<Next> {
         let round = self.rounds.get_mut(&first)?;
         let step = match &mut round.method {

@@ -42,7 +42,7 @@ impl<U: Clone> Wait<U> {
     }
 }
 
-/// Splits a read into one for each shard that has keys which the command waits for.
+/// Splits a read by shard, over the keys that the command waits for.
 fn by_shard(op: Op, shards: u16) -> Vec<Op> {
     let Some(call) = op.call().filter(|_| shards > 1) else { return vec![op] };
     let mut keys: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
@@ -57,7 +57,7 @@ fn by_shard(op: Op, shards: u16) -> Vec<Op> {
     if keys.len() > 1 { keys.into_values().map(read).collect() } else { vec![op] }
 }
 
-/// The reads that wait. There is at most one for each connection of the node and each of its shards.
+/// The waiting reads: at most one per connection and shard.
 pub(crate) struct Waits<U> {
     client_id: u64,
     /// How long a server may be silent.

@@ -17,9 +17,9 @@ const HEALTH: [&str; 2] = ["/readyz", "/healthz"];
 const FORWARDING: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
-/// Whether the caller is on this machine. A reverse proxy on this machine calls for others.
+/// Whether the caller is on this machine. Requests through a local reverse proxy count as remote.
 fn is_local(request: &ServiceRequest) -> bool {
-    // Without settings, nginx adds no header, but it speaks HTTP/1.0.
+    // By default nginx adds no forwarding header, but it uses HTTP/1.0.
     let is_forwarded = request.version() < Version::HTTP_11
         || FORWARDING.iter().any(|name| request.headers().contains_key(*name));
     !is_forwarded && request.peer_addr().is_none_or(|peer| peer.ip().to_canonical().is_loopback())

@@ -16,7 +16,7 @@ pub(crate) struct Placement {
 #[derive(Deserialize)]
 struct Node {
     node: u32,
-    /// Whether it reports. A stopped process does not, although its links stay up.
+    /// Whether the node sends reports. A suspended process does not, although its links stay up.
     live: bool,
 }
 

@@ -449,7 +449,8 @@ impl AppState {
         }
     }
 
-    /// Changes the faults of the links. It stores and sends under one lock, so the copy matches what was sent last.
+    /// Changes the link faults. Stores and sends them under one lock, so the stored copy matches
+    /// the last one sent.
     pub(crate) fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
         let mut faults = self.faults();
         change(&mut faults);
@@ -516,7 +517,7 @@ pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     let origin = text(header::ORIGIN).map(|origin| {
         origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)
     });
-    // A browser sends no origin for an image or a link, but it says where the request comes from.
+    // A browser sends no `Origin` for an image or a link, but it does send `Sec-Fetch-Site`.
     let site = text(header::HeaderName::from_static("sec-fetch-site"));
     if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
         || site.is_some_and(|site| !["same-origin", "none"].contains(&site))

@@ -31,7 +31,8 @@ pub const CONNECTIONS_MAX: usize = 64;
 pub const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Timeout for receiving a request head, from its first bytes on.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// A new connection may stay silent for this many times [`REQUEST_TIMEOUT`], or once if more than [`SILENT_MAX`] are.
+/// How many periods of [`REQUEST_TIMEOUT`] a new connection may stay silent. It gets only one if
+/// more than [`SILENT_MAX`] connections are silent.
 const SILENT_PERIODS_MAX: u32 = 5;
 const SILENT_MAX: usize = CONNECTIONS_MAX / 4;
 /// How long a client may take to close its connection before the server drops it.
@@ -87,8 +88,9 @@ pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, Ser
 
 /// Waits until a connection sends something. Each connection that waits holds a clone of `silent`.
 ///
-/// Browsers connect ahead of time, and show a 408 as the answer to their next request. And actix looks at its timer before
-/// the socket, so after a pause of this thread it would refuse a request that has long arrived.
+/// Browsers open connections in advance, and would show a 408 as the answer to their next request.
+/// Also, actix checks its timer before the socket, so after this thread pauses it would refuse a
+/// request that arrived long ago.
 async fn first_bytes(stream: TcpStream, silent: Rc<()>) -> Result<TcpStream, DispatchError> {
     for _ in 0..SILENT_PERIODS_MAX {
         if timeout(REQUEST_TIMEOUT, stream.readable()).await.is_ok() {

@@ -69,7 +69,8 @@ pub struct Sources {
     pub ask_status: Sender<Sender<NodeStatus>>,
     /// Requests the state of all nodes. A dropped request counts as lost.
     pub look: Sender<Sender<Vec<NodeView>>>,
-    /// Requests where the groups are and what moves, as JSON. It is `null` unless the store places its groups.
+    /// Requests the placement and the running moves as JSON. The reply is `null` unless the store
+    /// places its groups automatically.
     pub placement: Sender<Sender<serde_json::Value>>,
     /// Pauses or resumes the moves. The reply says whether that was done.
     pub pause: Sender<(bool, Sender<bool>)>,

@@ -153,7 +153,8 @@ impl Gateway {
             self.invalidate(invalidations, ctx);
         }
         let Some(client) = self.clients.get_mut(&id) else { return };
-        // A client cannot tell which part of an interrupted pipeline was executed, so an idle moment is better.
+        // Prefer to close while the connection is idle. A client cannot tell which part of an
+        // interrupted pipeline was executed.
         if let Some(at) = self.closes_at
             && (client.connection.is_idle() || ctx.now() >= at && client.connection.wants_input())
         {
@@ -178,7 +179,7 @@ impl Gateway {
         self.run_deferred_unblocks(ctx);
     }
 
-    /// Drops what remains of disconnected clients, and updates the gauges.
+    /// Drops the remaining state of disconnected clients, and updates the gauges.
     fn sweep(&mut self) {
         self.clients.take_closed().for_each(|id| self.caches.forget(id));
         self.info.gauges.blocked_clients = self.blocked.len();
@@ -650,7 +651,7 @@ impl Gateway {
     }
 }
 
-/// The most events in one message to another node.
+/// The maximum number of events in one message to another node.
 const RELAYED_EVENTS_MAX: usize = 128;
 
 /// Changes of keys.
@@ -662,7 +663,7 @@ impl Gateway {
         if let Some(wants) = self.caches.listen(&self.clients, &mut self.info, is_relaying) {
             self.config.changes.send(ctx.name(), wants);
         }
-        // Clients that are redirected listen at each group's leader themselves.
+        // Redirected clients subscribe at each group's leader themselves.
         let listens = self.caches.clients() > 0 || self.info.channels.hear_key_events();
         if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
             self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
@@ -695,7 +696,7 @@ impl Gateway {
                 self.send_to_node(node, message, ctx);
             }
         }
-        // Another node relays the events of a replica that arrives here, or leaves.
+        // While a replica joins or leaves this node, another node relays the group's events.
         let hears = self.info.channels.hear_key_events() && !self.info.topology.is_elsewhere(group);
         let publications = if hears { named(&events) } else { vec![] };
         let keys = if self.caches.clients() > 0 { keys(&events) } else { vec![] };
@@ -770,7 +771,7 @@ impl Actor for Gateway {
                 | Message::Configured(_)
         );
         match message {
-            // Without a reply, the client tries another node.
+            // Closing without a reply makes the client try another node.
             Message::Opened(_, socket) if self.closes_at.is_some() => socket.refuse(b""),
             Message::Opened(id, socket) => self.clients.open(id, socket, &mut self.info, ctx),
             Message::Input(id, bytes) => self.on_input(id, bytes, ctx),

@@ -178,7 +178,7 @@ impl Connection {
                 Err(error) => self.on_error(error),
             }
         }
-        // In a sharded store, an operation keeps its order only in the shard of its first key while shards move.
+        // While shards move, an operation keeps its order only within the shard of its first key.
         if !node.is_sharded() {
             self.replies.join_reads(&mut submissions);
         }

@@ -15,7 +15,7 @@ use crate::{Member, MembershipOutcome, Publication, Socket};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// A message to the gateway. Other nodes send only those that are serialized.
+/// A message to the gateway. Only the serializable variants come from other nodes.
 #[derive(Serialize, Deserialize)]
 pub enum Message {
     /// From the listener: a client has connected.
@@ -90,7 +90,8 @@ pub enum Message {
         /// See [`Message::UsersChanged`].
         change: u64,
     },
-    /// From another gateway, every second: its clients listen to changes, and it lacks some groups.
+    /// From another gateway, every second: its clients listen for changes, and its node has no
+    /// replica of some groups.
     Listening(NodeId),
     /// From another gateway: changes in a group that has no replica here.
     Relayed {
@@ -127,7 +128,8 @@ pub struct GroupSummary {
     pub ready: bool,
     /// The feature level of the group, as the replica knows it.
     pub feature_level: FeatureLevel,
-    /// Whether the group has [`FeatureLevel::ONE_STORE`], and does not know yet that all others have.
+    /// Whether the group has reached [`FeatureLevel::ONE_STORE`] but does not yet know that all
+    /// other groups have.
     pub is_ahead: bool,
     /// Its keyspace statistics.
     pub held: KeyspaceStats,

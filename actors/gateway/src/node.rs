@@ -156,7 +156,8 @@ impl NodeInfo {
         let has_level = match self.topology.group_of(first).map(|group| self.replicas.level(group))
         {
             Some(Some(level)) => level >= Op::ATOMIC,
-            // Only adjacent versions share a cluster, so the other groups are not far behind.
+            // The group has no local replica. Its level is close to the local ones, because only
+            // adjacent versions share a cluster.
             Some(None) => self.replicas.have_level(FeatureLevel::GROWTH),
             None => false,
         };

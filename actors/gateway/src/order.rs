@@ -1,8 +1,8 @@
 //! Decides which operations of one connection may be in flight together.
 //!
 //! The clerk preserves the order of writes, but a read takes a different path and may overtake a
-//! write, or be overtaken. Other clients can see that, whatever the keys are. So reads and writes
-//! run one after the other, or the reads go through the log too.
+//! write, or be overtaken. Other clients can observe the reordering, even across different keys. So
+//! either reads and writes wait for each other, or the reads go through the log too.
 //!
 //! In a sharded store, the clerk orders the writes on one group, and those whose first keys share a
 //! shard. A write on several shards may span groups, so it runs alone in these shards.
@@ -13,7 +13,7 @@ use quorate_shardmaster::{Command, ShardId};
 
 use crate::Manage;
 
-/// What an operation has to be ordered with.
+/// The properties of an operation that decide which others it must wait for.
 #[derive(Debug)]
 pub(crate) struct Footprint {
     /// False for administrative calls, which never conflict.
@@ -22,12 +22,12 @@ pub(crate) struct Footprint {
     shards: Shards,
 }
 
-/// The shards of some writes in a sharded store. Each shard has the bit of its number modulo 64.
+/// The shards that a set of writes touches, as bit masks. A shard's bit is its number modulo 64.
 #[derive(Clone, Copy, Debug, Default)]
 struct Shards {
-    /// Of writes on one shard.
+    /// The shards of single-shard writes.
     single: u64,
-    /// Of writes on several shards.
+    /// The shards of multi-shard writes.
     spanning: u64,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct UnderWay {
     /// The reads that do not go through the log.
     reads: usize,
     writes: usize,
-    /// The shards of single writes stay until no write is in flight.
+    /// The bits of single-shard writes are cleared only when no write is in flight.
     shards: Shards,
 }
 

@@ -81,22 +81,22 @@ pub struct Session {
     pub(crate) subscriptions: Subscriptions,
     /// Its CLIENT TRACKING options.
     pub(crate) tracking: Option<Tracking>,
-    /// Whether it is in MONITOR mode.
+    /// Whether the connection is in MONITOR mode.
     pub(crate) monitors: bool,
     /// Set once the current request has queried the users: whether the store replied.
     pub(crate) asked_users: Option<bool>,
     pub(crate) outbox: Outbox,
 }
 
-/// What a connection's commands leave for the gateway to take.
+/// Side effects of a connection's commands, which the gateway collects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) published: Vec<Publication>,
-    /// Its requests, for monitoring clients.
+    /// The connection's requests, for clients in MONITOR mode.
     pub(crate) monitor_lines: Vec<String>,
-    /// The scripts that it has loaded.
+    /// The scripts that the connection has loaded.
     pub(crate) scripts: Vec<Bytes>,
-    /// The master names that it has asked for.
+    /// The master names that the connection has asked for.
     pub(crate) masters: Vec<Bytes>,
     /// Gateway calls from a transaction. They run once EXEC has taken effect.
     pub(crate) own_calls: Vec<GatewayCall>,
@@ -105,7 +105,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Whether it holds more than entries for the log.
+    /// Whether the outbox holds anything besides log entries.
     pub(crate) fn has_effects(&self) -> bool {
         !(self.published.is_empty()
             && self.monitor_lines.is_empty()

@@ -14,16 +14,16 @@ use crate::core::{Migrator, Outbound, Purpose, SOON, Timer};
 /// Consecutive configurations that give the group no shard. One entry adopts them all.
 #[derive(Clone, Debug)]
 pub(crate) struct Skip {
-    /// The number of the first.
+    /// The number of the first configuration.
     from: u64,
-    /// The last.
+    /// The last configuration.
     to: Arc<Configuration>,
     /// Whether the shardmaster may be about to send another.
     may_grow: bool,
 }
 
 impl Migrator {
-    /// The number of the configuration that `next` follows.
+    /// The number of the configuration before `next`.
     fn known(&self) -> u64 {
         self.skip.as_ref().map_or(self.view.number, |skip| skip.to.number)
     }

@@ -41,12 +41,12 @@ pub struct Config {
     pub nodes: Vec<NodeId>,
     /// Maximum number of concurrent shard transfers.
     pub transfers: usize,
-    /// Approximate limit on the total bytes of those shards, which may be unavailable in transit. A
-    /// key counts [`KEY_COST`](quorate_kvserver::KEY_COST) more. Two transfers are always allowed,
+    /// Approximate limit on the total bytes of those shards, which may be unavailable in transit.
+    /// Each key adds [`KEY_COST`](quorate_kvserver::KEY_COST). Two transfers are always allowed,
     /// regardless of size.
     pub transfer_bytes: u64,
     /// Maximum number of chunks per shard that are submitted but not yet applied. The first rounds
-    /// of all shards together have half as many, because clients wait behind them.
+    /// of all shards together may use only half as many, because chunks in the log delay clients.
     pub pieces: usize,
     /// Approximate size of a chunk, in bytes.
     pub piece_bytes: u32,
@@ -125,7 +125,8 @@ pub(crate) struct Deferral {
     pub(crate) times: u32,
     /// The source node to try next, if any node has replied.
     pub(crate) source: Option<usize>,
-    /// Whether a request had no reply. The source group may have given the shard up for it.
+    /// Whether a request went unanswered. It may still have made the source group give up the
+    /// shard.
     pub(crate) was_silent: bool,
 }
 
@@ -189,7 +190,7 @@ pub struct Migrator {
     pub(crate) held: BTreeMap<ShardId, Pull>,
     /// When each group first requested a shard without rounds.
     pub(crate) without_rounds: BTreeMap<GroupId, Duration>,
-    /// The moving shards, with their configurations, whose keys a warning has named.
+    /// The moving shards whose large keys were already logged, with their configuration numbers.
     pub(crate) warned: BTreeSet<(ShardId, u64)>,
     /// Whether the progress timer is set. `marked` is the newest token at its previous expiry.
     pub(crate) watching: bool,
@@ -400,7 +401,8 @@ impl Migrator {
         for transfer in self.transfers.values_mut() {
             transfer.pausing = false;
         }
-        // The source may wait for this group's feature level, which rises without a notice.
+        // The source may be waiting for this group's feature level, and nothing notifies the
+        // migrator when the level rises.
         if !self.has_growth() {
             self.query_view(out);
         }

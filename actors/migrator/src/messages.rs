@@ -9,10 +9,11 @@ use quorate_rsm::{Answers, StateChanged};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
 
-/// The bit of a request id which says that the sender's group can receive a shard in rounds.
+/// A flag in the request id: the sender's group can receive a shard in rounds.
 ///
-/// A node drops a message that its version lacks without an answer, so a new message could not tell
-/// an older node from a silent one. Older versions never set this bit, and echo it.
+/// This is a flag because a node silently drops unknown messages, so a new message could not
+/// distinguish an older node from an unresponsive one. Older versions never set this bit, but they
+/// echo it.
 pub const TAKES_ROUNDS: u64 = 1 << 63;
 
 /// A message to a migrator.

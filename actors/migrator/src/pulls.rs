@@ -16,7 +16,8 @@ use crate::{
 };
 
 impl Transfer {
-    /// Whether it carries all keys of a shard that is still served. No client waits for that.
+    /// Whether this is the full copy of a shard that is still served. No client waits for such a
+    /// copy.
     fn is_bulk(&self) -> bool {
         self.is_served && matches!(self.next, Some(Cursor::Round { is_whole: true, .. }))
     }
@@ -34,7 +35,7 @@ impl Migrator {
         let new = self.awaited().filter(|(moving, _)| !self.transfers.contains_key(&moving.shard));
         let mut new: Vec<(&Moving, &Cursor)> = new.collect();
         new.sort_by_key(|(moving, _)| deferred(&moving.shard).times);
-        // A shard that may be given up already must not wait until others are copied.
+        // A shard that may already be unavailable must not wait for the copies of other shards.
         let may_be_unserved = |moving: &Moving, cursor: &Cursor| {
             self.has_growth() && (*cursor != Cursor::Start || deferred(&moving.shard).was_silent)
         };
@@ -111,7 +112,7 @@ impl Migrator {
             return;
         }
         if transfer.is_bulk() && bulk >= self.config.pieces.div_ceil(2) {
-            // Waiting for other shards is no failure.
+            // Waiting for other shards does not count as a failure.
             transfer.quiet &= transfer.submitted > 0;
             return;
         }
@@ -166,7 +167,8 @@ impl Migrator {
         transfer.submitted += 1;
         transfer.next = read.next;
         transfer.is_served = read.round.is_some_and(|round| !round.is_last);
-        // A shard counts until it has arrived, because small ones are unserved all that time.
+        // A shard counts until it has arrived, because a small shard is unavailable for its whole
+        // transfer.
         let Load { keys, bytes } = read.total;
         self.shard_bytes_estimate = bytes.saturating_add(keys.saturating_mul(KEY_COST as u64));
         transfer.bytes = Some(self.shard_bytes_estimate);

@@ -12,8 +12,8 @@ use crate::{
     messages::{Message, TAKES_ROUNDS},
 };
 
-/// How long a group that could send in rounds waits until the other group can receive them. A new
-/// group reaches its feature level a moment after it starts.
+/// How long a source group waits for the destination to support rounds. A new group reaches its
+/// feature level shortly after it starts.
 const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Migrator {
@@ -60,8 +60,8 @@ impl Migrator {
         self.submit(Purpose::GiveUp(pull), command, out);
     }
 
-    /// Keeps a request whose shard waits for lent keys. Clients wait too, so the chunk must leave as
-    /// soon as there is one.
+    /// Holds a request until the shard's lent keys return. Clients are waiting too, so the chunk is
+    /// sent as soon as it exists.
     pub(crate) fn hold(&mut self, pull: Pull, out: &mut Out<Self>) {
         self.held.insert(pull.shard, pull);
         self.release_held(out);
@@ -76,7 +76,7 @@ impl Migrator {
         }
     }
 
-    /// Names the large keys of each last round, once.
+    /// Logs the large keys of each shard's last round, once.
     pub(crate) fn warn_of_large_keys(&mut self, out: &mut Out<Self>) {
         let id = |moving: &Moving| (moving.shard, moving.number);
         self.warned.retain(|warned| self.view.moving.iter().any(|moving| id(moving) == *warned));

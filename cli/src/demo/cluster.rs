@@ -1,4 +1,4 @@
-//! The demo's own cluster: a `quorate local` that ends with it.
+//! The demo's cluster: a `quorate local` process that exits with the demo.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use crate::exit::Failure;
 use crate::{clock, inspect};
 
-/// The time for any one change of the cluster.
+/// The timeout for one change of the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A node's addresses.
@@ -48,7 +48,7 @@ impl Cluster {
         cluster.nodes = ready
             .ok_or(Failure::refused("the cluster has not started; `quorate local` says why"))?
             .nodes;
-        // A full pipe would block it.
+        // Drain the output, because a full pipe would block the process.
         std::thread::spawn(move || lines.count());
         Ok(cluster)
     }
@@ -84,7 +84,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // It removes its directory, unless it is gone already.
+        // The process removes its directory on this signal. It may already have exited.
         let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
         let _ = self.process.wait();
     }

@@ -28,7 +28,7 @@ pub(crate) enum Token {
     End,
 }
 
-/// Why a script does not compile, in the words of reference Lua. Each text follows the script's name.
+/// A syntax error, with the message of reference Lua. The script's name precedes each message.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SyntaxError {
     #[error("{line}: {what} near '{text}'")]

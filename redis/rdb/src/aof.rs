@@ -1,4 +1,4 @@
-//! Append-only files. A replication stream has the same format.
+//! Reads append-only files (AOF). A replication stream has the same format.
 
 use std::io::{BufRead, Read};
 
@@ -28,7 +28,8 @@ pub fn read_command(
     Ok(args.map(without_trim_limit))
 }
 
-/// Redis logs `MAXLEN ~ n LIMIT m` as an exact trim and keeps the limit, which no client may send.
+/// Redis logs `MAXLEN ~ n LIMIT m` as an exact trim but keeps `LIMIT`, which a client may not send
+/// with an exact trim.
 fn without_trim_limit(mut args: Vec<Bytes>) -> Vec<Bytes> {
     let is = |at: usize, word: &str| {
         args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
@@ -102,10 +103,11 @@ pub fn manifest(text: &str) -> Result<Vec<&str>, usize> {
     Ok(files)
 }
 
-/// Replays one file into a store. `omit` gets each thing that Quorate lacks, with its key.
+/// Replays one file into a store. Calls `omit` for each unsupported item, with its key.
 ///
 /// # Errors
-/// The file is damaged. The store then has all complete commands and transactions before that.
+/// The file is damaged. The store then holds all complete commands and transactions before the
+/// damage.
 pub fn replay(
     mut input: impl BufRead,
     store: &mut OfflineStore,
@@ -174,7 +176,7 @@ impl Player<'_> {
         }
     }
 
-    /// The store's RESTORE lacks the encodings before Redis 7.0.
+    /// Handles RESTORE here, because the store cannot decode the encodings from before Redis 7.0.
     fn restore(&mut self, args: &[Bytes]) -> Option<()> {
         let [_, key, time, payload, options @ ..] = args else { return None };
         self.load(decode_dump(self.database, key.clone(), payload, None).ok()??);

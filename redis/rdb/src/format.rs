@@ -1,4 +1,4 @@
-//! The numbers of the RDB format.
+//! The constants of the RDB format.
 
 use crc::{CRC_64_REDIS, Crc, Table};
 

@@ -24,7 +24,7 @@ pub(crate) struct Input<R> {
     checksum: Digest<'static, u64, Table<16>>,
     /// The bytes since [`Input::capture`], unless they exceed a limit.
     buffer: Vec<u8>,
-    /// Their size after decompression. It is `u64::MAX` once any limit is exceeded.
+    /// The decompressed size of the buffer, or `u64::MAX` once a limit is exceeded.
     size: u64,
 }
 
@@ -113,7 +113,7 @@ impl<R: BufRead> Input<R> {
         (0..count).try_for_each(|_| self.number().map(drop))
     }
 
-    /// Notes a length or count that the store would refuse.
+    /// Returns `length`, and marks the value as too large if the store would refuse that length.
     fn limited(&mut self, length: u64) -> u64 {
         if length > VALUE_BYTES_MAX as u64 {
             self.size = u64::MAX;

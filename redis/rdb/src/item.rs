@@ -18,11 +18,11 @@ pub enum Item {
 /// Why Quorate cannot store some valid data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unsupported {
-    /// It has the module data type of this name.
+    /// The value has the named module data type.
     Module(String),
-    /// It is in this database.
+    /// The key is in this unsupported database.
     Database(u64),
-    /// It exceeds a limit.
+    /// The data exceeds a size limit.
     Size,
     /// This command of an append-only file is unknown, or fails.
     Command(String),
@@ -61,14 +61,14 @@ pub enum Problem {
     Foreign,
     /// The RDB version is unknown.
     Version(u16),
-    /// Only the module of this name knows where its value ends.
+    /// The value belongs to the named module, and only that module can find its end.
     OpaqueModule(String),
     /// The input cannot be read.
     Io(io::Error),
 }
 
 impl Problem {
-    /// Whether the damage has a known position, so that the records before it can be used.
+    /// Whether the position of the damage is known. The records before it are then usable.
     pub fn is_located(&self) -> bool {
         matches!(self, Problem::Truncated | Problem::Invalid(_) | Problem::OpaqueModule(_))
     }

@@ -39,8 +39,8 @@ impl<R: BufRead> Reader<R> {
         self.input.offset()
     }
 
-    /// After the last item: whether more follows, as in an AOF with a snapshot at its start. A
-    /// replica may leave the 40 hexadecimal digits that ended its transfer, and those do not count.
+    /// Whether more data follows the snapshot, as in an AOF with an RDB preamble. Call it after the
+    /// last item. Ignores the end marker of 40 hexadecimal digits that a replica may leave.
     ///
     /// # Errors
     /// The input cannot be read.

@@ -45,7 +45,7 @@ impl<W: Write> Writer<W> {
         writer.write(&bytes).map(|()| writer)
     }
 
-    /// The oldest servers that load the file.
+    /// The oldest server versions that can load the file.
     pub fn needs(&self) -> &'static str {
         match self.version {
             VALKEY_9 => "Valkey 9",

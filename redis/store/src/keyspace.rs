@@ -23,7 +23,8 @@ impl Version {
         Version(self.0.saturating_add(1))
     }
 
-    /// The condition that a key is absent, and has been so since the highest deleted version of its hash slot was `lost`.
+    /// Encodes the condition that a key has been absent ever since its hash slot's highest deleted
+    /// version was `lost`.
     pub(crate) fn absent_since(lost: Version) -> Version {
         Version(ABSENT_SINCE | lost.0)
     }

@@ -1,4 +1,5 @@
-//! What a Redis is: its values, commands, users, scripts and protocol. This crate has no actor and does no IO.
+//! The Redis data model: values, commands, users, scripts and protocol. This crate has no actor and
+//! does no IO.
 //!
 //! A [`Store`] holds the keys. [`commands`] executes a [`RedisCall`] on it, and returns a [`Value`], which [`resp`] encodes.
 //! The same calls in the same order give the same state: there is no clock, no randomness, and only ordered iteration.

@@ -34,7 +34,7 @@ impl Object {
         dump::exported(&self.0, flavor)
     }
 
-    /// Starts with the first pair that a backup of Unix time `taken_ms` has for a key.
+    /// Starts a value from its key's first pair in a backup taken at Unix time `taken_ms`.
     pub fn begin(pair: &Pair, taken_ms: i64) -> Option<Object> {
         Some(Object(match pair.extras.part {
             None => DumpValue::String(pair.value.to_vec()),
@@ -82,7 +82,7 @@ impl Object {
         std::iter::from_fn(move || {
             let collection = self.collection().filter(|all| from < all.carried_len())?;
             let mut next = collection.part(from, PART_BYTES, 0);
-            // An item of nearly the maximum size must travel alone.
+            // An item of nearly the maximum size needs a part of its own.
             let mut bytes_max = PART_BYTES;
             while next.1.len() > VALUE_BYTES_MAX && bytes_max > 0 {
                 bytes_max /= 2;

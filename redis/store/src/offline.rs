@@ -10,7 +10,7 @@ use crate::{
     store::{Address, Earliest, Entry},
 };
 
-/// A key with all that belongs to it.
+/// A key with its database, value and expiry time.
 pub struct KeyRecord {
     /// The key's database.
     pub database: Database,
@@ -22,7 +22,8 @@ pub struct KeyRecord {
     pub deadline_ms: Option<u64>,
 }
 
-/// A store whose clock stands at zero. No key expires, since a later command may prolong it.
+/// A store whose clock stays at zero. No key expires, because a later command may extend its time
+/// to live.
 pub struct OfflineStore {
     store: Store,
     now_ms: u64,
@@ -49,7 +50,8 @@ impl OfflineStore {
     /// Executes a command, and returns its reply.
     pub fn execute(&mut self, database: Database, args: Vec<Bytes>) -> Value {
         let call = RedisCall { database, ..RedisCall::new(args) };
-        // Streams cap delivery times at the present. They get the latest time at which they exist.
+        // Streams cap delivery times at the current time. So set the clock as late as possible
+        // without expiring the stream.
         if call.command().is_some_and(|command| command.group == "stream") {
             let entries = call.keys().filter_map(|key| self.store.entry(Address { database, key }));
             let deadline = entries

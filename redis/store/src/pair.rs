@@ -1,4 +1,4 @@
-//! A key with its value, as it travels between stores.
+//! A key/value pair in transit between stores.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,9 @@ pub struct Pair {
 pub struct PairExtras {
     /// The database that the key is in.
     pub database: Database,
-    /// The expiry time. Log time is relative to when the pair was read, because each log has its
-    /// own clock. In a round of a moving shard it is the sender's log time.
+    /// The expiry time. A deadline in log time is relative to when the pair was read, because each
+    /// log has its own clock. In the copy rounds of a moving shard, it is absolute in the sender's
+    /// log time.
     pub deadline: Option<Deadline>,
     /// For a collection, the part that the value holds.
     #[serde(default)]

@@ -42,12 +42,12 @@ struct Read {
 enum Node<'a> {
     Transfer(u64),
     Read(usize),
-    /// Follows all that reads have seen of an account.
+    /// A node that comes after all postings that reads have seen in an account.
     End(&'a str),
     Time(u64),
 }
 
-/// What the reads show, and no order of the operations explains.
+/// An observation that no serial order of the operations explains.
 #[derive(Clone, Debug, thiserror::Error)]
 enum Anomaly {
     #[error("{0} holds {text}", text = .1.escape_ascii())]
@@ -91,7 +91,8 @@ impl Bank {
         self.transfers.insert(id, transfer);
     }
 
-    /// Records an atomic read of some accounts. `is_closed` says that no transfer has only some of its accounts among them.
+    /// Records an atomic read of some accounts. `is_closed` means that no transfer crosses between
+    /// these accounts and others.
     pub fn read(
         &mut self,
         (invoked, returned): (u64, u64),
@@ -134,7 +135,7 @@ impl Bank {
     /// Checks the history.
     ///
     /// # Errors
-    /// No order of the operations explains it. The text says why.
+    /// No serial order explains the history. The text says why.
     pub fn judge(&self) -> Result<(), String> {
         let edges = self.violation.clone().map_or_else(|| self.dependencies(), Err);
         let mut edges = edges.map_err(|anomaly| anomaly.to_string())?;
@@ -202,7 +203,8 @@ impl Bank {
         self.orders[account].get(position).map_or(Node::End(account), |id| Node::Transfer(*id))
     }
 
-    /// Ties each operation to a chain of moments. An answer precedes only strictly later invocations.
+    /// Returns the edges for real-time order, through a chain of timestamps. A response precedes
+    /// only strictly later invocations.
     fn real_time(&self) -> Vec<(Node<'_>, Node<'_>)> {
         let transfers = self.transfers.iter().map(|(id, transfer)| match transfer.outcome {
             Outcome::Done(at) => (Node::Transfer(*id), transfer.invoked, at),
@@ -243,7 +245,7 @@ fn cycle<N: Copy + Ord>(edges: &[(N, N)]) -> Option<Vec<N>> {
             free.extend((*left == 0).then_some(next));
         }
     }
-    // Each node that is left has a predecessor that is left, so a walk backwards must repeat itself.
+    // Every remaining node has a remaining predecessor, so walking backwards must reach a cycle.
     let left = edges.iter().filter(|(from, _)| successors.contains_key(from));
     let predecessors: BTreeMap<N, N> = left.map(|(from, to)| (*to, *from)).collect();
     let (mut node, mut walk, mut places) = (*successors.keys().next()?, vec![], BTreeMap::new());

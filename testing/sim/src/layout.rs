@@ -48,14 +48,14 @@ impl Sharding {
     }
 }
 
-/// The servers that form a store that grows.
+/// The number of servers that a growing store starts with.
 pub(crate) const FOUNDERS: u32 = 3;
 
 /// A store that begins unsharded on the first three servers. The others wait until they are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Growth {
-    /// The number of shards that it is sharded into at first.
+    /// The initial number of shards, once the store is sharded.
     pub shards: u16,
 }
 

@@ -111,7 +111,7 @@ impl World {
         self.groups_on(node).into_iter().all(keeps)
     }
 
-    /// Notes that a disk of a store that grows was lost.
+    /// Records that a growing store has lost a disk.
     pub(crate) fn begin_recovery(&self) {
         self.is_recovering.set(true);
     }

@@ -144,7 +144,8 @@ impl Tellers {
             .map_err(|text| Violation::new("transfers-are-serializable", text))
     }
 
-    /// Moments are unique, so that an answer precedes an invocation in the same microsecond.
+    /// Timestamps are unique, so that a response and an invocation in the same microsecond are
+    /// still ordered.
     fn now(&self) -> u64 {
         self.world.trace.note(format_args!("teller"));
         self.world.trace.events()
@@ -217,7 +218,7 @@ impl Tellers {
         self.transfer(id, pair, None, client.attempt(op)).await;
     }
 
-    /// Sends an operation through two clerks at once. Returns the outcome that says most.
+    /// Sends an operation through two clerks at once. Returns the most specific outcome.
     async fn twice(&self, client: &Client, op: Op) -> Option<ClerkOutcome> {
         let other = Client::new(&self.world, vec![]);
         let outcomes = tokio::join!(client.attempt(op.clone()), other.attempt(op));

@@ -115,7 +115,7 @@ pub struct World {
     pub(crate) disks: Rc<RefCell<BTreeMap<NodeId, SimDisk>>>,
     /// How often a server has lost its disk.
     pub(crate) lost: Rc<RefCell<BTreeMap<NodeId, u64>>>,
-    /// Whether a store that grows may still depend on a disk that it has lost.
+    /// Whether a growing store may still depend on a lost disk.
     pub(crate) is_recovering: Rc<std::cell::Cell<bool>>,
     /// Which feature level the version of each server supports.
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,

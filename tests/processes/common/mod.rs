@@ -111,7 +111,7 @@ impl Drop for NodeProcess {
 
 /// A cluster of node processes, some of which may be down.
 pub struct Cluster {
-    /// The further nodes of a grown or growing store. They must end before the directory does.
+    /// The extra nodes of a grown or growing store. They must be dropped before the directory.
     pub growth: Option<Growth>,
     /// The shape that the first `start_all` gives the store.
     pub shape: Shape,
@@ -185,7 +185,7 @@ impl Cluster {
         self
     }
 
-    /// Takes a grown store in place of a growing one, and reports the reason.
+    /// Uses a grown store instead of a growing one, and prints the reason.
     pub fn at_rest(mut self, reason: &str) -> Cluster {
         if self.shape == Shape::Growing {
             let _ = writeln!(std::io::stderr(), "grown, not growing: {reason}");
@@ -224,7 +224,8 @@ impl Cluster {
     /// Like `started`, with the given engine.
     pub fn started_on(engine: Engine, nodes: u32) -> Cluster {
         let cluster = Cluster::of(engine, nodes).ready();
-        // All nodes may answer while two followers have no link yet. A removal is rightly refused then.
+        // All nodes may answer while two followers are not linked yet, and a removal would then be
+        // refused.
         let is_linked = |i: usize| {
             let log = cluster.log(i);
             let others = (1..=nodes).filter(|peer| *peer as usize != i + 1);
@@ -314,7 +315,7 @@ impl Cluster {
         self.running[i] = None;
     }
 
-    /// Kills the further nodes of a grown or growing store for good.
+    /// Permanently kills the extra nodes of a grown or growing store.
     pub fn kill_joiners(&mut self) {
         (self.growth, self.shape) = (None, Shape::Fixed);
     }
@@ -376,8 +377,8 @@ impl Cluster {
         text
     }
 
-    /// Returns the leader according to the debug endpoints. In a store that has further nodes, it
-    /// returns one of the test's nodes that leads a group.
+    /// Returns the leader according to the debug endpoints. In a store with extra nodes, it returns
+    /// one of the test's nodes that leads a group.
     pub fn leader(&self) -> usize {
         wait_until("a leader", || {
             (0..self.configs.len()).filter(|i| self.running[*i].is_some()).find_map(|i| {

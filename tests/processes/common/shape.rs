@@ -1,7 +1,7 @@
 //! The shape of the store that a test gets: `QUORATE_STORE=grown` or `QUORATE_STORE=growing`.
 //!
-//! Further nodes join the test's nodes, the founders, as a user would add them. The founders never
-//! leave, so their addresses stay valid, and the test needs to know nothing of the others.
+//! Extra nodes join the test's own nodes, the founders, as a user would add them. The founders
+//! never leave, so their addresses stay valid and the test can ignore the extra nodes.
 
 use std::{
     env,
@@ -30,7 +30,7 @@ pub const SWITCH: &str = "QUORATE_STORE";
 const NODES: usize = 5;
 /// The nodes that leave a growing store in each round. It then has one group again.
 const LEAVERS: usize = 2;
-/// The time for one change of the nodes, which a test's faults may hold up.
+/// The timeout for adding or removing nodes. A test's faults may delay the change.
 const CHANGE: Duration = Duration::from_secs(180);
 /// The exit codes of `--join` that ask for another try.
 const JOIN_AGAIN: [i32; 2] = [3, 4];
@@ -57,7 +57,7 @@ impl Shape {
     }
 }
 
-/// What a test and its operator share.
+/// State shared between a test and its operator thread.
 #[derive(Default)]
 struct Shared {
     stop: AtomicBool,
@@ -101,7 +101,7 @@ impl Growth {
 
     fn wait(&self, is_done: impl Fn() -> bool) {
         while !is_done() {
-            // The operator has the deadline, and this fails when it does.
+            // The operator thread enforces the timeout. This call panics if that thread has failed.
             self.changes();
             pause(20);
         }
@@ -132,7 +132,8 @@ impl Operator {
             while self.founders.len() + self.joiners.len() < NODES {
                 let name = format!("joiner-{round}-{}", self.joiners.len());
                 self.joiners.push(Joiner::in_dir(&self.dir, &name));
-                // The group gets its three replicas one by one. The others join together.
+                // The first joiners come one by one, until the group has three replicas. The rest
+                // join together.
                 if self.founders.len() + self.joiners.len() <= NODES - LEAVERS {
                     self.poll("a new node votes", |operator| {
                         let own = status(operator.joiners.last()?.debug)?;
@@ -172,7 +173,7 @@ impl Operator {
         let mut leaver = self.joiners.pop().expect("nodes have joined");
         let number =
             self.poll("a node tells its number", |_| status(leaver.debug)?["node"].as_u64())?;
-        // The test may have taken the majority or the memory that a removal needs.
+        // The test may have removed the majority or filled the memory that a removal needs.
         self.poll("a removal is accepted", |operator| {
             let is_leaving = |now: Progress| {
                 now.nodes.iter().all(|node| u64::from(node.node) != number || node.leaving)

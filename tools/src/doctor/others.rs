@@ -39,7 +39,7 @@ pub(super) struct Answer {
     pub(super) process: Option<u32>,
     /// How far the node's clock is ahead of the local clock, in milliseconds.
     ahead_ms: i64,
-    /// The node's `maxmemory`, if its data has reached that and it evicts nothing.
+    /// The node's `maxmemory`, if its data has reached the limit and it cannot evict.
     reached_limit: Option<u64>,
 }
 
@@ -93,7 +93,8 @@ fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     })
 }
 
-/// Whether a node leaves a request unanswered. The system accepts the connections of a stopped process, and keeps its links.
+/// Whether a node leaves a request unanswered. The kernel still accepts connections for a suspended
+/// process, and keeps its links open.
 fn hangs(client: &str) -> bool {
     let Ok(mut stream) = connect(client, LIMIT) else { return false };
     let asked = stream.set_read_timeout(Some(LIMIT)).and_then(|()| stream.write_all(b"QUIT\r\n"));
@@ -106,7 +107,7 @@ pub(super) fn members(client: &str) -> Option<Vec<Peer>> {
     members::groups(client).ok().map(|groups| peers(&groups))
 }
 
-/// The members of these groups, without those that are only expected.
+/// The members of these groups, excluding nodes that have not joined yet.
 fn peers(groups: &[Group]) -> Vec<Peer> {
     let mut nodes: Vec<Peer> = vec![];
     for member in groups.iter().flat_map(|group| &group.members).filter(|it| it.role != "expected")
@@ -220,7 +221,8 @@ fn judge_majority(machines: &[Machine], groups: &[Group], reports: &[Report]) ->
         let hangs = |number| machines.iter().any(|it| it.hangs && i64::from(it.node) == number);
         count(&mut voters.map(|member| member.reachable && !hangs(member.number)))
     };
-    // The first group has all nodes, unless the store began with shards and was never divided.
+    // The first group has all nodes, unless the store began with `[sharding]` and never ran
+    // `quorate shards divide`.
     let (up, all) = match (groups.first(), reports) {
         (Some(group), _) => voters(group),
         (None, []) => count(&mut machines.iter().map(|machine| machine.reached.is_ok())),

@@ -1,4 +1,4 @@
-//! Judges what all nodes report through the local one. This needs no password.
+//! Checks the reports of all nodes, fetched through the local node. This needs no password.
 
 use quorate_dashboard::Figures;
 use serde::Deserialize;
@@ -16,7 +16,8 @@ pub(super) struct Report {
     figures: Option<Figures>,
 }
 
-/// Returns nothing if the node does not answer, which its own section reports.
+/// Fetches the reports. Returns none if the node does not answer; the doctor reports that
+/// elsewhere.
 pub(super) fn gather(url: &str) -> Vec<Report> {
     #[derive(Deserialize)]
     struct Cluster {

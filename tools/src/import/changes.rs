@@ -10,9 +10,10 @@ use super::batch::Key;
 
 /// From this size on, replaying a command costs less than copying its key.
 const LARGE_BYTES: usize = 4096;
-/// Values above these sizes are compared by length: those that keep changing, and all others.
+/// Values above these sizes are compared only by length. The first limit is for values that keep
+/// changing, and the second for all others.
 const COMPARED_BYTES_MAX: [usize; 2] = [64 << 10, 16 << 20];
-/// The effect of these depends only on their arguments and on the value of their one key.
+/// Commands whose effect depends only on their arguments and on the value of their single key.
 const REPLAYED: &str = "append setrange setbit hset hmset hsetnx hdel hincrby lpush rpush lpushx rpushx lpop rpop \
     lset ltrim lrem linsert sadd srem zadd zincrby zrem zpopmin zpopmax zremrangebyrank \
     zremrangebyscore geoadd xadd xdel xtrim xack xclaim xgroup pexpireat";
@@ -33,11 +34,12 @@ pub(super) struct Position {
 pub(super) struct Replay {
     pub(super) key: Key,
     pub(super) args: Vec<Bytes>,
-    /// The Unix time at which the store expires the key or a field. A later replay is wrong.
+    /// The Unix time at which the store expires the key or a field. Replaying after that would be
+    /// wrong.
     pub(super) valid_until_ms: u64,
 }
 
-/// What the store must do, in the order of the fields.
+/// Pending work for the store. It is done in the order of the fields.
 #[derive(Default)]
 pub(super) struct Work {
     pub(super) flushes: BTreeSet<Database>,
@@ -49,11 +51,11 @@ pub(super) struct Work {
 /// A command that the caller must handle.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Exception {
-    /// Only the source knows its keys.
+    /// Only the source can tell the command's keys.
     UnknownKeys(Database),
-    /// It writes to a database that Quorate lacks.
+    /// The command writes to a database that Quorate lacks.
     Database(u64),
-    /// It cannot be repeated, or changes keys that the import cannot list.
+    /// The command cannot be repeated, or changes keys that the import cannot list.
     NeedsSnapshot,
 }
 
@@ -206,7 +208,7 @@ impl Changes {
         self.work.flushes.insert(database);
     }
 
-    /// Notes the value that the store gets for a key, and the master and offset that it is from.
+    /// Records the value that is copied for a key, with the master and offset that it comes from.
     pub(super) fn on_copy(
         &mut self,
         key: &Key,
@@ -233,7 +235,8 @@ impl Changes {
         self.large.contains_key(key)
     }
 
-    /// The type of a value that is compared only by its length. Expiring fields would change that.
+    /// Returns the type of a value that is compared only by its length. That works only if no field
+    /// expires.
     pub(super) fn too_large_to_compare(&self, key: &Key) -> Option<Kind> {
         self.large
             .get(key)

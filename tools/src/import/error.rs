@@ -13,7 +13,7 @@ use quorate_kvserver::Database;
 use super::report::show;
 use crate::{output::thousands, remote::RequestError};
 
-/// The advice for a source that may have less than the store.
+/// The advice to print if the source may have less data than the store.
 const COPY_STAYS: &str = "Redis may have lost its data, so the copy stays. To keep it, run `DEL quorate:import` at Quorate, and point \
     your programs there. To discard it, run FLUSHALL at Quorate, and import again";
 
@@ -67,7 +67,7 @@ pub(super) enum Stop {
     Fatal(#[from] Fatal),
 }
 
-/// A failure at the source after which new connections may help.
+/// A failure at the source that reconnecting may fix.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Interruption {
     #[error(transparent)]
@@ -98,7 +98,7 @@ pub(super) enum Interruption {
     NeedsSnapshot(Bytes),
 }
 
-/// A failure after which a person must act.
+/// A failure that needs the operator.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fatal {
     // The arguments.

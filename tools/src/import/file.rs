@@ -1,4 +1,5 @@
-//! The import of an RDB file, an AOF, or a directory of AOFs. All is read before anything is written.
+//! Imports an RDB file, an AOF, or a directory of AOFs. It reads all input before it writes
+//! anything.
 
 use std::{
     fs::{self, File},

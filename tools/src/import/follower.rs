@@ -191,8 +191,8 @@ impl<'a> Follower<'a> {
         stream
     }
 
-    /// Reads the snapshots and drains the streams meanwhile. A failure of those goes into `stream`
-    /// and does not stop the reading, since they can be resumed later.
+    /// Reads the snapshots, and drains the replication streams meanwhile. A stream failure is
+    /// stored in `stream` and does not stop the reading, because streams can be resumed later.
     fn each_item(
         &mut self,
         files: &[File],
@@ -374,7 +374,7 @@ impl<'a> Follower<'a> {
         let differences = self.differences(keys)?;
         self.catch_up()?;
         for key in differences {
-            // The second look excludes a FLUSHDB, which names no keys.
+            // Checking again rules out a concurrent FLUSHDB, which names no keys.
             if !self.changes.unverified().contains(&key) && self.differs_at_rest(&key)? {
                 let text = format!(
                     "Key {} differs and is copied again. Does a program already write to Quorate?",
@@ -464,7 +464,7 @@ impl<'a> Follower<'a> {
         }
         let counts = self.target.counts()?;
         for (database, count) in Database::all().zip(&counts) {
-            // Redis counts expired keys until it gets around to deleting them.
+            // Redis counts expired keys until it deletes them.
             let (keys, expiring) = expected.get(&database).copied().unwrap_or_default();
             let omitted = self.omitted.iter().filter(|key| key.0 == database).count() as u64;
             if !(keys.saturating_sub(expiring + omitted)..=keys).contains(count) {

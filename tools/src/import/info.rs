@@ -1,4 +1,4 @@
-//! What a Redis server or a Sentinel says about itself.
+//! Parses the replies in which a Redis server or a Sentinel describes itself.
 
 use std::collections::BTreeMap;
 

@@ -23,9 +23,9 @@ use super::{
 };
 use crate::remote::Client;
 
-/// Redis gives up on a silent master after the same time.
+/// The same as Redis' replication timeout.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
-/// A server that the import can do without must answer within this time.
+/// The timeout for a server that the import does not depend on.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

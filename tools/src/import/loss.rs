@@ -1,4 +1,5 @@
-//! Guards against a loss of data at the source: the import causes none, and copies none unasked.
+//! Guards against data loss at the source. The import must not cause a loss, or copy one without
+//! the user's consent.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::{
     source::Source,
 };
 
-/// The default size of a backlog. Any replica costs a server that much.
+/// The default size of the replication backlog, which a server allocates for any replica.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 /// Fails if a master would have to evict keys, or refuse writes, to keep a backlog for the import.
@@ -25,7 +26,7 @@ pub(super) fn check_room(masters: &BTreeMap<String, Info>) -> Result<(), Stop> {
         }
         let backlog = info.number("repl_backlog_size")?;
         let room = limit.saturating_sub(info.number("used_memory")?);
-        // A cache is always full, so it may give up a hundredth of its memory.
+        // A cache is always full, so allow it to lose 1% of its memory.
         if backlog > room + BACKLOG_BYTES_MIN.max(limit / 100) {
             return Err(Fatal::NoRoom { address: address.clone(), room, backlog }.into());
         }
@@ -35,7 +36,8 @@ pub(super) fn check_room(masters: &BTreeMap<String, Info>) -> Result<(), Stop> {
 
 /// Fails if a new snapshot may be older than the store's copy, which is at `positions`.
 ///
-/// A failover may drop writes too, but then Redis itself has chosen the new master's data.
+/// A failover may drop writes too, but that is accepted, because Redis itself chose the new
+/// master's data.
 pub(super) fn check_history(
     masters: &BTreeMap<String, Info>,
     positions: &[Position],
@@ -46,7 +48,8 @@ pub(super) fn check_history(
     for (address, info) in masters {
         let is_same =
             |at: &Position| at.id == info.get("master_replid") || at.run_id == info.get("run_id");
-        // A promoted replica names its former history, and so does Redis 7 after loading an RDB file.
+        // A promoted replica reports its former replication id, and so does Redis 7 after loading
+        // an RDB file.
         let former = positions.iter().find(|at| at.id == info.get("master_replid2"));
         let end = info.number("second_repl_offset").unwrap_or(0);
         match former {
@@ -75,7 +78,7 @@ pub(super) fn check_history(
 
 /// Counts the keys that the source evicts during the import. They arrive as ordinary deletions.
 pub(super) struct Evictions {
-    /// The most keys that the source was seen to hold.
+    /// The highest key count seen at the source.
     keys: u64,
     /// The source's own counter.
     counter: u64,

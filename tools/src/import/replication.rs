@@ -51,11 +51,11 @@ pub(super) fn spawn(
     });
 }
 
-/// Has the master close `link` when it shuts down. The thread ends when `owner` is gone.
+/// Makes the master close `link` when it shuts down. The thread ends when `owner` is dropped.
 ///
-/// Redis 7 waits ten seconds for a replica that has not acknowledged everything, and container
-/// runtimes kill it after as long, before it has saved. The link may be blocked, so this needs a
-/// connection and a thread of its own.
+/// At shutdown, Redis 7 waits ten seconds for a replica that has not acknowledged everything.
+/// Container runtimes kill it after the same ten seconds, before it has saved. The link may be
+/// blocked, so this needs its own connection and thread.
 pub(super) fn leave_at_shutdown(
     link: &mut Client,
     mut watcher: Client,
@@ -105,7 +105,7 @@ fn replicate(
         return Ok(Stop::of_reply(input.get_ref().client.address(), &error));
     }
     let mut offset = match (&reply.split(' ').collect::<Vec<_>>()[..], position) {
-        // Under a new id, the server may lack writes that the import has already copied.
+        // With a new replication id, the server may lack writes that the import has already copied.
         (["+CONTINUE", id], Some(position)) if *id == position.id => position.offset,
         (["+FULLRESYNC", id, offset], None) => {
             let offset = offset.parse().map_err(io::Error::other)?;
@@ -173,8 +173,8 @@ fn closed() -> io::Error {
     io::Error::other("the server has closed the connection")
 }
 
-/// A connection that sends heartbeats while it is being read. They acknowledge nothing, since WAIT
-/// and FAILOVER must not count the import as a replica.
+/// A connection that sends heartbeats while it is being read. The heartbeats acknowledge no data,
+/// because WAIT and FAILOVER must not count the import as a replica.
 struct Link {
     client: Client,
     owner: Weak<()>,

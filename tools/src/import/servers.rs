@@ -1,8 +1,8 @@
-//! The replicas and Sentinels around the source. They find the master after a failover, and show
-//! whether another server takes writes.
+//! Tracks the source's replicas and Sentinels. The import uses them to find the master after a
+//! failover, and to check whether another server accepts writes.
 //!
-//! A promoted replica just leaves its master, which goes on as a master for seconds. So the import
-//! remembers every replica that it has seen.
+//! A promoted replica simply disconnects, and its old master keeps acting as master for some
+//! seconds. So the import remembers every replica that it has seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub(super) struct Servers {
 pub(super) struct Survey {
     /// Connections to the replicas.
     pub(super) replicas: Vec<Client>,
-    /// Replicas that run, but that the import cannot use. Each has its address and the reason.
+    /// Running replicas that the import cannot use, each with its address and the reason.
     pub(super) inaccessible: Vec<(String, Stop)>,
     /// For each server that has left its master and does not answer, the error.
     pub(super) missing: Vec<Stop>,
@@ -84,8 +84,8 @@ impl Servers {
 
     /// Returns the address of the master, or of any node of a Redis Cluster.
     ///
-    /// Only an import that has begun goes from a replica to its master. Otherwise a trial with a
-    /// replica would end the writes at a server that nobody has named.
+    /// Only a running import follows a replica to its master. Otherwise a trial run against a
+    /// replica would stop the writes at a server that the user never named.
     pub(super) fn locate(&mut self, login: &Login, has_begun: bool) -> Result<String, Stop> {
         let mut others: Vec<String> =
             self.sentinels.keys().chain(self.followed_ids.keys()).cloned().collect();
@@ -129,7 +129,8 @@ impl Servers {
         Ok(master)
     }
 
-    /// Asks all Sentinels and other servers. Fails unless these masters alone take writes.
+    /// Asks all Sentinels and other servers. Fails if any server besides these masters accepts
+    /// writes.
     pub(super) fn survey(
         &mut self,
         login: &Login,

@@ -83,7 +83,7 @@ impl Source {
             let info = source.info(master, "default")?;
             let version: Vec<u32> =
                 info.get("redis_version").split('.').flat_map(str::parse).collect();
-            // Earlier versions cannot pause writes alone.
+            // Earlier versions cannot pause only the writes.
             if version < vec![6, 2] {
                 return Err(Fatal::TooOld.into());
             }
@@ -223,8 +223,8 @@ impl Source {
         info(&mut self.masters[master], section)
     }
 
-    /// Reads a section of INFO that includes the replication. The addresses sort like the masters.
-    /// Fails if a master has become a replica.
+    /// Reads an INFO section that includes replication, from each master. The addresses sort in the
+    /// order of the masters. Fails if a master has become a replica.
     pub(super) fn describe(&mut self, section: &str) -> Result<BTreeMap<String, Info>, Stop> {
         let describe = |client: &mut Client| {
             let info = info(client, section)?;

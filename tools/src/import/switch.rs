@@ -1,8 +1,8 @@
-//! The switch: pause writes at Redis, drain, compare, and make Redis refuse writes for good.
+//! The switch: pause writes at Redis, drain, compare, and make Redis refuse writes permanently.
 //!
-//! The pause ends by itself if the import dies. It is not enough, though: Redis would execute and
-//! acknowledge the paused writes afterwards, and Quorate would lack them. The replicas get the fence
-//! too, since a failover would otherwise lift it.
+//! The pause times out if the import dies. A pause alone is not enough: Redis would execute and
+//! acknowledge the paused writes afterwards, and Quorate would miss them. So the import also sets a
+//! fence, on the replicas too, because a failover would otherwise lift it.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,10 +20,10 @@ use super::{
 use crate::{clock, output::thousands, remote::Client};
 
 const PAUSE: Duration = Duration::from_secs(10);
-/// No master has this many replicas, so it answers each write with NOREPLICAS.
+/// No master has this many replicas, so a fenced master answers each write with NOREPLICAS.
 const FENCE: [(&str, &str); 2] =
     [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "1000000")];
-/// Scripts of Redis 6.2 ignore that fence, so it also stays paused.
+/// Scripts in Redis 6.2 ignore the fence, so such a server also stays paused.
 const LASTING_PAUSE: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A Sentinel announces itself every two seconds.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -31,11 +31,11 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(6);
 /// A server that gets the fence.
 struct Server {
     client: Client,
-    /// Its own values for the settings of the fence.
+    /// The server's original values of the settings that the fence overrides.
     settings: Vec<Bytes>,
 }
 
-/// All servers that take writes, or may after a failover.
+/// All servers that accept writes, or could after a failover.
 struct Fence {
     masters: Vec<Server>,
     replicas: Vec<Server>,

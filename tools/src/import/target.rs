@@ -1,7 +1,7 @@
 //! The store that an import writes to, and the marker key that holds its progress.
 //!
-//! All writes share one session of `QUORATE.ONCE`, and a retry takes new serials. So a write that
-//! lingers at a frozen node, or comes from a killed import, can never replace a newer one.
+//! All writes share one `QUORATE.ONCE` session, and a retry uses new serials. So a delayed write
+//! from a frozen node or a killed import can never overwrite a newer one.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ struct Marker {
 }
 
 pub(super) struct Target {
-    /// The first one is in use.
+    /// The store's addresses. The first one is in use.
     nodes: Vec<String>,
     client: Option<Client>,
     patience: Duration,
@@ -103,7 +103,8 @@ impl Target {
         })
     }
 
-    /// Fails if another import has taken over or finished, as after a long pause of this process.
+    /// Fails if another import has taken over or finished, for example while this process was
+    /// suspended.
     pub(super) fn check_owner(&mut self) -> Done {
         let stored = self.stored_marker()?;
         self.is_unfinished = stored.is_some_and(|stored| {
@@ -276,7 +277,7 @@ impl Target {
     }
 }
 
-/// Returns the first error if a retry may help, and fails otherwise.
+/// Returns the first error if it is transient. Fails on a permanent error.
 fn passing_error(
     batch: &Batch,
     replies: &[Value],

@@ -17,15 +17,16 @@ use crate::{
     spanning::shards_of,
 };
 
-/// So many parked operations are sent when their stream advances, and two more for each one that has ended. They may all
-/// be early again.
+/// The minimum number of parked operations to resend when their stream advances. Each ended
+/// operation adds two. The limit exists because they may all arrive too early again.
 const RELEASED_MIN: usize = 32;
 
-/// The group in whose chain an operation belongs: the one that has all its keys. `shard` has the first.
+/// The group whose chain an operation joins, which is the group that has all its keys. `shard` is
+/// the shard of the first key.
 pub(super) fn chain_of(op: &Op, shard: ShardId, routes: &Routes) -> Option<GroupId> {
     let (group, shards) = (routes.group(shard)?, routes.shards()?);
     if shards == 1 {
-        // The order of the shard covers all writes.
+        // With one shard, the per-shard order already covers all writes.
         return op.is_read().then_some(group);
     }
     let is_within = || {
@@ -56,7 +57,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Whether it is useless or impossible to send an operation of this stream.
+    /// Whether an operation must be parked, because sending it now is useless or impossible.
     pub(super) fn must_wait(&self, stream: Stream, predecessor: Predecessor) -> bool {
         match predecessor {
             Predecessor::None => false,
@@ -73,7 +74,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Returns the parked operations to send now. Those that have waited for a served one start their time limit anew.
+    /// Returns the parked operations to send now. If a server has answered an operation of a
+    /// stream, the time limits of the stream's waiting operations restart.
     pub(super) fn release(&mut self, now: Duration) -> Vec<u64> {
         let (mut released, limit) = (vec![], self.limit());
         for (stream, advance) in self.order.take_advances() {
@@ -98,8 +100,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         released
     }
 
-    /// Follows the moves of shards that these operations have met. Returns the streams whose attempts have to end first.
-    /// Until then a chain spans groups, and advances by one write for each round trip.
+    /// Updates the chains after these operations found that their shards have moved. Returns the
+    /// streams that must first wait for their attempts to end. Until then a chain spans groups, and
+    /// advances by one write per round trip.
     pub(super) fn follow_moves(&mut self, serials: &[u64], routes: &Routes) -> BTreeSet<Stream> {
         let moved = |serial: &u64| {
             let Pending { stream, shard, place, .. } = **self.pending.get(serial)?;
@@ -111,8 +114,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         streams
     }
 
-    /// Chains a stream's writes by the present groups of their shards. An attempt in doubt may rely on the chains before
-    /// it, so these stay. Returns whether waiting for answers will let more of them change.
+    /// Rebuilds a stream's chains of writes from the current groups of their shards. Writes up to
+    /// the last attempt in doubt keep their chains, because that attempt may rely on them. Returns
+    /// whether more writes can be rechained once the pending answers arrive.
     fn rechain(&mut self, stream: Stream, routes: &Routes) -> bool {
         let mut serials: Vec<u64> = self.order.chained(stream).collect();
         serials.sort_unstable();
@@ -131,7 +135,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             // A parked write may have lost its predecessor.
             self.order.on_ended(stream, false);
         }
-        // No answer ends the doubt about an attempt that has timed out.
+        // An attempt that timed out stays in doubt, so waiting for answers would not help.
         doubt.is_some_and(|at| at > 0 && !self.pending[&serials[at]].attempts.is_earlier_in_doubt())
     }
 }

@@ -143,7 +143,8 @@ fn retry_keeps_its_serial_and_goes_to_the_next_server() {
     });
 }
 
-/// A restarted node's own server is silent while it loads, and has got several requests by then.
+/// A restarted node's own server does not answer while it loads, so several requests time out
+/// there.
 #[test]
 fn timeout_at_the_previous_server_does_not_switch_servers_again() {
     scene(None, async |scene| {

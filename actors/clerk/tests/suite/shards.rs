@@ -577,7 +577,7 @@ fn write_gets_a_fresh_deadline_when_its_predecessor_completes() {
     });
 }
 
-/// Each group answers after a round trip of its own, so the clerk always has an attempt in doubt.
+/// The groups have different round-trip times, so the clerk always has an attempt in doubt.
 #[test]
 fn pipeline_takes_a_few_round_trips_when_one_of_its_shards_has_moved() {
     const WRITES: u64 = 200;

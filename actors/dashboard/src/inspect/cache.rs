@@ -1,4 +1,4 @@
-//! Shares one answer among the requests of a moment, so that their number does not matter to the nodes.
+//! Shares one answer among concurrent requests, so that many requests add no load on the nodes.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use tokio::{sync::OnceCell, time::Instant};
 
 use super::lock;
 
-/// An answer serves requests for this long.
+/// How long a cached answer is valid.
 const FRESH: Duration = Duration::from_millis(50);
 
 type Entry = Arc<OnceCell<(Instant, Bytes)>>;
@@ -37,7 +37,7 @@ impl Cache {
         entry.get_or_init(timed).await.1.clone()
     }
 
-    /// Forgets all answers, since a fault has changed what they say.
+    /// Clears the cache. An injected fault makes the answers stale.
     pub(super) fn clear(&self) {
         lock(&self.0).clear();
     }

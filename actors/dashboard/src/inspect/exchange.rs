@@ -26,7 +26,7 @@ use crate::routes::{AppState, SharedState};
 const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between queries to a node that has not replied.
 const PROBE: Duration = Duration::from_secs(1);
-/// The queries of other nodes that may wait. Further ones are dropped.
+/// The maximum number of queued queries from other nodes. Further ones are dropped.
 const QUERIES_MAX: usize = 64;
 
 /// A message between the debug endpoints of two nodes.
@@ -64,7 +64,7 @@ impl fmt::Display for Message {
 
 type Incoming = (NodeId, u64, Bytes);
 
-/// Since when a node has not replied, and when it was asked last.
+/// When a node stopped replying, and when it was last asked.
 struct Silence {
     since: Instant,
     asked: Instant,
@@ -93,7 +93,7 @@ impl Exchange {
         Exchange { queries, receiver: Mutex::new(Some(receiver)), outgoing }
     }
 
-    /// Returns a number that no query or relayed backup of this node has had.
+    /// Returns a new id for a query or a relayed backup.
     pub(super) fn next_id(&self) -> u64 {
         let mut outgoing = lock(&self.outgoing);
         outgoing.last_id += 1;
@@ -104,7 +104,7 @@ impl Exchange {
 impl Inbox for Exchange {
     fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
         let node = from.node.machine();
-        // A query that finds no room, or a reply that nobody awaits, counts as lost.
+        // A query is dropped if the queue is full, and a reply if nothing awaits it.
         match decode(body).map_err(|error| DecodeError(error.to_string()))? {
             Message::Query { id, json } => _ = self.queries.try_send((node, id, json)),
             Message::Reply { id, json } => {
@@ -147,7 +147,7 @@ pub(super) async fn serve(state: SharedState) {
                 Ok(query) => local::answer(&state, query).await,
                 Err(_) => Err(QueryError::Unknown),
             };
-            // The text crosses the link, so that versions need not agree on the cases.
+            // Errors cross the link as text, so that versions need not agree on the variants.
             let answer = answer.map_err(|error| error.to_string());
             send(&state, from, &Message::Reply { id, json: to_json(&answer) });
         });
@@ -175,7 +175,8 @@ pub(super) enum Failure {
     Silent(Duration),
 }
 
-/// Sends a query to another node. A silent node is only probed, so that it delays no answer (DASHBOARD-8).
+/// Sends a query to another node. An unresponsive node gets only occasional probes, so that it
+/// delays no answer (DASHBOARD-8).
 fn begin(
     state: &AppState,
     node: NodeId,
@@ -205,7 +206,7 @@ fn begin(
     Ok(replied)
 }
 
-/// Puts a query to each of these nodes at once. This node answers last, so its answer is the freshest.
+/// Queries these nodes concurrently. The local node answers last, so its answer is the freshest.
 pub(super) async fn ask<T: DeserializeOwned>(
     state: &SharedState,
     queries: impl IntoIterator<Item = (NodeId, Query)>,

@@ -12,7 +12,7 @@ use crate::routes::SharedState;
 
 /// The longest time that a fault may last.
 pub(super) const LASTS_MAX: Duration = Duration::from_secs(60);
-/// A fault strikes this much later, so that its confirmation leaves first.
+/// The delay before a fault takes effect, so that its confirmation is sent first.
 const DELAY: Duration = Duration::from_millis(100);
 
 /// An order to end a node's process at once, and to start it again later.
@@ -36,7 +36,7 @@ pub(super) enum Fault {
     Heal(NodeId),
 }
 
-/// Injects a fault. Returns what happens, or why nothing does.
+/// Injects a fault. Returns a description of its effect, or the reason for refusing it.
 pub(super) fn inject(state: &SharedState, fault: Fault) -> Result<String, QueryError> {
     let (sources, me) = (&state.sources, state.sources.node.id());
     if !sources.faults_allowed {
@@ -82,7 +82,7 @@ pub(super) fn inject(state: &SharedState, fault: Fault) -> Result<String, QueryE
 async fn strike(state: SharedState, fault: Fault) {
     sleep(DELAY).await;
     let node = &state.sources.node;
-    // An actor may have gone meanwhile, with its replica.
+    // The actor's replica may have left the node in the meantime.
     match (fault, &state.sources.kill) {
         (Fault::Crash(actor), _) => _ = node.crash(actor, CrashMode::Now),
         (Fault::Stall(actor, time), _) => _ = node.stall(actor, time.min(LASTS_MAX)),

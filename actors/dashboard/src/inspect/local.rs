@@ -1,4 +1,5 @@
-//! Answers a query about this node. Only the replicas are asked: all else is read from counters.
+//! Answers a query about this node. It asks only the replicas, and reads everything else from
+//! counters.
 
 use std::time::Duration;
 
@@ -19,14 +20,14 @@ use crate::{
     routes::{AppState, SharedState},
 };
 
-/// An actor that is in one step for this long counts as stuck.
+/// An actor counts as stuck if one step takes this long.
 pub const STUCK_AFTER: Duration = Duration::from_millis(400);
-/// The same for the steps that write or read a whole snapshot.
+/// The same limit for steps that write or read a whole snapshot.
 const SNAPSHOT_STUCK_AFTER: Duration = Duration::from_secs(60);
 /// The time that the replicas have to answer.
 const REPLICAS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// What a node is asked.
+/// A query to a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Query {
     /// Its [`NodeState`].
@@ -37,7 +38,7 @@ pub(super) enum Query {
     Replicas { group: Option<GroupId> },
     /// A part of its trace.
     Trace(TraceQuery),
-    /// It shall suffer a fault.
+    /// Inject a fault into the node.
     Fault(Fault),
     /// A step of a backup that the asking node relays.
     Backup(relay::Id, relay::Step),
@@ -133,7 +134,7 @@ fn mailbox(stats: &Stats, last: usize) -> ActorMailbox {
     let recent =
         view.recent[view.recent.len().saturating_sub(last)..].iter().map(|message| RecentMessage {
             kind: stats.name_of(message.kind).into(),
-            // The statistics have the released names.
+            // The statistics use the actor names of earlier releases.
             from: message
                 .from
                 .parse()
@@ -157,7 +158,8 @@ fn mailbox(stats: &Stats, last: usize) -> ActorMailbox {
 
 async fn replicas(state: &AppState, only: Option<GroupId>) -> Result<Replicas, QueryError> {
     let read = async {
-        // The status comes first: while it is stuck, no inspections pile up (DASHBOARD-2).
+        // Ask for the status first, so that inspections do not pile up at a stuck replica
+        // (DASHBOARD-2).
         let status = state.asker.ask().await.ok()?;
         Some((status, (state.sources.logs)(only).await))
     };

@@ -196,7 +196,7 @@ impl Relay {
     }
 }
 
-/// The parts as a response body. Only `Ok(None)` ends it regularly.
+/// The parts as a response body. Only `Ok(None)` marks a complete body.
 struct Body(mpsc::Receiver<io::Result<Option<Bytes>>>);
 
 impl MessageBody for Body {

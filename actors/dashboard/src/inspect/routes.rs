@@ -118,7 +118,7 @@ pub(crate) fn member(node: NodeId, state: &SharedState) -> Result<NodeId, Refusa
         .ok_or_else(|| unknown().instead("nodes", all.iter().map(ToString::to_string).collect()))
 }
 
-/// Asks one node, or all. `complete` adds what only the answers together show.
+/// Queries one node or all nodes. `complete` adds the values that are computed from all answers.
 async fn gather<T: Serialize + DeserializeOwned>(
     state: &SharedState,
     only: Option<NodeId>,
@@ -207,7 +207,7 @@ async fn trace(request: HttpRequest, state: SharedState) -> Answer {
     })
 }
 
-/// The nodes that a request strikes, and the fault of each.
+/// The nodes that a request targets, each with its fault.
 fn targets(request: &HttpRequest, state: &SharedState) -> Result<Vec<(NodeId, Fault)>, Refusal> {
     let given = Parameters::of(request, &["actor", "node", "to", "ms"])?;
     let missing = |what: &str| bad(format!("say what to strike: add {what}"));

@@ -29,7 +29,7 @@ pub const STREAMS_MAX: usize = 8;
 /// The highest rate that a reader may ask for, in events per second and node.
 pub const RATE_MAX: usize = 20_000;
 const BATCHES_PER_S: u32 = 4;
-/// The ids that a stream remembers of each node, since an excerpt may reach back into earlier batches.
+/// How many event ids a stream remembers per node. An excerpt may overlap earlier batches.
 const REMEMBERED_MAX: usize = 8192;
 
 /// One reader's position in the traces of the nodes.
@@ -69,7 +69,7 @@ impl Reader {
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             while !batches.is_closed() {
                 ticks.tick().await;
-                // For a reader that is behind, the events are only counted.
+                // If the reader lags, events are counted but not sent.
                 let room = batches.try_reserve().ok();
                 let batch = self.next(if room.is_some() { self.events_max } else { 0 }).await;
                 lost += batch.lost;
@@ -94,7 +94,8 @@ impl Reader {
         (node, Query::Trace(TraceQuery { after, until, filter, events_max, excerpt }))
     }
 
-    /// The events since the last batch. If a node has too many, they are those of the slowest command.
+    /// The events since the last batch. If a node has too many, returns only those of its slowest
+    /// command.
     async fn next(&mut self, events_max: usize) -> TraceBatch {
         let (mut batch, mut parts) = (TraceBatch::default(), BTreeMap::new());
         let wanted = nodes(&self.state)

@@ -1,4 +1,5 @@
-//! The recent events of this node, which the streams of all nodes read. The tracer is on only while one does.
+//! Buffers this node's recent events for the trace streams of all nodes. The tracer runs only while
+//! a stream reads.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -8,16 +9,17 @@ use quorate_runtime::{Cause, Event, EventView, Tracer};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The events that are kept.
+/// The maximum number of buffered events.
 const EVENTS_MAX: usize = 1 << 14;
 /// The tracer stops when nobody has read for this long.
 const UNREAD: Duration = Duration::from_secs(3);
-/// A node describes at least this many events after each query, since a filter may admit few of them.
+/// The minimum number of events that get a description after each query. A filter may match only a
+/// few of them.
 const DESCRIBED_MIN: usize = 512;
-/// An excerpt reaches this far beyond its command, for the slower replicas and for clocks that differ.
+/// How far an excerpt extends beyond its command, to cover slower replicas and clock skew.
 const MARGIN_US: u64 = 2000;
 
-/// The steps from an answer back to its group: through the gateway and the clerk.
+/// The maximum number of steps from an answer back to its group, through the gateway and the clerk.
 const CAUSES_MAX: usize = 5;
 
 /// The events that a reader wants.
@@ -37,7 +39,7 @@ impl Filter {
     }
 }
 
-/// The time of one client's command.
+/// The time span of one client command.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Command {
     pub(super) answered_us: u64,
@@ -53,7 +55,7 @@ pub(super) struct Command {
 pub(super) enum Excerpt {
     Nothing,
     Newest,
-    /// Those during this command, without the steps for other clients and groups.
+    /// The events during this command, except the steps for other clients and groups.
     During(Command),
 }
 
@@ -71,7 +73,8 @@ pub(super) struct TraceQuery {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct TracePart {
     pub(super) cursor: u64,
-    /// The wanted events between the cursors, with those that are no longer kept.
+    /// The number of matching events between the cursors, including those that were dropped from
+    /// the buffer.
     pub(super) count: u64,
     pub(super) events: Vec<EventView>,
     pub(super) slowest: Option<Command>,
@@ -79,7 +82,8 @@ pub(super) struct TracePart {
 
 pub(super) struct TraceLog {
     tracer: Arc<Tracer>,
-    /// The time of day at which the tracer's time is 0. Cursors begin there too, so a restart shows in them.
+    /// The wall-clock time at the tracer's time 0. Cursors start at this value too, so they reveal
+    /// a restart.
     epoch_us: u64,
     events: VecDeque<Event>,
     /// The cursor after the last event.
@@ -143,7 +147,7 @@ impl TraceLog {
             Excerpt::During(command) => {
                 let mut events: Vec<_> =
                     wanted(0).filter(|event| self.is_during(event, command)).collect();
-                // Its beginning and its end say the most.
+                // Keep the first and the last events, which are the most informative.
                 let half = query.events_max / 2;
                 events.drain(
                     half.min(events.len())

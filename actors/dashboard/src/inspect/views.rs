@@ -1,4 +1,5 @@
-//! The JSON of `/debug/v1`. Within this version, fields are only added.
+//! The JSON types of `/debug/v1`. Within this version, fields may be added but not changed or
+//! removed.
 
 use quorate_protocol::NodeId;
 use serde::{Deserialize, Serialize};
@@ -40,15 +41,15 @@ pub struct NodeState {
     pub commands: u64,
     /// Whether faults may be injected.
     pub allows_faults: bool,
-    /// Whether an injected fault holds all its actors.
+    /// Whether an injected fault has frozen all its actors.
     pub frozen: bool,
-    /// The actors that are in one step for too long.
+    /// The actors whose current step is taking too long.
     pub stuck: Vec<StuckActor>,
     /// Its links to the other nodes.
     pub links: Vec<LinkView>,
 }
 
-/// An actor that is in one step for too long.
+/// An actor whose current step is taking too long.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StuckActor {
     /// Its name.
@@ -58,12 +59,12 @@ pub struct StuckActor {
     pub step: Step,
 }
 
-/// A message that waits, or a step that runs.
+/// A queued message or a running step.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
     /// Its kind.
     pub kind: String,
-    /// For how long so far.
+    /// How long it has been queued or running.
     pub age_us: u64,
 }
 
@@ -106,19 +107,19 @@ pub struct Mailboxes {
 pub struct ActorMailbox {
     /// The actor's name.
     pub actor: String,
-    /// The messages that wait.
+    /// The number of queued messages.
     pub depth: u64,
-    /// The first of them.
+    /// The oldest queued message.
     pub oldest: Option<Step>,
     /// The step that runs.
     pub running: Option<Step>,
     /// Whether that step runs for too long.
     pub stuck: bool,
-    /// The messages that were handled.
+    /// The number of handled messages.
     pub handled: u64,
     /// The actor's restarts.
     pub restarts: u64,
-    /// The reason of the last one.
+    /// The panic message of the last restart.
     pub last_panic: Option<String>,
     /// The kinds of steps that have run.
     pub kinds: Vec<KindTimes>,
@@ -165,7 +166,7 @@ pub struct ReplicaView {
     /// As in `/debug/status`: its leader, members and transfers.
     #[serde(flatten)]
     pub status: GroupStatus,
-    /// How many entries another replica has applied beyond this one's.
+    /// How many applied entries this replica is behind the most advanced one.
     pub lag: u64,
     /// The end of its log; `None` while its engine does not answer.
     pub log: Option<LogWindow>,
@@ -191,9 +192,10 @@ pub struct LogWindow {
 pub struct SlotView {
     /// Its number: a Paxos slot, or a Raft log index.
     pub slot: u64,
-    /// The value of `applied` that covers it. Raft's own entries do not count there.
+    /// The value that `applied` has once this slot is applied. It does not count Raft's own
+    /// entries.
     pub index: u64,
-    /// How far it is.
+    /// The slot's state.
     pub state: SlotState,
     /// The term or ballot of its entry; `None` if the replica has not voted on it.
     pub epoch: Option<String>,
@@ -201,7 +203,7 @@ pub struct SlotView {
     pub bytes: u64,
 }
 
-/// How far a slot is on one replica.
+/// The state of a slot on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SlotState {

@@ -87,7 +87,8 @@ impl BlockedClients {
     pub(super) fn update(&mut self, id: ConnectionId, clients: &mut Clients) -> Vec<Effect> {
         let connection = clients.get_mut(&id).map(|client| &mut client.connection);
         let is_open = |seq| connection.as_ref().is_some_and(|connection| connection.is_open(seq));
-        // The command has ended, and the next client may find more data. This client's next command may block already.
+        // If the command has ended, wake the next client, which may find more data. This client may
+        // already be blocked in its next command.
         let has_ended = self.clients.get(&id).is_some_and(|(seq, _)| !is_open(*seq));
         let ended = if has_ended { self.clients.remove(&id) } else { None };
         let next = ended.and_then(|(_, queue_key)| self.try_next(queue_key, id));

@@ -128,7 +128,7 @@ impl Drop for Client {
     }
 }
 
-/// The address at which the clerk answers the operations of the part with this id.
+/// The address to which the clerk sends the outcomes for this id.
 pub(super) fn outcomes_to(id: ConnectionId, mailbox: &Mailbox<Message>) -> Sender<Outcomes> {
     let mailbox = mailbox.clone();
     Sender::from_fn(move |from, outcomes| mailbox.send(from, Message::Outcomes(id, outcomes)))

@@ -29,7 +29,7 @@ const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
-/// The connected clients. Other parts change a client, but only this one adds or removes it.
+/// The connected clients. Other modules modify clients, but only this table adds and removes them.
 pub(super) struct ClientTable {
     config: Rc<Config>,
     clients: Clients,
@@ -108,7 +108,7 @@ impl ClientTable {
         self.logins.has(id)
     }
 
-    /// Resumes reading from a client, as far as the bound on all input allows.
+    /// Resumes reading from a client, within the limit on the input of all clients.
     pub(super) fn read_on(&mut self, id: ConnectionId, node: &mut NodeInfo) {
         if let Some(client) = self.clients.get_mut(&id)
             && self.throttle.read_on(id, client, &self.logins).is_err()
@@ -118,8 +118,8 @@ impl ClientTable {
         self.throttle.resume(&mut self.clients);
     }
 
-    /// Writes a client's pending output, immediately if it fits into the socket. `report` sees the
-    /// client afterwards, and whether it has yet to log in.
+    /// Writes a client's pending output, immediately if it fits into the socket. Then calls
+    /// `report` with the client and whether it is still unauthenticated.
     pub(super) fn write(
         &mut self,
         id: ConnectionId,

@@ -1,4 +1,4 @@
-//! What the node gives to its gateway.
+//! The gateway's configuration, supplied by the node.
 
 use std::{collections::BTreeMap, net::TcpListener, rc::Rc, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ pub struct Config {
     pub redirect: Redirect,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Whether the store was sharded after it began.
+    /// Whether the store began unsharded and has been sharded since.
     pub is_divided: bool,
     /// Maximum number of concurrent connections.
     pub clients_max: usize,

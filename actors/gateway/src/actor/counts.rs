@@ -100,8 +100,8 @@ impl Counts {
         self.load.borrow_mut().past(uptime)
     }
 
-    /// Names an operation for the clerk. Outcomes may arrive after a restart of the gateway, so no
-    /// token is used twice.
+    /// Returns a token for an operation. Tokens are never reused, because outcomes may arrive after
+    /// the gateway restarts.
     pub(super) fn next_token(&self) -> u64 {
         self.last_token.set(self.last_token.get() + 1);
         self.last_token.get()

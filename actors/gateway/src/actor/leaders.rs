@@ -1,4 +1,4 @@
-//! Keeps the gateway's knowledge of the leaders current.
+//! Tracks the current leader of each group.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,7 +20,7 @@ pub(super) struct LeaderWatch {
 }
 
 impl LeaderWatch {
-    /// Notes that a leader may have changed. Returns whether that is news.
+    /// Marks the known leaders as stale. Returns false if they already were.
     pub(super) fn mark_stale(&mut self) -> bool {
         !std::mem::replace(&mut self.is_stale, true)
     }
@@ -30,8 +30,8 @@ impl LeaderWatch {
         self.is_stale = false;
     }
 
-    /// Returns a read for each leader that clients are redirected to. A group detects a frozen
-    /// leader only when it gets a request, and a redirecting node sends none of its own.
+    /// Returns a probe read for each leader that clients are redirected to. A group detects a
+    /// frozen leader only when it gets a request, and a redirecting node would otherwise send none.
     pub(super) fn probe(&mut self, topology: &Topology, now: Instant) -> Option<ToClerk> {
         if self.last_probe.is_some_and(|last_probe| now - last_probe < PROBE_PAUSE) {
             return None;

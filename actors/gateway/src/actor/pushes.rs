@@ -22,7 +22,7 @@ pub(super) const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub(super) struct Pushes {
     /// Clients whose messages are written at the end of the turn.
     unwritten: Vec<ConnectionId>,
-    /// Clients with too much output to wait for that.
+    /// Clients with so much output that it must be written before the turn ends.
     full: BTreeSet<ConnectionId>,
     /// Messages that wait until the clients' rights are known. The flag marks keyspace events.
     held: Vec<(Publication, bool)>,

@@ -1,7 +1,7 @@
-//! The other nodes whose clients listen to changes of keys.
+//! Tracks the other nodes whose clients listen for key changes.
 //!
-//! A node sees only the changes that its own replicas apply. For each other group, that group's first live node relays
-//! them.
+//! A node sees only the changes that its own replicas apply. For any other group, the group's first
+//! live node relays the changes.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use quorate_protocol::{GroupId, NodeId};
 
 use crate::node::Topology;
 
-/// A request holds for this long. Its node repeats it every second.
+/// How long a request to listen stays valid. The listening node renews it every second.
 const LEASE_US: u64 = 5_000_000;
 
-/// When each node's request ends.
+/// The expiry time of each node's request.
 #[derive(Default)]
 pub(super) struct RemoteListeners(BTreeMap<NodeId, u64>);
 

@@ -18,10 +18,11 @@ use crate::{
     slow_log::SlowLog,
 };
 
-/// The kinds of trace events that stand for an answered read and write. Their `wait` is the command's latency.
+/// The trace event kinds for an answered read and an answered write. Their `wait` is the command's
+/// latency.
 pub const ANSWER_KINDS: [&str; 2] = ["ReadAnswered", "WriteAnswered"];
 
-/// Notes a command of the store in the trace. Its arguments stay out, since they may be secret.
+/// Records a store command in the trace. Omits its arguments, which may be secret.
 fn trace(id: ConnectionId, completion: &Completion, ctx: &Context<Gateway>) {
     let tracer = ctx.node().tracer();
     if let Some(access) = completion.access.filter(|_| tracer.is_on()) {

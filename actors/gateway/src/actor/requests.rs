@@ -24,7 +24,7 @@ pub(super) struct Requests {
     batch: Vec<(u64, Stream, Op)>,
     /// The request behind each token that has no outcome yet.
     origins: BTreeMap<u64, (ConnectionId, Seq)>,
-    /// One address for all batches, since the clerk joins the outcomes for one address.
+    /// All batches share one reply address, so that the clerk can batch their outcomes.
     reply: Option<Sender<Outcomes>>,
 }
 
@@ -33,8 +33,8 @@ impl Requests {
         Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None }
     }
 
-    /// Passes on a client's new requests. Returns those for the gateway itself, and whether any was
-    /// refused.
+    /// Forwards a client's new requests. Returns those that the gateway handles itself, and whether
+    /// any was refused.
     pub(super) fn read(
         &mut self,
         id: ConnectionId,

@@ -9,7 +9,7 @@ pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// down.
 pub(super) const LOOK_SOON: Duration = Duration::from_millis(50);
 
-/// How long a connection that is never idle may send further requests to a node that stops.
+/// How long a stopping node keeps reading requests from a connection that is never idle.
 pub(super) const LAST_REQUESTS: Duration = Duration::from_millis(500);
 
 /// The gateway's timers.

@@ -1,5 +1,5 @@
-//! Makes clients wait for the latest users, and propagates their changes. `users.rs` describes the
-//! protocol.
+//! Makes clients wait for the latest users, and propagates changes to the users. `users.rs`
+//! describes the protocol.
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ pub(super) enum UserEffect {
     Ask(u64, Op),
     /// Tell a node about the change with this number.
     Announce(NodeId, u64),
-    /// Tell a node that the copy has its change.
+    /// Confirm to a node that the local copy includes its change.
     Confirm(NodeId, u64),
     /// Save the users for the next start.
     Remember(Arc<Users>),
@@ -50,7 +50,7 @@ impl UserSync {
         self.refresh.on_used(now);
     }
 
-    /// Returns whether the copy is still valid, and tells the node's access control.
+    /// Returns whether the copy is still valid, and passes the result to the node's access control.
     pub(super) fn judge(&self, node: &mut NodeInfo) -> bool {
         let is_fresh = self.refresh.is_fresh(Moment::of(node));
         node.access.judge(is_fresh);
@@ -144,7 +144,7 @@ impl UserSync {
             effects.extend(effect);
             redirect(clients, number, next);
         } else {
-            // Clients that found the copy stale need a fresh one, whichever query has brought it.
+            // Any query that makes the copy fresh releases all clients that found it stale.
             let last = if is_fresh && !was_fresh { u64::MAX } else { number };
             for (id, client) in clients.iter_mut().filter(|(_, client)| awaits(client, last)) {
                 client.awaited_users = None;

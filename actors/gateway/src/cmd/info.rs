@@ -212,7 +212,8 @@ const DATABASES: [&str; Database::COUNT as usize] = [
     "db13", "db14", "db15",
 ];
 
-/// The databases that have keys. Cluster clients add up the leaders, so each counts what its DBSIZE counts.
+/// The databases that have keys. Cluster clients sum over the leaders, so each node counts the same
+/// keys as its DBSIZE.
 fn keyspace(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     let topology = &node.topology;
     let leads = |group| node.redirects() && topology.leader(group) == Some(topology.own().node);

@@ -22,7 +22,7 @@ pub enum Manage {
     Replace(NodeId, Option<Address>),
     /// Give a number to the node with this ticket and address.
     Join(Incarnation, Address),
-    /// Divide the store, so that it places its groups by itself.
+    /// Shard the store, and let it place its groups automatically.
     Divide,
     /// Describe where the groups are, and what moves.
     Placement,
@@ -47,7 +47,7 @@ pub enum MembershipOutcome {
     NoQuorum,
     /// The change may have been applied, or may be applied later.
     Unknown,
-    /// The node gives away its replicas, and is removed afterwards. Contains the present members.
+    /// The node hands over its replicas and is then removed. Contains the current members.
     Leaving(String),
     /// The placement, as JSON.
     Placement(String),

@@ -85,7 +85,7 @@ const ALONE: [&str; 17] = [
     "slowlog",
 ];
 
-/// The subcommands among them that the store executes, so that a transaction may have them.
+/// The subcommands that are allowed in a transaction anyway, because the store executes them.
 const NOT_ALONE: [&str; 2] = ["acl|deluser", "acl|setuser"];
 
 /// Parses a request into an action. `args` contains at least the command name.

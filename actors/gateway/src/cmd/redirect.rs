@@ -1,5 +1,6 @@
-//! Redirects by MOVED, as in Redis Cluster, if the configuration asks for it. Any other request is answered here,
-//! whichever node has its data. That includes requests on several hash slots, from the feature level of loans on.
+//! Redirects with MOVED, as Redis Cluster does, if that is configured. This node answers all other
+//! requests itself, wherever their data is. From the feature level of loans on, that includes
+//! requests on several hash slots.
 
 use bytes::Bytes;
 use quorate_kvserver::{HashSlot, Op};

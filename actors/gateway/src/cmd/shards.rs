@@ -84,7 +84,7 @@ fn join(call: &mut Call<'_>) -> ParseResult {
         let mut groups = BTreeMap::new();
         for at in 2..call.len() {
             let group = group(call, at)?;
-            // The shardmaster knows the nodes of the groups that it has made.
+            // If no groups are configured, the shardmaster created them and knows their nodes.
             let Some(nodes) = known.get(&group).cloned().or(known.is_empty().then(Vec::new)) else {
                 let known: Vec<String> = known.keys().map(GroupId::to_string).collect();
                 let known = known.join(", ");

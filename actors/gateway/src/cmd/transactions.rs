@@ -50,7 +50,8 @@ pub(super) fn may_write(table: &Table, spec: &Spec, session: &Session) -> bool {
     }
 }
 
-/// Handles a command that is refused because the users are unknown. The client may have sent its next commands already.
+/// Handles a command that is refused because the users are not loaded. The client may have
+/// pipelined further commands.
 pub(super) fn on_unchecked(spec: &Spec, session: &mut Session) {
     match spec.name {
         "watch" => session.watched.add(None),

@@ -81,8 +81,9 @@ fn is_certain(session: &Session, node: &NodeInfo, is_about_node: bool) -> Option
     }
 }
 
-/// Whether a command is about the node and its connections. It runs even while the users are unknown, since an operator
-/// needs it to repair a cluster. If MULTI were refused, the commands behind it would run one by one.
+/// Whether a command concerns only the node and its connections. Such a command runs even while the
+/// users are unknown, because an operator needs it to repair a cluster. MULTI is included: if it
+/// were refused, the commands after it would run one by one.
 fn is_about_node(spec: &Spec) -> bool {
     let others = ["command", "discard", "info", "multi", "role", "sentinel", "time"];
     ["cluster", "connection"].contains(&spec.group) || others.iter().any(|name| is_of(spec, name))

@@ -42,7 +42,8 @@ impl Connection {
         self.end_waiting(commands::NOTHING);
     }
 
-    /// Ends the connection if a command is blocked, and gives that no reply. A nil would claim that its timeout has passed.
+    /// Closes the connection without a reply if a command is blocked. A nil reply would falsely
+    /// report a timeout.
     pub(crate) fn end_if_waiting(&mut self) {
         if let Some(seq) = self.is_waiting.or(self.waiting.as_ref().map(|(seq, _)| *seq)) {
             self.replies.silence(seq);

@@ -14,7 +14,8 @@ use crate::{
 pub(super) enum Responder {
     /// The clerk. Its outcome is converted with this shape.
     Clerk(Shape),
-    /// The clerk, for a read that goes through the log. Its operation holds this many reads, the next ones included.
+    /// The clerk, for reads that go through the log. The operation holds this many reads: this one
+    /// and those after it.
     Ordered(Shape, usize),
     /// The clerk, which returns the versions of these keys.
     Versions(Box<RedisCall>),
@@ -35,7 +36,7 @@ pub(super) struct Pending {
     pub(super) footprint: Footprint,
     /// It changes the users.
     pub(super) changes_users: bool,
-    /// It blocks if it finds no data.
+    /// Whether the command blocks if it finds no data.
     pub(super) may_block: bool,
     /// The size of its keys and values.
     pub(super) bytes: usize,
@@ -50,7 +51,7 @@ impl Pending {
         let (Work::Operate(op), Responder::Clerk(_)) = (work, &self.responder) else {
             return false;
         };
-        // In a transaction, XREAD would not tell which entries `$` stands for.
+        // Inside a transaction, XREAD would not report which entry `$` refers to.
         op.is_read() && !self.may_block && node.orders(op)
     }
 
@@ -83,8 +84,8 @@ pub(super) fn changes_users(op: &Op) -> bool {
     }
 }
 
-/// Divides the outcome of `count` reads that went through the log together. A read has no effects, so
-/// an unknown outcome becomes a refusal.
+/// Splits the outcome of `count` reads that went through the log together. An unknown outcome
+/// becomes a refusal, because reads have no effects.
 pub(super) fn of_reads(outcome: Outcome, count: usize) -> Vec<Outcome> {
     let each = match outcome {
         Outcome::Done(Reply::Each(replies)) if replies.len() == count => {

@@ -38,8 +38,8 @@ pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// stored with the session, and probably contains the data just written.
 const ORDERED_BYTES_MAX: usize = 1024 * 1024;
 
-/// At most this many consecutive reads go through the log. Every replica executes them and keeps
-/// their replies, so a longer run is better off waiting for the writes.
+/// The maximum number of consecutive reads that go through the log. Every replica executes them and
+/// keeps their replies, so a longer run waits for the writes instead.
 const ORDERED_IN_A_ROW_MAX: usize = 32;
 
 /// The reply queue capacity that an idle connection keeps.
@@ -114,8 +114,8 @@ impl ReplyQueue {
             && self.output.len() < self.output_bytes_max
     }
 
-    /// Routes reads through the log, if that spares a wait (GATEWAY-2): a read that follows writes,
-    /// or the reads before a write. `unsent` holds the submissions that can still change.
+    /// Routes reads through the log if that avoids a wait (GATEWAY-2). This applies to a read after
+    /// writes, and to reads before a write. `unsent` holds the submissions that can still change.
     pub(super) fn put_in_order(
         &mut self,
         (work, pending): (&mut Work, &mut Pending),
@@ -148,7 +148,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Joins consecutive reads that go through the log. An operation costs far more than a further read in it.
+    /// Merges consecutive reads that go through the log. One more read in an operation costs far
+    /// less than one more operation.
     pub(super) fn join_reads(&mut self, submissions: &mut Vec<Submission>) {
         submissions.dedup_by(|next, first| {
             let (
@@ -188,7 +189,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Moves the messages that wait no longer to `due`.
+    /// Moves the messages that are ready to `due`.
     pub(super) fn release_messages(&mut self, due: &mut Vec<Publication>) {
         if self.messages.is_empty() {
             return;
@@ -267,15 +268,15 @@ impl ReplyQueue {
         };
     }
 
-    /// Lets a client that only writes go on.
+    /// Flushes replies, so that a client that sends without reading can continue.
     fn make_room(&mut self) {
         if self.output_bytes_max > OUTPUT_BYTES_MAX {
             self.flush();
         }
     }
 
-    /// Whether a further reply may be encoded. Until then it shares its values with the store. So the
-    /// output exceeds its usual limit only to make room for further requests.
+    /// Whether another reply may be encoded. An unencoded reply shares its values with the store.
+    /// So the output exceeds its usual limit only to make room for more requests.
     fn may_encode(&self) -> bool {
         let is_full = self.answers.len() >= OUTSTANDING_MAX || self.local_bytes >= LOCAL_BYTES_MAX;
         self.output.len() < self.output_bytes_max

@@ -46,7 +46,7 @@ impl ReplicaSummary {
     pub(super) fn on_status(&mut self, status: &ClusterStatus, now_us: u64) {
         let groups = &status.groups;
         self.bytes = groups.values().map(|group| group.bytes).sum();
-        // The node's counts go on when a replica leaves or restarts.
+        // The node's counters must not drop when a replica leaves or restarts.
         let KeyspaceStats { expired, evicted, .. } = self.keyspace;
         self.keyspace = KeyspaceStats { expired, evicted, ..KeyspaceStats::default() };
         for (id, GroupSummary { held: keyspace, ready, .. }) in groups {
@@ -83,7 +83,8 @@ impl ReplicaSummary {
         }
         self.persistence = persistence;
         self.loading = groups.values().any(|group| !group.ready);
-        // A new group goes from the first level to the newest. It has no transactions before.
+        // A new group jumps from the first level to the newest, and runs no transactions before the
+        // jump.
         let older = Op::ATOMIC..FeatureLevel::ONE_STORE;
         self.may_lack_one_store =
             groups.values().any(|group| group.is_ahead || older.contains(&group.feature_level));
@@ -95,7 +96,8 @@ impl ReplicaSummary {
         self.reported_keys = keys;
     }
 
-    /// The keys of some groups, by database. The reports go first, because a replica also counts the copy of a moving shard.
+    /// Sums the keys of the selected groups, by database. Prefers the reported counts, because a
+    /// local replica also counts the copy of a moving shard.
     pub(crate) fn keys_of(
         &self,
         is_counted: impl Fn(GroupId) -> bool,

@@ -11,7 +11,8 @@ use quorate_shardmaster::{Configuration, ShardId};
 
 use crate::slots::{Row, SlotMap, View};
 
-/// How long other nodes may still name a former leader, in microseconds. Each learns of leaders every second.
+/// How long other nodes may still name a former leader, in microseconds. Nodes refresh the leaders
+/// every second.
 const HANDOVER_US: u64 = 2_000_000;
 
 /// A node as clients see it.
@@ -48,7 +49,7 @@ pub struct Topology {
     leaders: BTreeMap<GroupId, NodeId>,
     /// The node that has last claimed to lead each group.
     claims: BTreeMap<GroupId, NodeId>,
-    /// The ranges of hash slots that this node has led lately, each with the last time that it did.
+    /// The hash slot ranges that this node led recently, each with the last time that it led them.
     led: BTreeMap<(u16, u16), u64>,
     /// The master reported to Sentinel clients.
     master: NodeId,
@@ -99,7 +100,7 @@ impl Topology {
         }
     }
 
-    /// Whether other nodes may still take this node for the leader of a hash slot.
+    /// Whether other nodes may still believe that this node leads a hash slot.
     pub(crate) fn has_just_led(&self, slot: u16, now_us: u64) -> bool {
         let is_recent = |at_us: u64| now_us < at_us + HANDOVER_US;
         self.led.iter().any(|((first, last), at)| (first..=last).contains(&&slot) && is_recent(*at))
@@ -113,7 +114,7 @@ impl Topology {
         }
     }
 
-    /// The groups that this node leads, and of which some peer has no replica.
+    /// The groups that this node leads and that some peer does not host.
     pub(crate) fn groups_to_claim(&self) -> Vec<GroupId> {
         let is_lacked =
             |nodes: &Vec<NodeId>| self.peers.iter().any(|one| !nodes.contains(&one.node));
@@ -257,7 +258,8 @@ impl Topology {
         op.slots().all(reaches_all) && op.keys().all(|key| reaches(HashSlot::of(key).number()))
     }
 
-    /// The number of hash slots of a sharded store whose group has no majority among the nodes that answer this one.
+    /// In a sharded store, the number of hash slots whose group has no majority among the reachable
+    /// nodes.
     pub(crate) fn slots_without_majority(&self) -> u16 {
         let Configuration { groups, .. } = &*self.configuration;
         let lacks = |nodes: &Vec<NodeId>| {
@@ -308,7 +310,7 @@ impl Topology {
         }
     }
 
-    /// Whether the configuration has a group, and none of its replicas is on this node.
+    /// Whether the group is in the configuration but has no replica on this node.
     pub(crate) fn is_elsewhere(&self, group: GroupId) -> bool {
         self.configuration.groups.get(&group).is_some_and(|nodes| !nodes.contains(&self.own.node))
     }

@@ -285,7 +285,7 @@ fn outcome_from_before_a_gateway_restart_reaches_no_new_client() {
     });
 }
 
-/// The later query may be with a silent server, such as a restarted node's own.
+/// The later query may have gone to an unresponsive server, such as that of a restarted node.
 #[test]
 fn fresh_acl_copy_releases_clients_that_await_a_later_query() {
     scene(&[(1, 1)], async |mut first| {

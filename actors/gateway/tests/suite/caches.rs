@@ -194,7 +194,8 @@ fn monitor_shows_the_commands_of_other_clients() {
     });
 }
 
-/// A replica that is being formed has no leader for a while. That must not hide the loss of another group.
+/// A new replica has no leader for a while. That must not hide that another group has lost its
+/// leader.
 #[test]
 fn leader_loss_in_any_group_invalidates_all_tracked_keys() {
     with_replica(async |mut scene| {

@@ -16,8 +16,8 @@ use crate::{
     common::{Server, node_at, output, request},
 };
 
-/// Whether a random pipeline gets the replies of its commands sent one by one. It arrives in random pieces. Writes are
-/// executed in order, and reads at any time.
+/// Whether a random pipeline gets the same replies as its commands sent one by one. The pipeline
+/// arrives in random fragments. Writes execute in order, and reads at any time.
 fn is_sequential(level: FeatureLevel, seed: u64) -> bool {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut command = |_| {

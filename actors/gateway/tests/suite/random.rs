@@ -22,7 +22,7 @@ impl Server for Redis {
     }
 }
 
-/// A store, and for a sharded one the size above which values count as large.
+/// A store. The number is set for a sharded store: values above that size count as large.
 struct Store(Ours, Option<u64>);
 
 impl Server for Store {
@@ -45,7 +45,8 @@ fn random_commands_match_redis_on_three_groups() {
     compare(Some(16 * 1024));
 }
 
-/// Lenders then execute operations, and commands run on keys whose values have stayed behind.
+/// With large values, lenders execute the operations, and commands meet keys whose values were not
+/// copied.
 #[test]
 fn random_commands_with_large_values_match_redis_on_three_groups() {
     compare(Some(0));

@@ -36,7 +36,8 @@ pub struct Heading {
     pub engine: String,
     /// The version of the program that wrote the backup.
     pub program: String,
-    /// Unix milliseconds just after the capture, by the writer's clock. Times to live count from it.
+    /// Unix milliseconds just after the capture, by the writer's clock. TTLs are relative to this
+    /// time.
     pub taken_ms: u64,
     /// Whether the source was one survivor's data directory instead of a running group. Such a
     /// backup may contain unacknowledged writes and miss acknowledged ones.

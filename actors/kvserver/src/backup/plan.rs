@@ -54,7 +54,7 @@ impl Plan {
         let newest = headings.iter().max_by_key(|one| (is_source(one), one.libraries.len()));
         let libraries = newest.map(|heading| &heading.libraries);
         whole.libraries = libraries.cloned().unwrap_or_default();
-        // An earlier time would shorten the times to live of a later capture.
+        // Use the latest time. An earlier one would shorten the TTLs in a later capture.
         whole.taken_ms = headings.iter().map(|heading| heading.taken_ms).max().unwrap_or_default();
         whole
     }
@@ -230,7 +230,7 @@ fn points(headings: &[Heading]) -> BTreeMap<u32, GroupShards<'_>> {
         .iter()
         .flat_map(|heading| heading.groups.iter().map(|point| (heading.shards, point)));
     let seen = points.map(|(shards, point)| {
-        // A survivor may be from before the shards were split, or before the store was sharded.
+        // A survivor's state may predate a split of the shards, or the sharding of the store.
         let whole = Held { shard: ShardId(0), state: HeldAs::Served, number: 0 };
         let held =
             point.held.iter().copied().chain((shards == 0 && point.keys > 0).then_some(whole));

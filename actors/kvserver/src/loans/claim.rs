@@ -1,4 +1,4 @@
-//! What an operation wants to borrow.
+//! The keys that an operation needs to borrow.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,20 +29,21 @@ impl Job {
         self.op().map_or(0, Op::weight)
     }
 
-    /// Restricts a command on all keys to these ordered hash slots. `None` if nothing is left to do.
+    /// Restricts a keyspace-wide command to these sorted hash slots. Returns `None` if none remain.
     pub(super) fn within(&self, slots: Vec<(u16, u16)>) -> Option<Job> {
         let Some(call) = self.op().and_then(Op::call) else { return Some(self.clone()) };
         let call = RedisCall { slots, ..call.clone() };
         (!call.slots.is_empty()).then(|| Job::Op(Arc::new(Op::Redis(call))))
     }
 
-    /// Whether each group does the job on its own keys, so that none has to copy any.
+    /// Whether each group runs the job on its own keys, so that no keys are copied.
     pub(super) fn runs_everywhere(&self) -> bool {
         self.op().is_none_or(Op::changes_all_keys)
     }
 }
 
-/// The keys that a claim covers besides those that it names. Each variant includes those before it.
+/// The keys that a claim covers in addition to the named ones. Each variant includes the previous
+/// ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Span {
     #[default]
@@ -56,7 +57,8 @@ pub(super) enum Span {
 }
 
 impl Span {
-    /// The span of an operation's commands on all keys. `is_in_one_shard` includes its named keys.
+    /// The span of an operation's keyspace-wide commands. `is_in_one_shard` must also take the
+    /// named keys into account.
     pub(super) fn of(op: &Op, is_in_one_shard: impl FnOnce() -> bool) -> Span {
         let ranges =
             op.calls().filter(|call| call.is_about_keyspace()).flat_map(|call| &call.slots);
@@ -74,7 +76,7 @@ impl Span {
 pub(super) struct Claim {
     pub(super) keys: BTreeMap<Key, Need>,
     pub(super) span: Span,
-    /// The Unix time of the request, by which the lender judges deadlines.
+    /// The Unix time of the request. The lender checks deadlines against it.
     pub(super) unix_us: u64,
     /// Whether it also locks the users, functions and settings. Requires feature level 5.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -120,7 +122,8 @@ impl Claim {
     /// values.
     pub(super) fn extend(&mut self, keys: &BTreeMap<Key, Need>, is_about_all: bool) {
         keys.iter().for_each(|(key, need)| self.add(key, Need::Small.min(*need)));
-        // Another group may execute the operation, and that has no keys of the coordinator's shard.
+        // Another group may become the executor, and it does not have the keys of the coordinator's
+        // shard.
         if is_about_all || matches!(self.span, Span::Slots(..)) {
             self.span = Span::Listed;
         }

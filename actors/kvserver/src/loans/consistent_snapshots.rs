@@ -19,7 +19,7 @@ const KEPT_MS: u64 = 10_000;
 pub(crate) struct ConsistentSnapshots {
     /// A backup sends its id to every group. Only the first request with an id takes a snapshot.
     ids: VecDeque<u64>,
-    /// A replica that restores a checkpoint lacks them. The backup then starts over.
+    /// A replica that restores a checkpoint loses the captures. The backup then starts over.
     #[serde(skip)]
     captures: Vec<(u64, Arc<Capture>)>,
 }

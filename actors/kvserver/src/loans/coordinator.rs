@@ -1,4 +1,5 @@
-//! A group as the coordinator of operations: it borrows their keys, has them executed, and returns the keys.
+//! The coordinator role of a group: it borrows an operation's keys, has the operation executed, and
+//! returns the keys.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,11 +19,11 @@ use super::{
 };
 use crate::{KvError, Op, Reply, once, shards::Table};
 
-/// The most deferred operations of a group, and the most unsettled loans from one lender.
+/// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
-/// The most bytes of deferred operations.
+/// The maximum total size of deferred operations.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The most returns to one lender that are repeated at a time.
+/// The maximum number of returns that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
 
 /// A loan that its lender may still hold.
@@ -86,7 +87,8 @@ impl Coordinator {
             if let Some(op) = operation.job.op().filter(|_| caller.scope < table.shards() / parts) {
                 let slot = op.hash_slots().next().map_or(0, |slot| slot.number());
                 let own = ShardId::of_slot(slot, table.shards()).0;
-                // There it would count as done, and let the client's next write overtake it.
+                // In the other scopes the request would count as done, so the client's next write
+                // could overtake it.
                 let others =
                     (caller.scope * parts..(caller.scope + 1) * parts).filter(|s| *s != own);
                 others.for_each(|scope| scopes.retract(Caller { scope, ..*caller }));
@@ -131,11 +133,11 @@ impl Coordinator {
         operation.phase = Phase::Behind(behind);
         self.operations.insert(number, operation);
         self.startable.extend((behind == 0).then_some(number));
-        // The relay must watch the time.
+        // Wake the relay, which tracks the timeout.
         turn.outputs.outbox.get_or_insert_default();
     }
 
-    /// Starts the operations that follow no other any more. Returns whether there were any.
+    /// Starts the operations whose predecessors have all ended. Returns whether there were any.
     pub(super) fn start(&mut self, turn: &mut Turn<'_>) -> bool {
         let startable = std::mem::take(&mut self.startable);
         for number in &startable {
@@ -301,8 +303,8 @@ impl Coordinator {
         }
     }
 
-    /// Asks for all missing keys at once, and orders the execution when they are there. Returns a reply if the operation
-    /// fails.
+    /// Requests all missing keys at once, and starts the execution when they have arrived. Returns
+    /// a reply if the operation fails.
     fn advance(
         &mut self,
         number: u64,
@@ -333,7 +335,8 @@ impl Coordinator {
         plan.retain(|group, (_, claim)| {
             !operation.loans.get(group).is_some_and(|loan| loan.covers(claim))
         });
-        // The coordinator's own answer comes within this entry, and may spare the other requests.
+        // The coordinator answers itself within this entry, which may make the other requests
+        // unnecessary.
         if let Some(own) = plan.remove_entry(&me) {
             plan = BTreeMap::from([own]);
         }
@@ -371,7 +374,8 @@ impl Coordinator {
 
     fn execute(number: u64, operation: &mut Operation, turn: &mut Turn<'_>) -> Option<Reply> {
         if !operation.has_all_shards(turn.table) {
-            // No further shard leaves while the loans are held, so those in transit are the last.
+            // No more shards can leave while the loans are held, so only those already in transit
+            // need to arrive.
             operation.loans.values_mut().for_each(|loan| loan.state = LoanState::Outdated);
             return Coordinator::pause(number, operation, turn);
         }

@@ -1,4 +1,5 @@
-//! A group as a lender: it locks keys, hands over copies, may execute the operation, and stores the changes.
+//! The lender role of a group: it locks keys, sends copies, may execute the operation, and stores
+//! the changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,10 +23,11 @@ use super::{
 };
 use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attempt};
 
-/// The most keys that a group lists for a command on all keys within a transaction or script.
+/// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
+/// script.
 pub const LISTED_KEYS_MAX: u64 = 100_000;
 
-/// The coordinator of a loan, and its number there.
+/// A loan's coordinator, and the number that the coordinator gave it.
 pub(super) type LoanId = (GroupId, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -249,7 +251,8 @@ fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
     }
 }
 
-/// The commit point of an operation, unless it has needed a key that is out of reach (LOANS-2).
+/// Executes an operation. This is its commit point, unless it needed a key that was not available
+/// (LOANS-2).
 fn execute(
     order: &Order,
     (locks, ticket, claim): (&Locks<LoanId>, Ticket, &Claim),
@@ -322,8 +325,8 @@ fn settle(
 }
 
 fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
-    // A time to live runs on while its key is lent. One that comes from another group's key counts from now, because
-    // that key may have been copied later than this one.
+    // A time to live keeps running while its key is lent. A time to live that was moved from
+    // another group's key counts from now, because that key may have been copied later.
     let since = if effect.moves_deadlines { turn.store.time_ms() } else { lent_ms };
     let table = turn.table;
     let serves = |slot| table.serves(ShardId::of_slot(slot, table.shards())).is_ok();
@@ -345,7 +348,7 @@ fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
         }
     };
     let slots = turn.table.served().map(|shard| shard.slots(turn.table.shards()).into_inner());
-    // A shard may have arrived since the loan, from a group that has run the command already.
+    // Skip shards that arrived after the loan. Their former group has already run the command.
     let is_lent = |(slot, _): &(u16, u16)| {
         turn.store.level() < FeatureLevel::ONE_STORE
             || call.is_some_and(|call| {
@@ -353,7 +356,7 @@ fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
             })
     };
     let slots: Vec<(u16, u16)> = slots.filter(is_lent).collect();
-    // A command that names no hash slots would cover all.
+    // An empty list of hash slots would mean all slots.
     match call.filter(|_| !slots.is_empty()) {
         Some(call) => turn.store.apply(&Op::Redis(crate::RedisCall { slots, ..call.clone() })),
         None => Reply::Count(1),

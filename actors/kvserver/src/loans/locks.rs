@@ -1,4 +1,5 @@
-//! The locks of one group. A request gets all its locks at once, after each earlier request for one of them has ended.
+//! The lock table of one group. A request gets all its locks at once, after all earlier conflicting
+//! requests have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +83,7 @@ impl<O: Copy> Locks<O> {
         true
     }
 
-    /// Ends a request. Returns the owners of those that are granted as a result, in their order.
+    /// Ends a request. Returns the owners of the requests that this unblocks, in order of arrival.
     pub(super) fn release(&mut self, ticket: Ticket) -> Vec<O> {
         let Some(request) = self.requests.remove(&ticket) else { return vec![] };
         self.ranges.remove(&ticket);

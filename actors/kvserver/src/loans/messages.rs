@@ -43,7 +43,8 @@ pub(super) enum Step {
     Queued { loan: u64, round: u32 },
     /// To the coordinator: the keys are locked.
     Lent { loan: u64, round: u32, grant: Grant },
-    /// To the coordinator: the lender does not lend keys of these shards now. Each names the group to ask.
+    /// To the coordinator: the lender cannot lend keys of these shards now. Each shard comes with
+    /// the group to ask instead.
     Elsewhere { loan: u64, round: u32, owners: Vec<(ShardId, Peer)> },
     /// To one lender: execute the operation on its own keys and these copies.
     Execute { loan: u64, attempt: u32, order: Arc<Order> },
@@ -70,11 +71,12 @@ fn is_first_level(level: &FeatureLevel) -> bool {
 /// What a lender hands over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
-    /// `None` if they exceed one message.
+    /// The copies, or `None` if they exceed one message.
     pub(super) copies: Option<Arc<Copies>>,
     /// Whether the lender is at its memory limit.
     pub(super) is_full: bool,
-    /// For a claim on the whole store: the lender's shards, and the groups that it exchanges shards with.
+    /// For a claim on the whole store: the lender's shards. `neighbours` has the groups that it
+    /// exchanges shards with.
     pub(super) shards: Vec<ShardId>,
     pub(super) neighbours: Vec<Peer>,
     /// How often the lender's shards were split.
@@ -107,13 +109,13 @@ pub(super) enum Execution {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         shared: Option<SharedState>,
     },
-    /// The attempt was undone, because some of the keys that it accessed were out of reach.
+    /// The attempt was undone, because it accessed keys that were neither local nor borrowed.
     Incomplete { keys: BTreeMap<Key, Need>, is_about_all: bool },
     /// The attempt was undone, because its changes exceed one message.
     TooLarge,
 }
 
-/// What a committed operation does at one lender. It is empty after an abort.
+/// The effect of a committed operation on one lender. It is empty after an abort.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Effect {
     pub(super) changes: Copies,
@@ -201,7 +203,7 @@ impl LoanMessage {
         if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
     }
 
-    /// Whether the message gives up an operation that has waited too long.
+    /// Whether the message aborts an operation that has waited too long.
     pub fn is_abort(&self) -> bool {
         matches!(self.0, Step::Abort { .. })
     }
@@ -221,7 +223,7 @@ pub struct Envelope {
     pub to: Peer,
     /// The message.
     pub message: LoanMessage,
-    /// Whether it answers a repeated request, so that the first answer was probably lost.
+    /// Whether the message answers a repeated request. The first answer was then probably lost.
     pub(super) is_repeated: bool,
     /// The bytes that its operation moves. Large operations get more time.
     pub(super) bytes: usize,

@@ -76,16 +76,16 @@ pub(crate) use self::{
 };
 use crate::{Key, Op, Reply, Store, shards::Table, store::Attempt};
 
-/// The levels whose features wait until all groups have them.
+/// The feature levels that take effect only once all groups have reached them.
 const COMMON_LEVELS: [FeatureLevel; 2] = [Op::LOANS, FeatureLevel::ONE_STORE];
 
 /// The replicated state of a group's loans.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Loans {
-    /// Whether all groups have had the feature level [`Op::LOANS`]. It never turns false: a group that joins later
-    /// reaches the level within seconds.
+    /// Whether all groups have reached the feature level [`Op::LOANS`]. It never turns false: a
+    /// group that joins later reaches the level within seconds.
     is_enabled: bool,
-    /// The groups that are known to have the level, until all have it.
+    /// The groups that are known to have the level. It is cleared once all groups have it.
     able: BTreeSet<GroupId>,
     #[serde(rename = "home")]
     coordinator: Coordinator,
@@ -112,7 +112,7 @@ impl Loans {
         self.is_enabled
     }
 
-    /// Whether all groups have had the feature level [`FeatureLevel::ONE_STORE`].
+    /// Whether all groups have reached the feature level [`FeatureLevel::ONE_STORE`].
     pub(crate) fn is_one_store(&self) -> bool {
         self.sharing.is_enabled
     }
@@ -137,7 +137,8 @@ impl Loans {
         ]
     }
 
-    /// Enables each feature once all groups are known to have its level, and asks those that are not.
+    /// Enables each feature once all groups are known to have its level. Sends `Hello` to the
+    /// groups whose level is unknown.
     pub(crate) fn greet(&mut self, store: &Store, table: &Table, outputs: &mut Outputs) {
         for level in COMMON_LEVELS {
             let hellos = self.hellos(level, store, table);
@@ -152,7 +153,8 @@ impl Loans {
         }
     }
 
-    /// Whether all groups have had a level, and which ones are known to have it until then.
+    /// For a level: whether all groups have reached it, and which groups are known to have it so
+    /// far.
     fn support_mut(&mut self, level: FeatureLevel) -> (&mut bool, &mut BTreeSet<GroupId>) {
         match level == Op::LOANS {
             true => (&mut self.is_enabled, &mut self.able),
@@ -186,12 +188,13 @@ impl Loans {
         self.coordinator.may_split()
     }
 
-    /// Follows a split of every shard into `parts`. `table` has the new shards.
+    /// Updates the loans after every shard was split into `parts`. `table` has the new shards.
     pub(crate) fn split(&mut self, parts: u16, table: &Table, scopes: &mut Scopes<Reply>) {
         self.coordinator.split(parts, table, scopes);
     }
 
-    /// The groups that loans still concern. `own` is among them while it has lent or deferred anything.
+    /// The groups that are involved in open loans. Includes `own` while this group has lent keys or
+    /// deferred operations.
     pub(crate) fn partners(&self, own: GroupId) -> BTreeSet<GroupId> {
         let is_busy = self.coordinator.len() + self.coordinator.loans() + self.lender.len() > 0;
         self.coordinator.partners().chain(is_busy.then_some(own)).collect()
@@ -202,7 +205,8 @@ impl Loans {
         self.lender.locks().holds(key, None)
     }
 
-    /// Whether the group serves all keys that an operation names, and has lent none of them. It serves the first.
+    /// Whether the group serves all keys that an operation names, and has lent none of them. The
+    /// caller has checked that the group serves the first key.
     pub(crate) fn reaches(&self, op: &Op, table: &Table) -> bool {
         let locks = self.lender.locks();
         let is_blind = locks.is_empty() || op.is_read() && is_planted(Bug::LentKeyRead);
@@ -220,7 +224,8 @@ impl Loans {
             }
     }
 
-    /// The span of an operation. After a split, a clerk's read of one shard covers several. It must not lock the store.
+    /// The span of an operation. After a split, a clerk's read of one old shard covers several new
+    /// ones, and must still not lock the whole store.
     fn span(&self, op: &Op, table: &Table) -> Span {
         let is_local_read = || {
             let slots = || op.hash_slots().map(|slot| slot.number());
@@ -241,7 +246,7 @@ impl Loans {
     /// Executes an admitted operation that may access keys which it does not name.
     ///
     /// # Errors
-    /// It has accessed a key that is out of reach, and was undone.
+    /// The operation accessed a key that is lent or in another group, and was undone.
     pub(crate) fn attempt(
         &self,
         op: &Op,
@@ -410,7 +415,8 @@ impl Roles<'_> {
                 coordinator.on_report((group, loan, round), LoanState::Held(grant), turn)
             }
             Step::Elsewhere { loan, round, mut owners } => {
-                // A group that has left the configuration knows its nodes only from its relay.
+                // A group that has left the configuration cannot list its own nodes. Take them from
+                // the sender's address.
                 let own = owners.iter_mut().filter(|(_, owner)| owner.group == group);
                 own.for_each(|(_, owner)| owner.clone_from(from));
                 coordinator.on_elsewhere((group, loan, round), owners, turn)

@@ -21,11 +21,11 @@ pub(super) struct Operation {
     pub(super) caller: Caller,
     pub(super) job: Job,
     pub(super) phase: Phase,
-    /// The operations that start after this one.
+    /// The operations that wait for this one.
     pub(super) successors: Vec<u64>,
-    /// It is given up as soon as that is safe.
+    /// Whether the operation has timed out. It is aborted as soon as that is safe.
     pub(super) is_overdue: bool,
-    /// How often it has found a shard elsewhere, and how often it was executed.
+    /// The number of redirections to other groups. `attempts` counts the executions.
     pub(super) detours: u32,
     pub(super) attempts: u32,
     pub(super) loans: BTreeMap<GroupId, Loan>,
@@ -41,12 +41,12 @@ pub(super) struct Operation {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// It waits for this many earlier operations of its client.
+    /// The operation waits for this many earlier operations of its client.
     Behind(u8),
     Borrowing,
     /// A shard is moving. [`Step::Resume`](super::messages::Step) ends the pause.
     Paused,
-    /// The executor may have committed it, so it cannot be given up.
+    /// The executor may have committed the operation, so it cannot be aborted.
     Executing(Arc<Order>),
 }
 
@@ -65,7 +65,7 @@ pub(super) enum LoanState {
     Requested,
     Queued,
     Held(Grant),
-    /// The lender holds the keys, and is to be asked again which shards it has.
+    /// The lender holds the keys, but must be asked again which shards it has.
     Outdated,
 }
 
@@ -81,7 +81,7 @@ impl Loan {
         self.grant()?.copies.as_ref()
     }
 
-    /// Whether the lender was asked for all that is wanted, or has sent it anyway.
+    /// Whether `wanted` was already requested from the lender, or was received anyway.
     pub(super) fn covers(&self, wanted: &Claim) -> bool {
         let sizes = self.copies().into_iter().flat_map(|copies| copies.sizes());
         let omitted: BTreeSet<&Key> = sizes.filter(|size| size.2).map(|(key, ..)| key).collect();
@@ -157,7 +157,7 @@ impl Operation {
         matches!(self.claim.span, Span::Slots(..))
     }
 
-    /// Follows a split of every shard into `parts`.
+    /// Updates the routes after every shard was split into `parts`.
     pub(super) fn split_routes(&mut self, parts: u16) {
         for (shard, peer) in std::mem::take(&mut self.routes) {
             self.routes
@@ -170,15 +170,17 @@ impl Operation {
         self.routes.values().chain(self.others.values()).map(|peer| peer.group)
     }
 
-    /// Takes a lender's word on where shards are.
+    /// Updates the routes with the shard owners that a lender has reported.
     pub(super) fn redirect(&mut self, owners: Vec<(ShardId, Peer)>, table: &Table) {
         let (coordinator, shards) = (table.group, table.shards());
-        // A lender that has split its shards first names some that this group lacks.
+        // If the lender has split its shards earlier than this group, ignore the unknown shard
+        // numbers.
         self.routes.extend(owners.into_iter().filter(|(shard, _)| shard.0 < shards));
         self.executor = coordinator;
     }
 
-    /// Whether the lenders together serve all shards that the claim spans. Those in transit are missing.
+    /// Whether the lenders together serve all shards that the claim spans. No lender serves a shard
+    /// in transit.
     pub(super) fn has_all_shards(&mut self, table: &Table) -> bool {
         if self.claim.span < Span::Store {
             return true;
@@ -186,7 +188,7 @@ impl Operation {
         self.routes.clear();
         for (loan, grant) in self.loans.values().filter_map(|loan| Some((loan, loan.grant()?))) {
             if grant.splits != table.configuration.splits {
-                // The two groups mean different shards by a number, until both have split.
+                // Shard numbers are not comparable until both groups have split.
                 return false;
             }
             self.routes.extend(grant.shards.iter().map(|shard| (*shard, loan.lender.clone())));

@@ -1,7 +1,8 @@
 //! Carries the loan messages of one replica to the logs of other groups.
 //!
-//! The leader sends each message when its entry is applied. Every replica also polls its state for messages without an
-//! answer, and repeats those that stay. The leader does so first. The relay keeps nothing that it may not lose.
+//! The leader sends each message when its entry is applied. Every replica also polls its state for
+//! unanswered messages, and resends those that remain unanswered. The leader resends first. The
+//! relay has no durable state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,15 +15,15 @@ use quorate_rsm::{Answers, Outcome, Request};
 use super::messages::{Envelope, LoanMessage, Peer, Step, StepId};
 use crate::{Command, Reply};
 
-/// Large messages and operations get one more millisecond for this many bytes.
+/// Timeouts grow by one millisecond per this many bytes of a message or operation.
 const BYTES_PER_MS: usize = 4 * 1024;
-/// A replica that does not lead waits this many retry times longer.
+/// A follower waits this many retry intervals longer than the leader.
 const FOLLOWER_RETRIES: u32 = 3;
-/// The longest pause between repetitions, in retry times.
+/// The maximum backoff between repetitions, in retry intervals.
 const BACKOFF_MAX: u32 = 4;
-/// How long the relay avoids its own node's replica of a silent group.
+/// How long the relay avoids the local replica of a group that did not answer.
 const AWAY: Duration = Duration::from_secs(1);
-/// The most submitted messages that the relay tracks.
+/// The maximum number of submitted messages that the relay tracks.
 const SUBMITTED_MAX: usize = 64 * 1024;
 
 /// The settings of a relay.
@@ -55,12 +56,13 @@ pub(crate) struct Relay {
     is_leader: bool,
     /// Whether the replica has become the leader since the last poll.
     has_taken_over: bool,
-    /// Whether the last poll has found no message, and no entry has made one since.
+    /// Whether the last poll found no message, and no entry has produced one since.
     is_idle: bool,
     unanswered: BTreeMap<(GroupId, StepId), Unanswered>,
-    /// For groups that were silent: the index of the node to ask, and the time of the last change.
+    /// For each group that did not answer: the index of the node to ask, and when that index last
+    /// changed.
     turns: BTreeMap<GroupId, (usize, Duration)>,
-    /// Messages that end a pause. They leave with the next timer.
+    /// Messages that end a pause. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
     /// The session in which the relay submits the messages that it receives.
     client_id: u64,
@@ -162,7 +164,8 @@ impl Relay {
                 state = Unanswered { since: now, repeats: state.repeats.saturating_add(1) };
                 due.push(Envelope { is_repeated: true, ..envelope });
             } else if has_taken_over && !envelope.message.is_abort() {
-                // Nobody has sent the messages of entries that were applied between two leaders.
+                // Entries that were applied while the group had no leader still have unsent
+                // messages.
                 state.since = now;
                 due.push(envelope);
             }
@@ -193,7 +196,7 @@ impl Relay {
         Request { client_id: self.client_id, serial, acked_below: serial, after: 0, command }
     }
 
-    /// Chooses a node for each message. A repetition turns to the group's next node.
+    /// Chooses a node for each message. A repetition goes to the group's next node.
     fn route(&mut self, envelopes: Vec<Envelope>, now: Duration) -> Deliveries {
         let (me, mut turned, mut deliveries) = (self.config.me, BTreeSet::new(), Deliveries::new());
         for Envelope { to: Peer { group, nodes }, message, is_repeated, .. } in envelopes {

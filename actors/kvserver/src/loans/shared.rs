@@ -1,8 +1,9 @@
 //! The state that belongs to the whole store: users, functions and settings.
 //!
-//! Each group has a copy. A change borrows the whole store, so one group executes it, once. The other groups get the
-//! resulting state with its version when their keys return. No shard is in transit meanwhile, and a shard brings the state
-//! to its new group (LOANS-6).
+//! Each group has a copy. A change locks the whole store, so that one group executes it exactly
+//! once. The other groups receive the resulting state and its version when their keys are returned.
+//! No shard is in transit meanwhile, and a moving shard carries the state to its new group
+//! (LOANS-6).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +13,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{FunctionLibraries, HASH_SLOT_COUNT, MemoryLimit, Op, Reply, Store, users::Users};
 
-/// The number under which the shared state is locked. It follows the last hash slot.
+/// The pseudo hash slot that locks the shared state. It comes after the last real slot.
 pub(super) const SHARED_SLOT: u16 = HASH_SLOT_COUNT;
 
 /// The shared state at one version.
@@ -41,7 +42,7 @@ impl SharedState {
 struct Broadcast {
     /// The SHA-256 digest of its arguments.
     digest: [u8; 32],
-    /// The version that it has left.
+    /// The version of the shared state after the change.
     version: u64,
     /// The nodes that have sent it.
     senders: BTreeSet<u16>,
@@ -51,9 +52,10 @@ struct Broadcast {
 /// What a group knows about its copy of the shared state. It keeps its default below feature level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sharing {
-    /// Whether all groups have had the level. Until then each shard executes a change.
+    /// Whether all groups have reached the level. Until then, each shard executes a change
+    /// separately.
     pub(super) is_enabled: bool,
-    /// The groups that are known to have the level, until all have it.
+    /// The groups that are known to have the level. It is cleared once all groups have it.
     pub(super) able: BTreeSet<GroupId>,
     version: u64,
     broadcast: Option<Broadcast>,
@@ -84,8 +86,8 @@ impl Sharing {
         }
     }
 
-    /// Takes the state that comes with a shard. Changes below feature level 5 raise no version, and reach only the groups
-    /// that serve a shard.
+    /// Stores the state that arrives with a shard. Below feature level 5, a change does not raise
+    /// the version, and reaches only the groups that serve a shard.
     pub(crate) fn receive(&mut self, state: &SharedState, serves_any: bool, store: &mut Store) {
         match state.version == self.version && !serves_any {
             true => state.write_to(store),
@@ -93,12 +95,14 @@ impl Sharing {
         }
     }
 
-    /// Lets the next shard bring any version. Versions start anew after all groups have left a store.
+    /// Resets the version, so that the next shard's state is accepted. Versions restart after all
+    /// groups have left a store.
     pub(crate) fn forget_version(&mut self) {
         (self.version, self.broadcast) = (0, None);
     }
 
-    /// Returns the state for the other groups, after an operation has run on `before`. `None` if they have it already.
+    /// Returns the state to send to the other groups after an operation has run on `before`, or
+    /// `None` if they already have it.
     pub(super) fn changed(&self, before: &SharedState, store: &Store) -> Option<SharedState> {
         let after = self.state(store);
         // Copies without a version may differ.
@@ -106,7 +110,8 @@ impl Sharing {
             .then(|| SharedState { version: self.version + 1, ..after })
     }
 
-    /// Returns the reply to the last change, if a further leader repeats it.
+    /// Returns the reply to the last change, if `op` is the same change arriving through another
+    /// leader.
     pub(super) fn repeat(&mut self, op: &Op) -> Option<Reply> {
         let (digest, sender) = broadcast_of(op)?;
         let last = self.broadcast.as_mut()?;

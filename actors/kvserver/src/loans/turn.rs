@@ -1,4 +1,4 @@
-//! What the coordinator and the lender work on while one log entry is applied.
+//! The context that the coordinator and the lender share while one log entry is applied.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use super::{
 };
 use crate::{Reply, Store, shards::Table};
 
-/// The results of applying entries. They are no part of the replicated state.
+/// The outputs of applying entries. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outputs {
-    /// Messages for the relay. `Some` also wakes it when there is none to send now.
+    /// Messages for the relay. An empty `Some` only wakes the relay.
     pub(crate) outbox: Option<Vec<Envelope>>,
     /// The deferred requests that have their replies now.
     pub(crate) completed: Vec<(Caller, Reply)>,
@@ -37,7 +37,7 @@ impl Turn<'_> {
         self.answer(to, step, false);
     }
 
-    /// Sends an answer. `is_repeated` says that its request has come before.
+    /// Sends an answer. `is_repeated` is true if the request was a repetition.
     pub(super) fn answer(&mut self, to: &Peer, step: Step, is_repeated: bool) {
         match to.group == self.table.group {
             true => self.local.push_back(step),

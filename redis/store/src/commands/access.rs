@@ -6,9 +6,9 @@ use crate::{
     store::{Address, Need},
 };
 
-/// These need only to know whether a key exists, or its version.
+/// Commands that need only a key's existence or version.
 const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
-/// These take from the first key that exists, and ignore those after it.
+/// Commands that pop from the first existing key and ignore the remaining keys.
 const POPS: [&str; 8] =
     ["blmpop", "blpop", "brpop", "bzmpop", "bzpopmax", "bzpopmin", "lmpop", "zmpop"];
 
@@ -29,7 +29,7 @@ impl RedisCall {
         self.command().is_some_and(|command| command.keys.first == 0 && command.group == "generic")
     }
 
-    /// Whether the command is on the keyspace, or changes what all groups keep alike.
+    /// Whether the command covers the keyspace, or changes state that all groups share.
     pub fn concerns_all_groups(&self) -> bool {
         let has_no_keys = self.command().is_some_and(|command| command.keys.first == 0);
         has_no_keys && !self.is_read || self.is_about_keyspace()
@@ -62,7 +62,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
     let served = store.served();
     if let Some(access) = store.access_mut() {
         access.moves_deadlines |= matches!(name, "copy" | "rename" | "renamenx");
-        // Only a script's commands name no hash slots.
+        // A call without hash slots comes from a script.
         access.is_about_all |= call.slots.is_empty() && call.is_about_keyspace();
     }
     if name == "swapdb" {
@@ -82,7 +82,8 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
     true
 }
 
-/// Returns false if the key that is found lacks its value. The command would then go on to keys that it does not need.
+/// Records the keys up to the first existing one. Returns false if that key's value was not copied,
+/// because the command would then skip to keys that it does not need.
 fn record_until_found(store: &mut Store, call: &RedisCall) -> bool {
     for key in call.keys() {
         let exists =

@@ -145,7 +145,7 @@ fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     answer(sort.run(&args[1], &|key| reader.entry(key), reader.float())?)
 }
 
-/// Returns the keys that a call would look up, given the values that the store has now.
+/// Returns the keys that a call would look up, given the store's current values.
 pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     let keys = RefCell::new(vec![]);
     let find = |key: &[u8]| {
@@ -153,7 +153,7 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
         store.entry(Address { database: call.database, key })
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
-        // A call that fails has looked up the keys before the error.
+        // The keys that were looked up before an error count too.
         let _ = sort.run(&call.args[1], &find, read_float(true));
     }
     keys.into_inner()

@@ -18,7 +18,7 @@ use crate::{
     store::{Entry, Text},
 };
 
-/// Lua and JavaScript hold the integers below this exactly.
+/// Lua and JavaScript represent integers below this bound exactly.
 const EXACT_BELOW: Version = Version(1 << 53);
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -114,8 +114,8 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
 }
 
-/// Makes new keys start above `floor`, in the key's hash slot and the rest of its shard. Returns the last slot that it has
-/// covered, and their lowest floor before.
+/// Makes the versions of new keys start above `floor`, from the key's hash slot to the end of its
+/// shard. Returns the last slot covered, and the lowest previous floor among the slots.
 fn raise_floor(writer: &mut Writer<'_>, key: &[u8], floor: Version) -> Answer {
     if floor >= EXACT_BELOW {
         return Err(Value::error("ERR a floor is a number below 2^53"));

@@ -1,8 +1,9 @@
-//! Executes an operation on trial, on the group's own keys and on copies of borrowed ones.
+//! Executes an operation speculatively, on the group's own keys and on copies of borrowed keys.
 //!
-//! The copies take the place of their hash slots while the operation runs. The store records each
-//! key that a command accesses. If one was out of reach, the caller undoes the attempt, borrows that
-//! key, and tries again. The operation runs on regardless, so one attempt finds many such keys.
+//! The copies replace their hash slots while the operation runs. The store records each key that a
+//! command accesses. If a key was neither local nor borrowed, the caller undoes the attempt,
+//! borrows the key, and retries. A missing key does not stop the operation, so one attempt finds
+//! many of them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,13 +17,13 @@ use crate::{Database, HashSlot, Key};
 /// The keys that an attempt has accessed.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
-    /// Each has [`Need::Version`] or [`Need::Whole`]. Keys in [`Store::served`] are left out.
+    /// The need of each key: [`Need::Version`] or [`Need::Whole`]. Omits keys in [`Store::served`].
     pub keys: BTreeMap<Key, Need>,
-    /// A script has used a command on all keys.
+    /// Whether a script ran a keyspace-wide command.
     pub is_about_all: bool,
-    /// A command may have moved a deadline to another key.
+    /// Whether a command may have moved a deadline to another key.
     pub moves_deadlines: bool,
-    /// The keys that have copies, and those of them whose values were omitted.
+    /// The keys that have copies, and the subset whose values were omitted.
     borrowed: BTreeSet<Key>,
     omitted: BTreeSet<Key>,
     borrowed_slots: BTreeSet<usize>,
@@ -43,25 +44,25 @@ impl Access {
 /// The result of an attempt.
 #[non_exhaustive]
 pub struct Attempt<R> {
-    /// What the operation has returned.
+    /// The operation's reply.
     pub reply: R,
-    /// The keys that it has accessed.
+    /// The keys that the operation accessed.
     pub access: Access,
     /// The changes to borrowed keys, or `None` if they exceed `bytes_max`.
     pub changes: Option<Copies>,
 }
 
-/// A hash slot that holds copies for now.
+/// A hash slot whose content is temporarily replaced by copies.
 struct Swapped {
     at: usize,
     /// The copies before the attempt.
     before: Option<Arc<Slot>>,
-    /// The group's own content: the remains or the beginnings of a moving shard.
+    /// The group's own content of the slot: a part of an outgoing or incoming shard.
     own: Option<Arc<Slot>>,
     was_suspended: bool,
 }
 
-/// What an attempt borrows.
+/// The data that an attempt borrows.
 #[derive(Default)]
 pub struct Borrowed<'a> {
     /// The copies that take the place of their hash slots.
@@ -73,7 +74,8 @@ pub struct Borrowed<'a> {
 }
 
 impl<'a> Borrowed<'a> {
-    /// Borrows copies, which hold all keys of the `listed` hash slots. The changes may have `bytes_max` bytes.
+    /// Borrows copies, which include all keys of the `listed` hash slots. `bytes_max` bounds the
+    /// size of the changes.
     pub fn new(
         copies: &'a [Arc<Copies>],
         listed: Vec<RangeInclusive<u16>>,
@@ -194,7 +196,8 @@ impl Store {
             if after.lost > before.lost {
                 let slot = *at as u16;
                 changes.lost.insert(slot, after.lost);
-                // Only a lender that has sent deletions is known to read them.
+                // Return deletions only to a lender that sent some. Other lenders may be too old to
+                // decode them.
                 if borrowed.copies.iter().any(|copies| copies.deleted.contains_key(&slot)) {
                     changes.deleted.insert(slot, after.deleted.without(&before.deleted));
                 }
@@ -202,7 +205,8 @@ impl Store {
             let removed = before.iter().filter(|entry| after.get(entry.address()).is_none());
             changes.entries.extend(removed.map(|entry| EntryCopy::absent(entry.address())));
             for entry in after.iter() {
-                // `before` shares the entries, so a command has replaced each one that it changed.
+                // Unchanged entries are shared with `before`, so comparing pointers finds the
+                // changed ones.
                 if !before.get(entry.address()).is_some_and(|former| former.is(entry)) {
                     bytes += entry.weight();
                     if bytes > borrowed.bytes_max {

@@ -13,21 +13,21 @@ use super::{
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
-/// The largest value that is copied before a command has asked for it.
+/// The maximum size of a value that is copied eagerly, before a command needs it.
 pub(crate) const SMALL_BYTES_MAX: u64 = 16 * 1024;
 /// The encoded size of an entry without its key and value.
 const HEADER_BYTES: usize = 40;
 
-/// How much of a key's entry is wanted. Each variant includes those before it.
+/// How much of a key's entry to copy. Each variant includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Need {
-    /// Its type, version and deadline.
+    /// The type, version and deadline.
     Version,
-    /// Also its value, if that is small.
+    /// Also the value, if it is small.
     Small,
-    /// Also its value, if that is a string.
+    /// Also the value, if it is a string.
     String,
-    /// Also its value, whatever the size.
+    /// Also the value, of any size.
     Whole,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct EntryCopy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum ValueCopy {
     Absent,
-    /// The value has stayed with its group. The form is that of a collection, or 0 for a string.
+    /// The value was not copied. The form is the collection's form, or 0 for a string.
     Omitted {
         form: u8,
         bytes: u64,
@@ -153,13 +153,13 @@ impl Copies {
         self.entries.iter().map(condition).collect()
     }
 
-    /// Whether a group needs feature level 5 to read them.
+    /// Whether the copies include deletions, which only groups at feature level 5 can read.
     pub fn has_deletions(&self) -> bool {
         !self.deleted.is_empty()
     }
 
-    /// Whether no key has changed between two copies of the same keys. Versions are never reused.
-    /// A key that was created and deleted in between has raised the deleted version of its slot.
+    /// Whether no key has changed between two copies of the same keys. Versions are never reused,
+    /// and creating and deleting a key in between raises its slot's deleted version.
     pub fn has_versions_of(&self, other: &Copies) -> bool {
         let is_same = |(one, another): (&EntryCopy, &EntryCopy)| {
             let slot = || HashSlot::of(&one.key).number();
@@ -178,7 +178,7 @@ impl Copies {
         })
     }
 
-    /// Divides the copies by what `owner` returns for their hash slots.
+    /// Splits the copies by the `owner` of their hash slots.
     pub fn split<K: Ord>(&self, owner: impl Fn(u16) -> K) -> BTreeMap<K, Copies> {
         let mut parts: BTreeMap<K, Copies> = BTreeMap::new();
         for copy in &self.entries {
@@ -252,7 +252,7 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Returns the copies, unless they exceed one message even without the omitted values.
+    /// Returns the copies, or `None` if they exceed one message even with values omitted.
     pub fn finish(self) -> Option<Copies> {
         (self.copies.weight() <= OPERATION_BYTES_MAX).then_some(self.copies)
     }
@@ -297,9 +297,11 @@ impl Store {
     /// Stores the changes that another group has made to lent keys. Their deadlines are relative to
     /// log time `since`.
     pub fn take_back(&mut self, changes: &Copies, since: u64, serves: impl Fn(u16) -> bool) {
-        // The executing group has reported the named events. These only invalidate client caches.
+        // The executing group already published the keyspace events. These unnamed events only
+        // invalidate client caches.
         self.name_changes("", "");
-        // A key that was created and deleted has raised `lost`. The others are removed below.
+        // A key that was created and then deleted shows only in `lost`. The loop below removes the
+        // other deleted keys.
         for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {
             self.merge_deletions(HashSlot::numbered(*slot), *lost, changes.deleted.get(slot));
         }

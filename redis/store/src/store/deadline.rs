@@ -34,12 +34,12 @@ impl Now {
 pub struct Deadline(pub(crate) u64);
 
 impl Deadline {
-    /// Reads a deadline as files hold it.
+    /// Decodes a deadline from its file format.
     pub fn from_bits(bits: u64) -> Deadline {
         Deadline(bits)
     }
 
-    /// The deadline as files hold it.
+    /// Encodes the deadline in its file format.
     pub fn to_bits(self) -> u64 {
         self.0
     }

@@ -1,8 +1,9 @@
-//! The recently deleted keys, by which WATCH notices a key that was created and deleted.
+//! Tracks recently deleted keys, so that WATCH notices a key that was created and deleted again.
 //!
-//! A new key starts above the highest deleted version of its hash slot. WATCH reads that version. If the key is later
-//! deleted at a higher one, it has existed in between. Each slot remembers its last deletions, so that those of other keys
-//! abort nothing. A forgotten deletion counts as one of every key in the slot.
+//! A new key's version starts above the highest deleted version of its hash slot. WATCH reads that
+//! version. If the key is later deleted at a higher version, it has existed in between. Each slot
+//! remembers its latest deletions, so deleting another key does not abort the transaction. A
+//! forgotten deletion counts as a deletion of every key in the slot.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -17,7 +18,7 @@ use crate::{Database, HashSlot, Version, Watched};
 
 /// The most deletions that one hash slot remembers. A script copies them, and EXEC searches them.
 const SLOT_DELETIONS_MAX: usize = 1024;
-/// Above this many deletions in a group, each hash slot forgets the older half of its own.
+/// When a group exceeds this many deletions, each hash slot forgets its older half.
 const GROUP_DELETIONS_MAX: u64 = 64 * 1024;
 /// The encoded size of a deletion in a message, at most.
 const DELETION_BYTES: usize = 16;
@@ -117,7 +118,8 @@ impl Store {
         self.change(slot.index(), |slot| slot.remember(deletion));
     }
 
-    /// Adds what another group knows of a hash slot: its highest deleted version, and perhaps the deleted keys.
+    /// Merges another group's record of a hash slot: its highest deleted version and, if given, its
+    /// deleted keys.
     pub fn merge_deletions(
         &mut self,
         slot: HashSlot,

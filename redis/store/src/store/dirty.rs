@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use super::{Earliest, Entry, Store, hash};
 use crate::{HASH_SLOT_COUNT, HashSlot};
 
-/// A hash slot records at most this many hashes more than it has keys. Then all of it is dirty.
+/// If a hash slot's dirty hashes outnumber its keys by more than this, the whole slot becomes
+/// dirty.
 const SURPLUS_HASHES_MAX: u64 = 1024;
 
 /// The changed keys of one hash slot.
@@ -22,7 +23,7 @@ const SURPLUS_HASHES_MAX: u64 = 1024;
 pub enum DirtySlot {
     /// The keys with these hashes, in any database. Checkpoints share the set.
     Hashes(Arc<BTreeSet<u32>>),
-    /// Any key.
+    /// All keys count as changed.
     All,
 }
 
@@ -30,14 +31,14 @@ pub enum DirtySlot {
 pub type Dirty = BTreeMap<u16, DirtySlot>;
 
 impl Store {
-    /// Starts an empty record for these hash slots.
+    /// Starts tracking changes in these hash slots.
     pub fn record_dirty(&mut self, slots: RangeInclusive<u16>) {
         self.dirty.resize(usize::from(HASH_SLOT_COUNT), None);
         let clean = DirtySlot::Hashes(Arc::default());
         slots.for_each(|slot| self.dirty[usize::from(slot)] = Some(clean.clone()));
     }
 
-    /// Ends the record for these hash slots.
+    /// Stops tracking changes in these hash slots.
     pub fn forget_dirty(&mut self, slots: RangeInclusive<u16>) {
         let slots = usize::from(*slots.start())..=usize::from(*slots.end());
         self.dirty.get_mut(slots).into_iter().for_each(|slots| slots.fill(None));
@@ -46,7 +47,7 @@ impl Store {
         }
     }
 
-    /// Returns the record of these hash slots. Copies one pointer for each.
+    /// Returns the dirty keys of these hash slots. Copies one pointer per slot.
     pub fn dirty(&self, slots: RangeInclusive<u16>) -> Dirty {
         let of = |slot: u16| match self.dirty.get(usize::from(slot))?.as_ref()? {
             DirtySlot::Hashes(hashes) if hashes.is_empty() => None,
@@ -55,7 +56,7 @@ impl Store {
         slots.filter_map(of).collect()
     }
 
-    /// Continues the record of a checkpoint, in the hash slots that have one.
+    /// Restores the dirty keys from a checkpoint, in the hash slots that are tracked.
     pub fn restore_dirty(&mut self, dirty: Dirty) {
         for (slot, dirty) in dirty {
             if let Some(Some(record)) = self.dirty.get_mut(usize::from(slot)) {
@@ -64,7 +65,7 @@ impl Store {
         }
     }
 
-    /// Whether the keys of a place may have changed since the record began.
+    /// Whether a key with this slot and hash may have changed since tracking began.
     pub fn is_dirty(&self, (slot, hash): (u16, u32)) -> bool {
         match self.dirty.get(usize::from(slot)) {
             Some(Some(DirtySlot::All)) => true,
@@ -85,21 +86,21 @@ impl Store {
         }
     }
 
-    /// Records that any key of hash slot `at` changes.
+    /// Marks all keys of hash slot `at` as changed.
     pub(super) fn mark_slot(&mut self, at: usize) {
         if let Some(Some(dirty)) = self.dirty.get_mut(at) {
             *dirty = DirtySlot::All;
         }
     }
 
-    /// The entries of one place.
+    /// The entries with this hash slot and key hash.
     pub fn entries_at(&self, place: (u16, u32)) -> impl Iterator<Item = &Entry> {
         let entries = self.entries_from(place.0..=place.0, place).map(|(_, entry)| entry);
         entries.take_while(move |entry| hash(entry.key()) == place.1)
     }
 
-    /// Removes the entries of one place from the copy of a shard. No client has seen them here, so
-    /// there is no event.
+    /// Removes the entries with this slot and hash from an incoming shard. Emits no event, because
+    /// no client has seen them here.
     pub fn remove_copied(&mut self, place: (u16, u32)) {
         let entries: Vec<Entry> = self.entries_at(place).cloned().collect();
         for entry in entries {

@@ -21,7 +21,8 @@ impl Store {
     }
 
     /// Like [`Store::now_of`], for the times in a reply. A new group has keys before any write has
-    /// set its calendar, so the request's clock stands in. Older replicas do not do that in the log.
+    /// set its calendar, so this falls back to the request's clock. Logged reads do so only from
+    /// feature level 5, because older replicas do not.
     pub(crate) fn now_for_reply(&self, read: &RedisCall, time_ms: u64, is_logged: bool) -> Now {
         let may_stand_in = !is_logged || self.level >= quorate_protocol::FeatureLevel::ONE_STORE;
         match self.unix == super::Unix::default() && may_stand_in {

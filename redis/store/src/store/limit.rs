@@ -4,8 +4,8 @@
 //! only one replica, usually the leader, serves each read. So the leader chooses the keys to evict,
 //! and a log entry removes them.
 //!
-//! The limit bounds a node, which may have several groups. The log tells a group how much the others
-//! hold ([`Neighbours`]), and it may use the rest.
+//! The limit applies to a node, which may host several groups. Log entries tell a group how much
+//! memory the other groups use ([`Neighbours`]), and the group may use the rest.
 
 use std::{
     collections::BTreeSet,
@@ -112,18 +112,18 @@ impl MemoryLimit {
     }
 }
 
-/// The memory that other groups use beside a group, on the fullest of its nodes.
+/// The memory that other groups use on the fullest of this group's nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Neighbours {
-    /// Their bytes, with the room that is reserved for moves.
+    /// The bytes of the other groups, including the room reserved for moves.
     pub bytes: u64,
     /// The bytes of those groups that cannot evict a key.
     pub pinned: u64,
 }
 
 impl Neighbours {
-    /// Creates it from its fields.
+    /// Creates the value from its fields.
     pub fn new(bytes: u64, pinned: u64) -> Neighbours {
         Neighbours { bytes, pinned }
     }
@@ -133,14 +133,15 @@ impl Neighbours {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Share {
-    /// One of this many equal parts, until the placement reports the neighbours.
+    /// The limit is split into this many equal parts, until the placement actor reports the
+    /// neighbours.
     OneOf(u64),
-    /// What the neighbours leave.
+    /// The memory that the neighbours do not use.
     Rest {
         /// The memory that the other groups of its nodes use.
         neighbours: Neighbours,
-        /// The bytes that this group has yet to evict for its nodes. Only the leader's choice of keys depends on it, so
-        /// checkpoints omit it.
+        /// The bytes that this group must still evict to bring its nodes below the limit.
+        /// Checkpoints omit it, because it affects only the leader's choice of keys.
         owed: u64,
     },
 }
@@ -206,7 +207,8 @@ impl Store {
         self.share = share;
     }
 
-    /// Takes the memory that the neighbours use. Above the limit, each group evicts in proportion to its size.
+    /// Records the memory that the neighbours use. Above the limit, each group evicts in proportion
+    /// to its size.
     pub fn share_with(&mut self, neighbours: Neighbours) {
         let own = self.limited_bytes();
         let over = own.saturating_add(neighbours.bytes).saturating_sub(self.limit.bytes);
@@ -234,7 +236,7 @@ impl Store {
         self.totals.bytes + self.totals.keys * ENTRY_BYTES
     }
 
-    /// Bytes beyond the limit, beside this many bytes of other groups.
+    /// The bytes by which the limit is exceeded if other groups use `beside` bytes.
     fn bytes_over(&self, beside: u64) -> u64 {
         let limit = match self.share {
             _ if self.limit.bytes == 0 => return 0,

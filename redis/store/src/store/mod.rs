@@ -81,7 +81,7 @@ use crate::{
 /// MiB, to fit one message. This rejects a short request that names a large key many times.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024 - 64 * 1024;
 
-/// How much of an entry is prefetched. The processor follows a longer read by itself.
+/// How much of an entry is prefetched. The hardware prefetcher handles the rest.
 const PREFETCH_BYTES: usize = 512;
 /// The size of a line in the processor's cache.
 const LINE_BYTES: usize = 64;
@@ -110,7 +110,7 @@ pub struct Store {
     totals: Totals,
     /// The earliest deadline of each slot that has one.
     due: DeadlineTree,
-    /// The slots whose deadlines are left out of it, because they hold a moving shard or borrowed keys.
+    /// The slots that are left out of `due`, because they hold a moving shard or borrowed keys.
     suspended: Vec<bool>,
     /// The keys that have changed in the hash slots that are being copied. Empty if none is.
     dirty: Vec<Option<DirtySlot>>,
@@ -125,10 +125,10 @@ pub struct Store {
     level: FeatureLevel,
     /// The hash slots that the current operation may access.
     served: RangeInclusive<u16>,
-    /// What the running attempt has accessed beyond them.
+    /// The keys outside `served` that the running attempt has accessed.
     access: Option<Access>,
     undo: Vec<Undo>,
-    /// The largest value that a lender copies before a command has asked for it.
+    /// The maximum size of a value that a lender copies eagerly, before a command needs it.
     small_bytes_max: u64,
     /// The memory limit and eviction policy.
     limit: MemoryLimit,
@@ -227,7 +227,7 @@ impl Store {
         self.served = slots;
     }
 
-    /// Lets the next operation access no hash slot, whatever the one before it has served.
+    /// Clears the hash slots that the next operation may access.
     #[expect(clippy::reversed_empty_ranges, reason = "it is empty")]
     pub fn serve_nothing(&mut self) {
         self.serve(1..=0);
@@ -282,7 +282,7 @@ impl Store {
         self.limit
     }
 
-    /// The memory limit and the eviction policy, for a change.
+    /// The memory limit and the eviction policy, mutably.
     pub fn limit_mut(&mut self) -> &mut MemoryLimit {
         &mut self.limit
     }

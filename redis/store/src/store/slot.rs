@@ -21,7 +21,8 @@ use super::{
 use crate::{Database, Version};
 
 const LEAF_MAX: usize = 64;
-/// A flush remembers the deleted keys of a slot with at most this many. Reading all keys would be slow.
+/// A flush records individual deletions only for slots with at most this many keys. Reading all
+/// keys would be slow.
 const FLUSHED_KEYS_MAX: u64 = 16;
 
 const NEVER: Earliest = Earliest::NEVER;
@@ -359,13 +360,13 @@ impl Slot {
         black_box(lengths as u64 ^ slot.held.keys ^ slot.held.kinds[0] ^ slot.highest.0);
     }
 
-    /// The rows among which a key with this hash probably is.
+    /// The rows that probably contain a key with this hash.
     fn rows_near(&self, hash: u32) -> &[Row] {
         let leaf = self.leaf(self.rest.partition_point(|next| next.first <= hash));
         leaf.map_or(&[], |leaf| &leaf.rows)
     }
 
-    /// Loads the rows that a search for this hash reads into the processor's cache.
+    /// Prefetches the rows that a search for this hash reads.
     pub(super) fn touch_rows(&self, hash: u32) {
         let lines = self.rows_near(hash).iter().step_by(LINE_BYTES / size_of::<Row>());
         black_box(lines.fold(0, |all, row| all ^ row.hash));
@@ -557,7 +558,7 @@ impl Slot {
         taken
     }
 
-    /// Its counts.
+    /// The slot's totals.
     pub fn totals(&self) -> Totals {
         let (lost, deletions) =
             (u64::from(self.lost > Version(0)), self.deleted.recent.len() as u64);

@@ -1,10 +1,10 @@
-//! Rolls back a script that exceeds its limits, or an attempt that has lacked a key.
+//! Rolls back a script that exceeds its limits, or an attempt that missed a key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Slot, Store};
 
-/// The state to go back to. Scripts run within attempts, so these form a stack.
+/// The state to roll back to. Scripts run within attempts, so these records form a stack.
 #[derive(Clone, Debug)]
 pub(super) struct Undo {
     /// The original contents of the hash slots that have changed.

@@ -1,4 +1,5 @@
-//! Runs of a store that grows: it begins unsharded, servers join and leave, and the placement must come to rest.
+//! Simulates a growing store: it begins unsharded, servers join and leave, and the placement must
+//! settle.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -19,10 +20,10 @@ use crate::{
     world::{World, ask},
 };
 
-/// Maximum time until the placement rests after the last fault and the last change.
+/// Maximum time for the placement to settle after the last fault and the last change.
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 
-/// An operator's change of a store that grows. It may have no effect, which is not a failure.
+/// An operator's change to a growing store. It may have no effect, which is not a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Resize {
@@ -36,9 +37,9 @@ pub enum Resize {
     Replicas(u8),
     /// Sets the seconds after which a silent server is lost.
     LostAfter(u32),
-    /// No further move begins.
+    /// Stops starting new moves.
     Pause,
-    /// Moves begin again.
+    /// Starts moves again.
     Resume,
 }
 
@@ -70,7 +71,7 @@ impl Resize {
         }
     }
 
-    /// Makes the change. The first one divides the store. `wipe` gives a server an empty disk.
+    /// Makes the change. The first change shards the store. `wipe` gives a server an empty disk.
     pub(super) async fn make(self, world: &World, admin: &Client, wipe: impl Fn(NodeId)) {
         divide(world).await;
         let setting = match self {
@@ -100,10 +101,11 @@ impl Resize {
     }
 }
 
-/// Makes changes to a store that grows, and waits until its placement rests. The added servers must run, with empty disks.
+/// Makes changes to a growing store, and waits until its placement settles. The added servers must
+/// be running, with empty disks.
 ///
 /// # Errors
-/// The placement does not come to rest, or is uneven.
+/// The placement does not settle, or is uneven.
 pub async fn resize(world: &World, changes: &[Resize]) -> Result<(), Violation> {
     let admin = Client::new(world, vec![]);
     for change in changes {
@@ -125,7 +127,7 @@ pub(super) async fn guard_voters(world: World) {
     }
 }
 
-/// The members of the shardmaster's group, as they are chosen.
+/// The chosen members of the shardmaster's group.
 fn cluster(world: &World) -> Configuration {
     world.trace.members().remove(&MASTERS).unwrap_or_default()
 }
@@ -175,7 +177,7 @@ async fn add(world: &World, node: NodeId, wipe: impl Fn(NodeId)) {
         }
         wipe(node);
     }
-    // It may join and be removed again between two looks.
+    // The server may join and be removed again between two polls.
     while !cluster(world).awaits(node) && cluster(world).last_generation(node) == generation {
         request(world, MASTERS, &cluster(world).locate(node, Address::default()));
         tokio::time::sleep(LOOK).await;
@@ -187,8 +189,8 @@ async fn progress(world: &World, node: NodeId) -> Option<Progress> {
     timeout(LOOK, ask(|reply| placement.inspect(Placer::progress, reply))).await.ok()??
 }
 
-/// Waits until every member reports that the placement rests. Checks that the replicas are as it says, and evenly
-/// spread. Returns the servers of each group.
+/// Waits until every member reports a settled placement. Checks that the replicas match the report
+/// and are evenly spread. Returns the servers of each group.
 pub(super) async fn settle(
     world: &World,
     admin: &Client,

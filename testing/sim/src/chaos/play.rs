@@ -263,7 +263,7 @@ impl Player {
         let mut placed: Groups =
             world.groups().into_iter().map(|id| (id, world.members(id))).collect();
         if schedule.growth.is_some() {
-            // The later servers are no founders.
+            // The remaining servers are not founders.
             world.servers().into_iter().skip(FOUNDERS as usize).for_each(|node| world.wipe(node));
             world.spawn(growth::guard_voters(world.clone()));
         }

@@ -330,7 +330,7 @@ impl Schedule {
         self.newest = true;
         let end = self.steps.last().map_or(1, |step| step.at_ms.max(1));
         let stretch = GROWTH_MS_MIN.div_ceil(end);
-        // Steps that came within 50 ms stay together, so that operations still meet.
+        // Steps within 50 ms of each other stay together, so that operations still overlap.
         self.steps.iter_mut().for_each(|step| step.at_ms += step.at_ms / 50 * 50 * (stretch - 1));
         for _ in 0..4 + rng.below(12) {
             let (at_ms, resize) =
@@ -340,7 +340,8 @@ impl Schedule {
         self.steps.sort_by_key(|step| step.at_ms);
     }
 
-    /// Replaces half of the operations of clients with sessions. Most come in bursts, so that they meet.
+    /// Turns half of the operations of clients with sessions into transfers. Most come in bursts,
+    /// so that they conflict.
     fn ask_for_transfers(&mut self, rng: &mut Rng) {
         let mut burst_ms = 0;
         for step in &mut self.steps {

@@ -71,7 +71,8 @@ impl Members {
         Members { newest: formation.clone(), given: given.collect(), ended: BTreeMap::new() }
     }
 
-    /// Whether a name belongs to a directory, in any of its stays. `incarnation` is `None` for a founder's directory.
+    /// Whether a member id belongs to a directory, in any of its replica epochs. `incarnation` is
+    /// `None` for a founder's directory.
     fn is_of(&self, node: NodeId, incarnation: Option<Incarnation>) -> bool {
         let directory = incarnation.map_or(node.machine().0.into(), |incarnation| incarnation.0);
         match node.generation() {

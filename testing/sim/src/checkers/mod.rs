@@ -302,7 +302,8 @@ impl Checkers {
             }
             Order::Drop(group, _) => {
                 if let Some(group) = self.groups.get_mut(group) {
-                    // Its majority is gone for good, and a node that has not heard of that may still campaign.
+                    // The group has permanently lost its majority, and a node that does not know
+                    // this may still campaign.
                     (group.is_dissolved, group.elections) = (true, Default::default());
                 }
             }

@@ -215,7 +215,8 @@ impl Checker {
         let alone = |voters: &BTreeSet<NodeId>| {
             holds(node) && self.testimonies.may_decide_alone(node, voters, &term)
         };
-        // A commit lets the leader append the next configuration in the same step. That one does not judge it.
+        // A commit lets the leader append the next configuration in the same step. Check the commit
+        // against the earlier configuration.
         let (configuration, _) = log.configuration_at(former_last.max(commit));
         if !peer.leads() || !has_majority_or(configuration, holds, alone) {
             let text = format!(

@@ -18,7 +18,8 @@ struct Furthest {
     /// The number of shard changes that it has applied.
     changes: u64,
     number: u64,
-    /// The hash slots of the shards that it serves. Groups differ in their number of shards while those split.
+    /// The hash slots of the shards that the group serves. During a split, groups have different
+    /// numbers of shards.
     served: Vec<RangeInclusive<u16>>,
 }
 

@@ -137,7 +137,7 @@ pub(crate) struct Ours {
     connection: Connection,
     node: NodeInfo,
     machine: Machine,
-    /// Takes the place of the machine.
+    /// If set, it executes the operations instead of `machine`.
     sharded: Option<Sharded>,
     begun: Instant,
     at: At,

@@ -100,7 +100,8 @@ fn alone(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
     step.is_limited |= rng.random_range(0..5) == 0;
     match rng.random_range(0..8) {
         0 => {
-            // The user's own change would apply in the middle of its transaction.
+            // A user that changed its own rights would see the change in the middle of its
+            // transaction.
             step.is_limited = false;
             step.way = any(&[&Way::Pipeline, &Way::Transaction], rng).clone();
             step.commands.retain(|command| !may_wait(command));
@@ -193,8 +194,8 @@ fn watching(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
     avoiding(step)
 }
 
-/// A step of the default user, with a single request: Redis serves a blocked client before the next
-/// request of a pipeline, and a node may serve it later.
+/// A step of the default user with a single request. In a longer pipeline, Redis would serve a
+/// blocked client before the next request, while Quorate may serve it later.
 fn atomic(generator: &Generator, database: u8, command: Words, rng: &mut ChaCha8Rng) -> Step {
     let way = match rng.random_range(0..4) {
         _ if may_wait(&command) => Way::Transaction,
@@ -208,7 +209,7 @@ fn atomic(generator: &Generator, database: u8, command: Words, rng: &mut ChaCha8
     avoiding(Step { protocol: 2, database, way, commands: vec![command], ..Step::default() })
 }
 
-/// Draws a blocking command. The other client's last step serves it, if no earlier one has.
+/// Draws a blocking command. The other client's last step unblocks it, unless an earlier step does.
 fn blocking(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
     let keys: Vec<&str> = KEYS.choose_multiple(rng, 2).map(|(key, _)| *key).collect();
     let on_keys = |line: &str| -> Words {
@@ -265,7 +266,7 @@ fn listening(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
     step
 }
 
-/// Whether a client is blocked at the node of this one.
+/// Whether any client is blocked on the node that `client` is connected to.
 fn is_blocked(server: &mut dyn Server, client: usize) -> bool {
     let info = server.ask(client + 2, &bytes(&[split("INFO clients")]), 1).remove(0);
     let (Value::Bulk(info) | Value::Verbatim(info)) = info else { panic!("{info:?}") };
@@ -317,7 +318,7 @@ impl Both<'_> {
         }
         let mut others = step.meanwhile.iter();
         while is_blocked(self.redis, step.client) {
-            // Only a shrunk step serves nobody.
+            // The command stays blocked only if shrinking removed the step that unblocks it.
             let unserved =
                 || Difference { kind: PARTED.into(), ours: "".into(), theirs: "".into() };
             self.play(others.next().ok_or_else(unserved)?)?;

@@ -28,8 +28,8 @@ pub(crate) trait Server {
     /// Forgets all connections.
     fn reset(&mut self);
 
-    /// Sends requests on a connection, and then reads so many replies from it. Connections 0 and 1
-    /// belong to the two clients. Connection `n + 2` goes to the same node as connection `n`.
+    /// Sends requests on a connection, and then reads `replies` replies from it. Connections 0 and
+    /// 1 belong to the two clients. Connection `n + 2` goes to the same node as connection `n`.
     fn ask(&mut self, connection: usize, requests: &[u8], replies: usize) -> Vec<Value>;
 }
 
@@ -348,7 +348,7 @@ impl Both<'_> {
         assert!(!has_failed, "{ours:?} {theirs:?}");
     }
 
-    /// Sends requests as the client of a step, and reads so many replies to them.
+    /// Sends requests as the client of a step, and reads `replies` replies.
     fn send(&mut self, step: &Step, requests: &[Words], replies: usize) -> Replies {
         let (now, before) = (step.place(), self.places[step.client].replace(step.place()));
         let changed = (0..2).filter(|at| before.as_ref().is_none_or(|it| it[*at] != now[*at]));

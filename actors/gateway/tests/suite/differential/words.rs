@@ -29,7 +29,7 @@ pub(crate) const COUNT: &[u8] = b"\0count";
 /// The groups of the commands on collections.
 pub(crate) const COLLECTIONS: [&str; 4] = ["hash", "list", "set", "sorted-set"];
 
-/// The groups of the commands on places and HyperLogLogs.
+/// The command groups for geospatial indexes and HyperLogLogs.
 pub(crate) const PLACES: [&str; 2] = ["geo", "hyperloglog"];
 
 /// The keys of [`word`].

@@ -16,7 +16,7 @@ use crate::chaos::{copies::Image, fault::Fault, groups};
 
 /// How often servers tell each other their commits, in runs with copies.
 const HANDSHAKE_MS: u64 = 300;
-/// How often a run looks whether the store has recovered from a lost disk.
+/// How often a run checks whether the store has recovered from a lost disk.
 const RECOVERY_LOOK_MS: u64 = 100;
 
 impl Player {
