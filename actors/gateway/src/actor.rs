@@ -1,6 +1,6 @@
 //! The gateway actor, which connects client sockets to the clerk.
 //!
-//! The parts in `actor/` own their state and return what is to be done. This file coordinates them.
+//! The modules in `actor/` own their state and return effects. This file coordinates them.
 
 mod blocked;
 mod caches;

@@ -27,7 +27,7 @@ fn hexadecimal(text: &str) -> Option<f64> {
     }
     let digits = whole.chars().chain(part.chars());
     let number = digits.map(|digit| digit.to_digit(16)).try_fold(0.0, |number, digit| {
-        // Exact for as long as the digits fit.
+        // The result is exact while the digits fit into an `f64`.
         Some(number * 16.0 + f64::from(digit?))
     })?;
     let exponent: i32 = exponent.parse().ok()?;

@@ -13,7 +13,7 @@ use crate::{
 /// A Redis command and its client context.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RedisCall {
-    /// Its name and its arguments.
+    /// The command's name and its arguments.
     pub args: Vec<Bytes>,
     /// Whether the call is read-only.
     pub is_read: bool,
@@ -44,7 +44,7 @@ impl Row {
         Row(args.first().and_then(|name| commands::find(name)))
     }
 
-    /// The row, or that of the subcommand which the arguments name.
+    /// Returns this row, or the subcommand's row if the arguments name one.
     pub fn command(self, args: &[Bytes]) -> Option<&'static StoreCommand> {
         self.0.map(|command| command.part(args))
     }
@@ -110,7 +110,7 @@ impl RedisCall {
         self.command().is_some_and(StoreCommand::may_grow)
     }
 
-    /// Whether it removes whole keys and does nothing else.
+    /// Whether the call only removes whole keys.
     pub fn only_removes(&self) -> bool {
         const REMOVE: [&str; 6] = ["del", "delifeq", "flushall", "flushdb", "getdel", "unlink"];
         self.command().is_some_and(|command| REMOVE.contains(&command.name))

@@ -50,7 +50,7 @@ fn tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// CRC16 in its XMODEM form: polynomial 0x1021, initially 0, nothing reflected.
+/// CRC-16/XMODEM: polynomial 0x1021, initial value 0, no reflection.
 fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, &byte| {
         let [high, _] = crc.to_be_bytes();
@@ -58,7 +58,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     })
 }
 
-/// The remainder that each byte leaves.
+/// The CRC lookup table, indexed by byte.
 const CRC16: [u16; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;

@@ -65,7 +65,7 @@ impl Caches {
     }
 
     pub(super) fn forget(&mut self, id: ConnectionId) {
-        // Its reads are forgotten when their keys change.
+        // The client's tracked reads are dropped later, when their keys change.
         self.clients.remove(&id);
         self.later.remove(&id);
     }

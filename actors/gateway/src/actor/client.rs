@@ -39,7 +39,7 @@ pub(super) struct Client {
     pub(super) tally: crate::Tally,
     /// The time of the last read or write.
     pub(super) active: Instant,
-    /// It has push messages, which are written at the end of the turn.
+    /// Whether the client has push messages, which are written at the end of the turn.
     pub(super) has_pushed: bool,
 }
 

@@ -99,7 +99,7 @@ impl ClientTable {
         }
     }
 
-    /// Notes whether a client has yet to log in, and since when.
+    /// Records whether a client is unauthenticated, and since when.
     pub(super) fn note_login(&mut self, id: ConnectionId, needs_login: bool, now: Instant) {
         if needs_login { self.logins.add(id, now) } else { self.logins.remove(id) }
     }

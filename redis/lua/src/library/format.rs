@@ -203,7 +203,7 @@ pub(super) fn format(machine: &mut Machine<'_>, args: Args) -> Result<Values, St
                 return Err(raised(format!("invalid option '%{shown}' to 'format'")));
             }
         };
-        // Long fractions take longest.
+        // Long fractions are the most expensive to format.
         machine.work(part.len() / 2)?;
         machine.check_memory(made.len() + part.len())?;
         made.extend(part);

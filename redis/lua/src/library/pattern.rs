@@ -36,7 +36,7 @@ impl<'a> Matcher<'a> {
         Matcher { text, pattern, captures: vec![], depth: 0, left: machine.steps_left() }
     }
 
-    /// How many steps it has taken.
+    /// The number of steps that the matcher has taken.
     pub(super) fn steps(&self, machine: &Machine<'_>) -> usize {
         (machine.steps_left() - self.left) as usize
     }

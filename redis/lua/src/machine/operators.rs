@@ -160,7 +160,7 @@ impl Machine<'_> {
         }
     }
 
-    /// The handler that two values have in common; nil if there is none.
+    /// The metamethod that both values share, or nil if there is none.
     fn common(&self, one: &Value, other: &Value, event: Event) -> Value {
         let handler = self.heap.handler(one, event);
         if handler == self.heap.handler(other, event) { handler } else { Value::Nil }

@@ -11,7 +11,7 @@ use crate::{
 pub(crate) enum State {
     Suspended,
     Running,
-    /// It waits for another one that it has resumed.
+    /// The coroutine waits for another one that it has resumed.
     Normal,
     Dead,
 }

@@ -163,7 +163,7 @@ impl StoreCommand {
         CommandTraits { name, flags, group, is_container: false }
     }
 
-    /// Whether it may take more memory.
+    /// Whether the command may use more memory.
     pub(crate) fn may_grow(&self) -> bool {
         self.flags.split(' ').any(|flag| flag == "denyoom")
     }

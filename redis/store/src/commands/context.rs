@@ -241,7 +241,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether clients listen to changes.
+    /// Whether any client listens for changes.
     pub(super) fn notes_changes(&self) -> bool {
         self.store.notes_changes()
     }
@@ -256,7 +256,7 @@ impl Writer<'_> {
         self.store.note(Address { database: self.database, key }, name);
     }
 
-    /// Notes that blocked clients may find something now.
+    /// Signals that blocked clients may find data now.
     pub(super) fn wake_blocked_clients(&mut self) {
         self.store.note_data_ready();
     }

@@ -50,7 +50,7 @@ const MAGIC: &[u8] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 const HEAD_BYTES: usize = 16;
-/// Marks the cardinality as unknown, in its last byte.
+/// The flag in the cardinality's last byte that marks it as unknown.
 const UNKNOWN: u8 = 0x80;
 
 /// Hash bits that select the register. Trailing zeros are counted in the remaining bits.

@@ -379,7 +379,7 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             break reader.slot_behind().map_or(0, |slot| u64::from(slot) << 32);
         };
         let place = u64::from(slot) << 32 | u64::from(crate::store::hash(entry.key()));
-        // Keys of one hash stay together, since a cursor cannot tell them apart.
+        // Keys with the same hash stay in one batch, because a cursor cannot separate them.
         if (seen >= count || bytes > ANSWER_BYTES_MAX / 2) && last != Some(place) {
             break place;
         }

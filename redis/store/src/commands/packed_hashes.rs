@@ -23,7 +23,7 @@ use crate::{
 pub(super) const WRITTEN: u8 = 24;
 const PACKED: u8 = 25;
 pub(super) const READ: [u8; 2] = [WRITTEN, PACKED];
-/// The first type that only Valkey has.
+/// The first type number that is specific to Valkey.
 pub(super) const OF_VALKEY: u8 = 22;
 
 /// Encodes a hash that has field deadlines.

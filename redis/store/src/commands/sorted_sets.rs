@@ -644,7 +644,7 @@ impl RangeQuery {
             return Ok((RangeQuery { places, from_end, with_scores }, set));
         };
         let offset = usize::try_from(offset).unwrap_or(usize::MAX).min(places.len());
-        // A negative number is no limit.
+        // A negative count means no limit.
         let count = usize::try_from(count).unwrap_or(usize::MAX).min(places.len() - offset);
         let places = match from_end {
             false => places.start + offset..places.start + offset + count,

@@ -475,7 +475,7 @@ fn take_over(
     given: impl Fn(Option<&Pending>) -> (u64, u64),
 ) {
     let former = stream.consumer(group, consumer);
-    // A new consumer that takes nothing is not created.
+    // A new consumer that claims nothing is not created.
     if former.is_none() && ids.is_empty() {
         return;
     }

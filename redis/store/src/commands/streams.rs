@@ -490,7 +490,8 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
     match found.is_empty() {
         false => Ok(Value::Named(found)),
-        // A blocking client gets the ids that it waits for, since `$` will mean another entry later.
+        // Return the resolved ids to a blocking client, because `$` will refer to another entry
+        // later.
         true if wanted.block_ms.is_some() && wanted.ids.iter().any(|id| id == "$") => {
             Ok(Value::Push(ids.into_iter().map(shown_id).collect()))
         }

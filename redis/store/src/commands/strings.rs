@@ -149,7 +149,7 @@ fn getrange(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     part_of(|| Ok(reader.string(&args[1])?.map(Text::into_bytes)), args)
 }
 
-/// The part of a value that GETRANGE has asked for.
+/// The part of a value that GETRANGE requests.
 pub fn part_of(value: impl FnOnce() -> Result<Option<Bytes>, Value>, args: &[Bytes]) -> Answer {
     let (start, end) = (integer(args, 2)?, integer(args, 3)?);
     Ok(Value::Bulk(range(&value()?.unwrap_or_default(), start, end)))
@@ -167,7 +167,7 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     if start > end {
         return Bytes::new();
     }
-    // Both lie within the value now.
+    // Both indexes are now within the value.
     value.slice(start as usize..=end as usize)
 }
 

@@ -80,7 +80,7 @@ enum Kind {
     Attribute,
 }
 
-/// An array of which some elements have arrived.
+/// A partly received array.
 #[derive(Debug)]
 struct Partial {
     kind: Kind,

@@ -59,11 +59,11 @@ pub(super) fn bulk(bytes: &[u8], out: &mut BytesMut) {
 
 /// Appends a type byte and a length.
 pub(super) fn length(kind: u8, length: usize, out: &mut BytesMut) {
-    // No buffer is longer than isize, so this is exact.
+    // A buffer's length fits into `isize`, so the conversion is exact.
     integer(kind, i64::try_from(length).unwrap_or(i64::MAX), out);
 }
 
-/// Pairs, each as an array.
+/// Appends pairs, each as an array of two elements.
 fn of_two(pairs: &[(Value, Value)], protocol: Protocol, out: &mut BytesMut) {
     length(b'*', pairs.len(), out);
     for (one, other) in pairs {

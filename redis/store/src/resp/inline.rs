@@ -4,8 +4,9 @@ use bytes::{Bytes, BytesMut};
 
 /// Splits a line into its arguments. `None`: a quote is not closed, or not followed by a space.
 ///
-/// Double quotes know `\n \r \t \b \a \xHH`, and a backslash before any other byte stands for that
-/// byte; single quotes know only `\'`. Quotes may begin in the middle of an argument.
+/// Double quotes support the escapes `\n \r \t \b \a \xHH`, and a backslash before any other byte
+/// stands for that byte. Single quotes support only `\'`. A quote may begin in the middle of an
+/// argument.
 pub(super) fn split(line: &Bytes) -> Option<Vec<Bytes>> {
     let mut args = Vec::new();
     let mut at = 0;
@@ -92,7 +93,7 @@ fn is_quote(byte: u8) -> bool {
     matches!(byte, b'"' | b'\'')
 }
 
-/// The spaces between arguments.
+/// Whether a byte separates arguments.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r')
 }

@@ -113,13 +113,13 @@ pub struct Decoder {
     line: Line,
     /// The incomplete request.
     request: Option<Request>,
-    /// The client has yet to log in.
+    /// Whether the client is unauthenticated.
     needs_login: bool,
     /// The fatal error, if one has occurred.
     failed: Option<ProtocolError>,
 }
 
-/// An array of byte strings, of which some have arrived.
+/// A partly received request.
 #[derive(Debug)]
 struct Request {
     args: Vec<Bytes>,
@@ -167,7 +167,7 @@ impl Decoder {
         self.needs_login = needs_login;
     }
 
-    /// Bytes that were read but do not make a request yet.
+    /// The number of buffered bytes that do not form a complete request yet.
     pub fn buffered(&self) -> usize {
         self.buffer.len() + self.request.as_ref().map_or(0, |request| request.kept)
     }

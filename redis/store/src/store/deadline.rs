@@ -10,7 +10,7 @@ use super::Unix;
 
 /// The bit that marks a Unix time.
 const CALENDAR: u64 = 1 << 63;
-/// The time of something that never expires.
+/// The deadline value that means "never".
 const NEVER: u64 = u64::MAX;
 
 /// One moment, on both clocks.
@@ -48,7 +48,7 @@ impl Deadline {
         Deadline(time_ms.min(!CALENDAR))
     }
 
-    /// Needs [`CORRECTIONS`](super::CORRECTIONS).
+    /// Creates a deadline in Unix time. Requires [`CORRECTIONS`](super::CORRECTIONS).
     pub(crate) fn by_calendar(unix_ms: u64) -> Deadline {
         Deadline(unix_ms | CALENDAR)
     }
@@ -58,7 +58,7 @@ impl Deadline {
         self.0 & CALENDAR != 0
     }
 
-    /// Milliseconds on its own clock.
+    /// The deadline in milliseconds, on the clock that it uses.
     pub fn ms(self) -> u64 {
         self.0 & !CALENDAR
     }

@@ -24,7 +24,7 @@ const HAS_DEADLINE: u8 = 0x10;
 /// Replies copy values up to this size, and share the entry for longer ones.
 const COPIED_BYTES_MAX: usize = 512;
 
-/// A key of one of the databases. They are ordered by database, then by key.
+/// A database and a key. Addresses are ordered by database, then by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Address<'a> {

@@ -30,7 +30,7 @@ pub(crate) enum Order {
     Arrival,
     /// Numeric order. All fields are integers.
     Integers,
-    /// By their hashes.
+    /// Ordered by the hash of the field.
     Hashes,
 }
 

@@ -1,4 +1,4 @@
-//! Hashes: fields with values, of which some may have a deadline.
+//! Hashes: fields with values and optional deadlines.
 
 use std::ops::Bound;
 

@@ -65,7 +65,7 @@ enum Place<'a> {
     At(usize),
     /// The last item for a removal; after it for an insertion.
     End,
-    /// Where the item of this key is, or would be.
+    /// The position of this key's item, or its insertion point.
     Of(Key<'a>),
 }
 
@@ -87,7 +87,7 @@ impl Node {
         }
     }
 
-    /// Whether it might be joined with a neighbour.
+    /// Whether the node is small enough to merge with a neighbour.
     fn is_small(&self) -> bool {
         match self {
             Node::Leaf(leaf) => {

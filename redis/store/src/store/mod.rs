@@ -310,7 +310,7 @@ impl Store {
         self.filled
     }
 
-    /// Notes that blocked clients may find more in a key.
+    /// Signals that a key may have new data for blocked clients.
     pub(crate) fn note_data_ready(&mut self) {
         self.filled += 1;
     }

@@ -35,7 +35,7 @@ struct Row {
 }
 
 impl Row {
-    /// Keys of one hash are ordered by database and key.
+    /// Keys with the same hash are ordered by database and key.
     fn cmp(&self, hash: u32, address: Address<'_>) -> Ordering {
         self.hash.cmp(&hash).then_with(|| self.entry.address().cmp(&address))
     }
@@ -50,7 +50,7 @@ struct Leaf {
     rows: Vec<Row>,
     /// Each row's deadline, or empty if no row has one. This avoids a cache miss per entry.
     deadlines: Vec<Earliest>,
-    /// The earliest of them, or [`NEVER`].
+    /// The earliest of these deadlines, or [`NEVER`].
     due: Earliest,
 }
 
@@ -65,7 +65,7 @@ fn room(length: usize) -> usize {
     length.next_power_of_two().max(4)
 }
 
-/// Makes room for one more.
+/// Makes room for one more element.
 fn grow<T>(row: &mut Vec<T>) {
     let length = row.len();
     if length == row.capacity() {
@@ -196,7 +196,7 @@ pub struct Slot {
     /// The remaining leaves, all non-empty.
     rest: Vec<Next>,
     held: Totals,
-    /// The highest version that a key of this slot had when it was removed: new keys begin above it.
+    /// The highest version of any removed key in this slot. New keys start above it.
     pub(crate) lost: Version,
     /// The removed keys. The highest version in it is `lost`.
     pub(crate) deleted: Deletions,
@@ -378,7 +378,7 @@ impl Slot {
         Some(&rows[rows.binary_search_by_key(&hash, |row| row.hash).ok()?].entry)
     }
 
-    /// An entry, and when it was used.
+    /// Returns an entry and its access statistics.
     pub(super) fn find(&self, address: Address<'_>) -> Option<(&Entry, &AccessStats)> {
         let hash = hash(address.key);
         let leaf = self.leaf(self.leaf_of(hash, address))?;
@@ -496,7 +496,7 @@ impl Slot {
         Some(removed)
     }
 
-    /// Joins a leaf that has become small with the next one, if that leaves room.
+    /// Merges a small leaf with the next one, if the result still has spare room.
     fn join(&mut self, at: usize) {
         let len = self.leaf(at).map_or(0, |leaf| leaf.rows.len());
         let next = self.leaf(at + 1).map(|leaf| leaf.rows.len());

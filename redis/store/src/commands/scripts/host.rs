@@ -160,7 +160,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         }
     }
 
-    /// A number that no client can foresee, and that is the same on every replica.
+    /// Returns a random seed that clients cannot predict, and that is the same on every replica.
     pub(super) fn chance(&self) -> u64 {
         match is_planted(Bug::ScriptDrawsAlone) {
             true => RandomState::new().hash_one(0),

@@ -16,7 +16,7 @@ const NEAR: usize = 16;
 /// Number of end offsets stored inline.
 const FEW_ENDS: usize = 8;
 
-/// Items, packed.
+/// Items packed into one buffer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leaf {
     /// The end offset of each item.
