@@ -14,7 +14,7 @@ use crate::exit::{Done, Failure, Kind};
 use crate::output::{bytes, say, thousands};
 use crate::{clock, pipe};
 
-/// What the exit codes mean, for --help.
+/// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 linearizable; 1 violation: no order of the operations \
     explains what clients saw; 2 usage, or FILE is not a whole history; 3 unknown: no verdict \
     within --budget and --memory. The format of FILE: docs/reference/history.md";

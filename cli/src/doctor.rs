@@ -8,7 +8,7 @@ use quorate_tools::doctor::{Section, examine, show, to_json};
 use crate::exit::{Done, Failure};
 use crate::{discovery, output};
 
-/// What the exit codes mean, for --help.
+/// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 nothing is wrong, though there may be warnings; \
     1 something is wrong; 2 usage, or there is nothing to examine";
 

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::output::say;
 
-/// What the exit codes mean, for --help.
+/// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 done; 1 an error answer, definitely not done; \
     2 usage or configuration; 3 outcome unknown: it may have happened, or may still; \
     4 could not reach the node";

@@ -174,7 +174,7 @@ fn await_removal(clients: &[String], node: &str) -> Result<String, Failure> {
         (asked, was_leaving) = (client, is_leaving == Some(true));
         Ok(is_leaving.map(|_| now))
     })?;
-    // MEMBERSHIP-3. The repeated request returns once the others can do without the node.
+    // MEMBERSHIP-3. The repeated request returns once the other nodes no longer need this one.
     let words = ["MEMBERS", "REMOVE", node];
     let confirmed = |client: &String| match ask(client, LIMIT, &words) {
         Ok(Value::Array(parts)) => match &parts[..] {

@@ -22,7 +22,7 @@ use crate::clock;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::{say, thousands};
 
-/// What the exit codes mean, for --help.
+/// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: the output says what to do next; \
     2 usage, or FILE is not a schedule; 3 the history was too hard to judge. docs/internals/testing.md explains the faults, the rules that are \
     checked, and how to investigate a violation";

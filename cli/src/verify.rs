@@ -19,7 +19,7 @@ use crate::output::{say, thousands};
 use crate::pipe;
 use crate::progress::Progress;
 
-/// What the exit codes mean, for --help.
+/// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 no damage; 1 something is damaged or cannot be read; \
     2 usage, or a directory that is in use";
 

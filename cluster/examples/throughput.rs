@@ -1,4 +1,5 @@
-//! How many envelopes of 300 bytes one link carries in one direction, two nodes on two threads.
+//! Measures how many 300-byte envelopes one link carries in one direction, with two nodes on two
+//! threads.
 //!
 //! `cargo run --release -p quorate-cluster --example throughput -- [seconds] [envelopes in flight]`
 

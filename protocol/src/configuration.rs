@@ -23,8 +23,8 @@ pub struct Configuration {
     pub outgoing: BTreeSet<NodeId>,
     /// The members that get the log and have no vote.
     pub learners: BTreeSet<NodeId>,
-    /// Each machine's last generation since the group was formed. A removal adds a generation without an owner, so an
-    /// earlier one is never a member again.
+    /// Each machine's latest generation since the group was formed. A removal adds an unowned
+    /// generation, so that no earlier generation can become a member again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lives: BTreeMap<NodeId, Generation>,
     /// Set once by [`Change::Divide`]. `lives` is never empty then, so the encoding stays unambiguous.
@@ -56,8 +56,8 @@ pub const EXPECTED_MAX: usize = 16;
 pub struct Generation {
     /// The generation number, from 1; 0 if the machine was never admitted by a change.
     pub number: u16,
-    /// The directory that got this generation, so a repeated request gets the same one. For an expected machine it is
-    /// the ticket of its join; 0 for none.
+    /// The directory that was given this generation, so that a repeated request gets the same
+    /// generation. For an expected machine, this is its join ticket, or 0 if it has none.
     pub incarnation: Incarnation,
     /// The machine's address. `None` for a removed member, and if the founding address still
     /// applies.
@@ -693,7 +693,7 @@ mod tests {
         let half_way = Configuration { learners, lives: target.lives.clone(), ..formed.clone() };
         assert_eq!(half_way.admitted(member(3, 7)), Some(third));
         assert_eq!(half_way.after(&Change::Replace(member(3, 7))), Ok(target));
-        // Its disk is lost once more.
+        // The member loses its disk again.
         let other = Member { node: third, ..member(3, 8) };
         let next = half_way.after(&Change::Replace(other)).unwrap();
         assert_eq!(next.members(), [NodeId(1), NodeId(2), NodeId(3).in_generation(2)].into());

@@ -51,8 +51,8 @@ impl fmt::Display for Index {
 pub struct Position {
     /// The last index of the prefix; 0 for none.
     pub index: Index,
-    /// The engine's own number for that entry: the slot in Paxos; in Raft the index that counts
-    /// the engine's own entries too.
+    /// The engine's own number for that entry: the slot in Paxos, or the Raft log index, which also
+    /// counts internal entries.
     pub log_index: u64,
     /// Raft: the entry's term. Paxos: the slot of a pending configuration entry, or 0 if none is
     /// pending.
@@ -110,8 +110,8 @@ impl Proposal {
 }
 
 /// The consensus state of one survivor among three voters. The node that replaces the lost voter
-/// carries it to the other survivor. Every majority needs both survivors, so one that holds the
-/// other's state may continue alone. Only engines read `known`.
+/// relays it to the other survivor. Every majority needs both survivors, so a survivor that holds
+/// the other's state may continue alone. Only engines read `known`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Testimony {
     /// The author.
@@ -235,7 +235,8 @@ pub enum Event {
         /// The offer's id.
         id: ProposalId,
     },
-    /// The other nodes have forgotten the entries that are needed here. Fetch a snapshot through `index` or later.
+    /// The other nodes have discarded the entries that this node needs. Fetch a snapshot through
+    /// `index` or later.
     Behind {
         /// A node that has such a snapshot.
         ask: NodeId,

@@ -44,9 +44,9 @@ pub trait WireMessage: Message + Serialize + DeserializeOwned {
     }
 }
 
-/// Names the kinds of a message enum: `kinds!(Message { Prepare, Accept })`. The match is complete,
-/// so a variant cannot be forgotten. `JoinRequest as "Petition"` keeps the name in metrics of a variant
-/// that was renamed.
+/// Names the kinds of a message enum: `kinds!(Message { Prepare, Accept })`. The match is
+/// exhaustive, so no variant can be forgotten. `JoinRequest as "Petition"` keeps the old name of a
+/// renamed variant in metrics.
 #[macro_export]
 macro_rules! kinds {
     ($message:ty { $($kind:ident $(as $name:literal)?),+ $(,)? }) => {

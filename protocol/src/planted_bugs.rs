@@ -121,9 +121,9 @@ bugs! {
     RaftReadUnconfirmed = "raft-read-unconfirmed",
     /// The leader answers a read before an entry of its own term is committed.
     RaftReadTooEarly = "raft-read-too-early",
-    /// One less than a majority of the voters decides.
+    /// The quorum is one voter short of a majority.
     RaftQuorumTooSmall = "raft-quorum-too-small",
-    /// The position that goes with a snapshot has the term of the last entry of the log.
+    /// A snapshot's position gets the term of the log's last entry.
     PositionOfALaterTerm = "position-of-a-later-term",
 
     // The rsm.

@@ -222,7 +222,7 @@ impl<A: Actor> Context<A> {
 }
 
 fn seed_of(node: &Node, name: Name) -> u64 {
-    // FNV-1a: any fixed mixing will do, as long as it is the same in every process.
+    // FNV-1a. Any hash works, as long as it is the same in every process.
     let bytes = name.released();
     let start = 0xcbf2_9ce4_8422_2325 ^ node.seed(name.group);
     bytes.bytes().fold(start, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3))

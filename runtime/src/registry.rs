@@ -81,7 +81,7 @@ pub trait Observer: Send + Sync {
 pub enum CrashMode {
     /// Between two messages.
     Now,
-    /// When the next message has been taken out of the mailbox: that message is lost.
+    /// Crash after the next message is taken from the mailbox. That message is lost.
     BeforeNext,
     /// After the next message is handled but before its effects. Its records and sends are lost.
     AfterNext,

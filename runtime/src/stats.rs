@@ -76,7 +76,7 @@ pub struct PanicView {
     pub message: String,
     /// When, in nanoseconds since the node started.
     pub at_ns: u64,
-    /// Whether it was injected on purpose.
+    /// Whether the crash was injected.
     pub injected: bool,
 }
 

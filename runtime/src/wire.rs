@@ -28,7 +28,7 @@ pub struct Envelope {
     pub kind: &'static str,
     /// The oldest protocol that has such a message.
     pub protocol: Protocol,
-    /// Whether it may overtake others.
+    /// Whether the envelope may overtake others.
     pub urgent: bool,
     /// The message, rmp-serde.
     pub body: Bytes,

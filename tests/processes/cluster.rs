@@ -1,4 +1,5 @@
-//! Three real processes, real disks, real TCP, a real Redis client; some of them killed.
+//! Three real processes with real disks, TCP and a real Redis client. The tests kill some of the
+//! processes.
 
 use std::{net::SocketAddr, sync::atomic::Ordering::SeqCst, time::Duration};
 

@@ -190,7 +190,8 @@ async fn stored_in_the_end(client: &Client, key: &str) {
     assert_eq!(outcome, Outcome::Done(Reply::Redis(Value::OK)));
 }
 
-/// A checkpoint that does not fit leaves nothing behind, and is made when there is room.
+/// A checkpoint that does not fit on the disk leaves no files behind, and is written once there is
+/// room.
 #[test]
 fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
     on_each_engine("checkpoints", 16 * 1024, async |world| {

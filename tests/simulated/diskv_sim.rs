@@ -597,7 +597,7 @@ fn repeatedly_killed_server_eventually_rejoins() {
     });
 }
 
-/// Two of five lose their disks at one time, and the three others are up.
+/// Two of five servers lose their disks at once, while the other three are up.
 #[test]
 fn group_of_five_survives_two_simultaneous_disk_losses() {
     row("two of five", 6, servers(5), async |disks| {
@@ -626,7 +626,8 @@ fn group_of_five_survives_two_simultaneous_disk_losses() {
     });
 }
 
-/// All servers of a group lose their disks, each as soon as the one before is a voter again.
+/// All servers of a group lose their disks in turn, each as soon as the previous one is a voter
+/// again.
 #[test]
 fn group_survives_losing_every_disk_in_turn() {
     for count in [3, 5] {

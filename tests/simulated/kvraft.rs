@@ -29,7 +29,7 @@ fn token(clerk: usize, n: u64) -> String {
     format!("x {clerk} {n} y")
 }
 
-/// Each of a clerk's tokens is in the value once, and they are in order.
+/// Checks that each of a clerk's tokens appears in the value once, and in order.
 fn check_tokens(value: &str, clerk: usize, count: u64) {
     let mut rest = value;
     for n in 0..count {

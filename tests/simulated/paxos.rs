@@ -297,7 +297,8 @@ fn px_10b_rpc_counts_duelling_proposers() {
     });
 }
 
-/// 49 instances started at all peers, each when the one `window` before it is decided.
+/// Starts 49 instances at all peers. Each starts once the instance `window` places before it is
+/// decided.
 async fn many_instances(world: &World, peers: &[Peer], window: u64) {
     const INSTANCES: u64 = 50;
     for peer in peers {

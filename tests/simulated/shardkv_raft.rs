@@ -443,7 +443,7 @@ fn test_challenge1_delete() {
 fn test_challenge1_concurrent() {
     row("TestChallenge1Concurrent", 300, async |lab| {
         let world = &lab.world;
-        // Some thousand appends are enough.
+        // A few thousand appends are enough.
         world.net.set_delay(Duration::from_millis(4), Duration::from_millis(12));
         lab.join(&[100]).await;
         let clerk = lab.clerk();

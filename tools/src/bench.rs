@@ -1,7 +1,7 @@
 //! Measures throughput and latency, as clients see them.
 //!
-//! All clients are on one thread: the load generator often shares the machine with what it measures,
-//! and each batch costs it one write and one read.
+//! All clients run on one thread, because the load generator often shares the machine with the
+//! measured system. Each batch costs one write and one read.
 
 mod client;
 mod history;

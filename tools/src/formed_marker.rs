@@ -65,7 +65,8 @@ fn is_empty(dir: &Path) -> bool {
     !names.into_iter().any(|entry| entry.file_name() == "identity")
 }
 
-/// Whether a directory is known to be on the disk on which the cluster was formed; `None` without the file.
+/// Whether a directory is known to be on the disk where the cluster was formed; `None` if the
+/// marker file is missing.
 pub(crate) fn is_on_its_disk(config_file: &Path, config: &NodeConfig) -> Option<bool> {
     let text = fs::read(path(config_file)).ok()?;
     let formed: Formed = serde_json::from_slice(&text).ok()?;

@@ -35,16 +35,17 @@
 //! unreachable group delays only its own operations.
 //!
 //! # Without a session
-//! The clerk of 6.5840 2026 asks the servers to remember nothing. It may read, and put at a version:
-//! since a key's version only rises, a second copy of a Put that took effect finds another version.
-//! So it is carried out at most once, ErrNoKey is certain even when it was sent again, and ErrVersion
-//! is not: the first copy may have raised the version. A second copy of a Put that creates a key would create it
-//! again after it was deleted, so clerks without sessions must not share keys with clients that delete.
+//! The clerk of 6.5840 2026 keeps no state on the servers. It may only read and do versioned Puts.
+//! A key's version only rises, so the retry of a successful Put finds another version. Such a Put
+//! therefore executes at most once. After a retry, ErrNoKey is still definite but ErrVersion is
+//! not, because the first attempt may have raised the version. A retried Put could recreate a key
+//! that was deleted in between, so clerks without sessions must not share keys with clients that
+//! delete.
 //!
 //! # Deviations
-//! - A clerk serves many users at once: serials overtake each other, and the servers keep replies
+//! - A clerk serves many users at once: serials may overtake each other, and the servers keep replies
 //!   for a window of them. The labs' clerk has one operation under way.
-//! - A clerk has a deadline, at the most that of CLERK-6. The labs' clerk has none: it blocks until it
+//! - A clerk has a deadline, at most that of CLERK-6. The labs' clerk has none: it blocks until it
 //!   succeeds.
 
 #[cfg(feature = "actor")]

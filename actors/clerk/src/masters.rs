@@ -43,8 +43,8 @@ impl Masters {
         self.current = (self.current + 1) % self.nodes.len().max(1);
     }
 
-    /// Asks for a configuration above this number, unless a request is open. The shardmaster
-    /// answers when it has one.
+    /// Requests a configuration above this number, unless a request is pending. The shardmaster
+    /// answers once it has one.
     pub(crate) fn request<U, A>(&mut self, above: u64) -> Option<Outbound<U, A>> {
         let node = self.current().filter(|_| !self.has_open_request)?;
         self.has_open_request = true;

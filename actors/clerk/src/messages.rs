@@ -41,10 +41,10 @@ pub enum Inbound<U, A> {
     /// From the node: the nodes of an unsharded store's group, or of the shardmaster as group 0.
     #[serde(skip)]
     Nodes(GroupId, Vec<NodeId>),
-    /// From a user: a read that a replica holds for a while, until it finds something to take.
+    /// From a user: a long-polling read. A replica holds it for a while, until it finds data.
     #[serde(skip)]
     Wait {
-        /// It comes back with the outcome.
+        /// The token that is returned with the outcome.
         token: u64,
         /// The read.
         op: Op,
@@ -149,16 +149,17 @@ fn write_submit<'a>(
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<R = Reply> {
-    /// It was applied exactly once, and this is its answer (an answer may be an error of the
-    /// machine, see [`quorate_kvserver::KvError`]).
+    /// The operation was applied exactly once, with this reply. The reply may be an error: see
+    /// [`quorate_kvserver::KvError`].
     Done(R),
-    /// ErrMaybe (6.5840 2026, Lab 2): a retried versioned Put either took effect or met another
-    /// version. The servers keep no reply that says which. A first attempt never ends this way.
+    /// ErrMaybe (6.5840 2026, Lab 2): a retried versioned Put either took effect or found another
+    /// version. The servers keep no reply that could tell which. A first attempt never ends this
+    /// way.
     Maybe,
-    /// It was certainly not executed and will not be; it may be tried again.
+    /// The operation was not executed and never will be. It is safe to retry.
     Refused(Refusal),
-    /// It may have been executed, or may still be. Never given for a read: a read that
-    /// cannot be answered is [`Outcome::Refused`].
+    /// The operation may have been executed, or still may be. A read never has this outcome: an
+    /// unanswered read is [`Outcome::Refused`].
     Unknown,
 }
 
@@ -173,11 +174,11 @@ pub enum Refusal {
     NotReady,
     /// The shard is on its way between two groups.
     Moving,
-    /// The disks of a majority of the nodes that serve the key have no room to spare.
+    /// The disks of a majority of the key's nodes are full.
     DiskFull,
     /// A key or a value is longer than the bounds allow.
     TooLong,
-    /// The clerk keeps no session, and without one the operation could be carried out twice.
+    /// The clerk has no session, so the operation could execute twice.
     NeedsSession,
     /// Other operations held its keys for too long, or a group with one of them did not answer.
     KeysUnavailable,

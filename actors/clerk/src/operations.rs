@@ -32,7 +32,7 @@ use crate::{
 
 /// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
 const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
-/// The work for one key, field or member, as a number of bytes that take as long.
+/// The cost of one key, field or member, expressed as an equivalent number of bytes.
 const ITEM_COST: usize = 64;
 
 /// How long after a split the clerk's users may still order operations by the old shards.
@@ -469,7 +469,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Returns the serials to retry now, and turns to the next server of each silent group.
+    /// Returns the serials to retry now, and switches to the next server of each group that did not
+    /// answer.
     pub(crate) fn prepare_retries(&mut self, routes: &mut Routes, now: Duration) -> Vec<u64> {
         let mut serials = self.serials(|pending| pending.retry_at <= now);
         if is_planted(Bug::RetryIsAnotherCommand) {
@@ -543,7 +544,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
 /// Whether a key or a value exceeds the store's limit.
 pub(crate) fn too_long(op: &Op) -> bool {
-    // Most operations are shorter than a key may be.
+    // Fast path: most operations are smaller than the maximum key size.
     if op.weight() <= KEY_BYTES_MAX {
         return false;
     }

@@ -5,8 +5,9 @@ use std::time::Duration;
 /// How often the time is doubled at most.
 const DOUBLED_MAX: u32 = 3;
 
-/// A retry at a slow server writes the operation twice and gains nothing. So the time doubles when
-/// an answer arrives after its retry. It stays below the deadline, so a second server is always tried.
+/// A retry at a slow server writes the operation twice and gains nothing. So the retry time doubles
+/// when an answer arrives after its retry was sent. It stays below the deadline, so that a second
+/// server is always tried.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetryTime {
     shortest: Duration,

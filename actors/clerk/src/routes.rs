@@ -10,8 +10,8 @@ use quorate_protocol::{GroupId, NodeId};
 
 use quorate_shardmaster::{Configuration, ShardId};
 
-/// How long a clerk avoids its own node's server after that was silent. Repeated silence doubles
-/// the time, up to the maximum.
+/// How long a clerk avoids its local server after a timeout there. Repeated timeouts double this
+/// time, up to the maximum.
 const AWAY: Duration = Duration::from_secs(1);
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
@@ -33,7 +33,7 @@ struct Turn {
     now: usize,
     /// The clerk's own node, which needs no network hop.
     local: Option<usize>,
-    /// When the clerk has left it or come back, and how long it stays away.
+    /// When the clerk last left or returned to the local server, and how long it stays away.
     since: Option<Duration>,
     away: Duration,
 }
@@ -57,7 +57,7 @@ impl Turn {
 
     fn turn(&mut self, now: Duration) {
         if self.local == Some(self.now) {
-            // Silence soon after a return means that the clerk returned too early.
+            // A timeout soon after a return means that the clerk returned too early.
             let early = self.since.is_some_and(|since| now - since < self.away);
             self.away = if early { (self.away * 2).min(AWAY_MAX) } else { AWAY };
             self.since = Some(now);
@@ -215,7 +215,7 @@ impl Routes {
         self.groups.get(&group).map_or(0, |[turn, _]| turn.nodes.len())
     }
 
-    /// Asks the next node of a group from now on, for some time if it has left the clerk's own.
+    /// Switches to the next node of a group. Leaving the local node is only temporary.
     pub(crate) fn turn(&mut self, lane: Lane, group: GroupId, now: Duration) {
         if let Some(turns) = self.groups.get_mut(&group) {
             turns[lane as usize].turn(now);
@@ -241,7 +241,7 @@ mod tests {
             now += Duration::from_millis(1);
         }
         assert_eq!(turn.node(now), Some(local));
-        // It has served for longer than the clerk was away.
+        // The local server has answered for longer than the clerk was away.
         now += AWAY_MAX;
         turn.turn(now);
         assert_eq!(turn.node(now), Some(next));

@@ -28,7 +28,8 @@ const DETOUR: Duration = Duration::from_millis(4);
 const QUICK_DETOURS: u32 = 24;
 /// The bits of a token that number the attempt. The serial has the other 48.
 const ATTEMPT_BITS: u32 = 16;
-/// Attempts from this one on share a token, so no answer proves that one of them had no effect.
+/// Attempts from this number on share a token, so an answer cannot prove that a particular one had
+/// no effect.
 const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
 
 /// A pseudo-shard for operations that were opened before a split. They may belong to any of the new
@@ -140,7 +141,7 @@ pub fn serial_of(token: u64) -> u64 {
     token >> ATTEMPT_BITS
 }
 
-/// How often an operation was sent, and which attempts may take effect or may have.
+/// How often an operation was sent, and which attempts are in doubt.
 #[derive(Clone, Debug, Default)]
 pub struct Attempts {
     count: u64,
@@ -166,11 +167,11 @@ pub struct Circumstances<'a> {
 /// What the clerk does after an answer.
 #[derive(Debug)]
 pub enum Decision {
-    /// It waits for another answer, or for the next retry.
+    /// Wait for another answer, or for the next retry.
     Wait,
-    /// It retries after this pause.
+    /// Retry after this pause.
     Retry(Duration),
-    /// It retries at another group.
+    /// Retry at another group.
     Redirect {
         /// The group to ask; group 0 means the shardmasters.
         ask: GroupId,
@@ -179,7 +180,7 @@ pub enum Decision {
         /// The pause before the retry.
         pause: Duration,
     },
-    /// It reports this outcome.
+    /// Report this outcome.
     Finish(Outcome),
 }
 
@@ -219,7 +220,8 @@ impl Attempts {
         self.detours > 0 || self.is_earlier_in_doubt
     }
 
-    /// Whether a retry should go to another server: this one is silent, or keeps redirecting.
+    /// Whether a retry should go to another server, because this one does not answer or keeps
+    /// redirecting.
     pub(crate) fn doubts_server(&self) -> bool {
         self.is_last_in_doubt || self.detours > QUICK_DETOURS && self.detours % 8 == 7
     }
@@ -231,7 +233,8 @@ impl Attempts {
         self.count += 1;
     }
 
-    /// Names the last attempt. Its answer carries the token, so a late answer is not taken for that of a newer attempt.
+    /// The token of the last attempt. Answers carry the token, so a late answer is not mistaken for
+    /// that of a newer attempt.
     pub fn token(&self, serial: u64) -> u64 {
         (serial << ATTEMPT_BITS) | self.count.min(ATTEMPTS_MAX)
     }
@@ -302,7 +305,7 @@ impl Attempts {
             {
                 self.on_refusal(PAUSE)
             }
-            // An earlier attempt may have found room, or may still.
+            // An earlier attempt may have succeeded, or still may.
             Reply::Error(KvError::OutOfMemory | KvError::Unavailable) if may_repeat => {
                 Decision::Retry(PAUSE)
             }

@@ -1,7 +1,9 @@
-//! Reads on behalf of clients that wait (BLPOP and its like). A replica holds such a read until it finds something.
+//! Long-polling reads for blocked clients (BLPOP and similar). A replica holds such a read until it
+//! finds data.
 //!
-//! A late answer is normal here, so these reads share nothing with operations (CLERK-8). They have their own client id,
-//! timer and choice of server, and they count towards no bound of the operations.
+//! A late answer is normal here, so these reads share nothing with operations (CLERK-8). They have
+//! their own client id, timer and choice of server, and do not count towards the limits on
+//! operations.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -20,7 +22,8 @@ use crate::{
 
 /// The pause before retrying a read that a replica could not hold.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A read expires after this time, since its clients may have gone. Otherwise its user asks again.
+/// A read expires after this time, because its clients may have left. If they have not, the user
+/// asks again.
 const LIFETIME: Duration = Duration::from_secs(10);
 
 struct Wait<U> {
@@ -110,14 +113,15 @@ impl<U: Clone> Waits<U> {
                     wait.shard(routes).into_iter().for_each(|shard| routes.hint(shard, ask, now));
                     has_moved = true;
                 }
-                // A read that goes through the log is not held. To ask again at once would fill the log.
+                // A replica does not hold a read that goes through the log. Asking again at once
+                // would flood the log.
                 Answer::Done(Reply::Redis(Value::Boolean(false)))
                     if now - wait.since < AWAITED_FOR => {}
                 Answer::Done(reply) => {
                     self.finish(wait, Outcome::Done(reply), sends);
                     continue;
                 }
-                // This server cannot serve now, and counts as silent.
+                // This server cannot serve now. Treat it like a timeout.
                 _ => {
                     self.by_serial.insert(serial, Wait { due: now + PAUSE, ..wait });
                     continue;
@@ -128,7 +132,8 @@ impl<U: Clone> Waits<U> {
         has_moved
     }
 
-    /// Sends the reads that are due, to the next server where one was silent. True if a group was silent or unknown.
+    /// Sends the reads that are due, and switches servers after a timeout. Returns true if a group
+    /// did not answer or is unknown.
     pub(crate) fn send<A>(
         &mut self,
         routes: &mut Routes,

@@ -94,7 +94,7 @@ pub struct GroupFigures {
     pub leader: Option<u32>,
     /// Whether the replica can reach a majority of the voters.
     pub majority: bool,
-    /// Whether it has recovered its state.
+    /// Whether the node has recovered its state.
     pub ready: bool,
     /// Whether writes are refused because a majority of the disks are full.
     pub full: bool,
@@ -122,9 +122,9 @@ pub struct History {
 pub struct NodeView {
     /// The node's id.
     pub node: NodeId,
-    /// Whether it answers.
+    /// Whether the node answers.
     pub reachable: bool,
-    /// Whether it runs an older version that cannot report its state.
+    /// Whether the node runs an older version that cannot report its state.
     pub older: bool,
     /// How many applied log entries it lags behind the leader, in the group with the largest lag.
     pub behind: Option<u64>,

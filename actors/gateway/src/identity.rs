@@ -13,7 +13,7 @@ enum Login {
     /// The client has sent no request yet.
     #[default]
     New,
-    /// It has to log in.
+    /// The client is unauthenticated.
     Unknown,
     Authenticated(Bytes, Arc<User>),
     /// The user was removed.

@@ -67,7 +67,7 @@ pub struct Session {
     pub transaction: Option<Transaction>,
     /// The keys that it watches.
     pub watched: WatchList,
-    /// Whether it wants its reads answered by replicas too (READONLY).
+    /// Whether the client accepts reads from replicas (READONLY).
     pub reads_replicas: bool,
     /// The name it has given itself; may be empty.
     pub name: Bytes,

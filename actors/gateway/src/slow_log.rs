@@ -56,7 +56,7 @@ pub(crate) struct CommandStart {
 impl CommandStart {
     pub(crate) fn new(args: &[Bytes], node: &NodeInfo) -> CommandStart {
         let shown = |at: usize| match at == 1 && args[0].eq_ignore_ascii_case(b"auth") {
-            // It may be a password.
+            // The argument may be a password.
             true => Bytes::from_static(b"(redacted)"),
             false => args.get(at).cloned().unwrap_or_default(),
         };
@@ -95,7 +95,7 @@ impl CommandStart {
 pub(crate) struct SlowCommand {
     at_us: u64,
     took_us: u64,
-    /// Whether it reached the SLOWLOG threshold, and the LATENCY threshold.
+    /// Whether the command reached the SLOWLOG threshold and the LATENCY threshold, respectively.
     is_slow: bool,
     is_late: bool,
     args: Vec<Bytes>,

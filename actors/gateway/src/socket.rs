@@ -59,7 +59,7 @@ pub struct Socket {
     wanted: AtomicBool,
     /// The reader has more input and waits for `wanted`.
     waits: AtomicBool,
-    /// Wakes the reader: it may go on, or the socket is closed.
+    /// Wakes the reader when it may continue, or when the socket is closed.
     go_on: Notify,
 }
 

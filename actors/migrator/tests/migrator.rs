@@ -263,7 +263,7 @@ fn follower_migrator_acts_only_when_the_migration_stalls() {
         assert!(rounds < 10, "it never acts");
     }
     assert!(rounds > 1, "at once");
-    // It leaves all further transfers to the leader's migrator.
+    // This migrator leaves all further transfers to the leader's migrator.
     scene.tell(rsm(), Message::Stirred(StateChanged { leader: Some(NodeId(5)) }));
     scene.applied(view(vec![awaited(3, THEY), awaited(4, THEY)]));
     assert!(scene.pulls().is_empty());

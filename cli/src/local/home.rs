@@ -356,7 +356,7 @@ impl Home {
         let nodes = 1..=self.nodes();
         let mut founders: BTreeSet<u16> =
             nodes.clone().filter(|node| self.has_begun(*node)).collect();
-        // A node that a peer has pinned once had a directory, even if it is gone now.
+        // If a peer has pinned a node, the node has had a directory, even if that is gone now.
         let pinned =
             |node| read_pins(&RealDisk, &self.data(node).join("peers")).unwrap_or_default();
         let pinned =

@@ -60,7 +60,7 @@ fn feed(decoder: &mut Decoder, mut bytes: &[u8]) -> Result<Vec<String>, FrameErr
     Ok(frames)
 }
 
-/// One frame of each kind, with what they should read back as.
+/// Returns one encoded frame of each kind, and the expected decoded frames.
 fn samples() -> (Vec<u8>, Vec<String>) {
     let mut bytes = vec![];
     let mut expected = vec![];
@@ -171,7 +171,7 @@ fn truncated_frames_are_refused_at_every_length() {
     while !rest.is_empty() {
         let length = u32::from_le_bytes(*rest.first_chunk().unwrap()) as usize;
         let (body, next) = rest[4..].split_at(length);
-        // An envelope's message has no length of its own: only its header can be cut.
+        // An envelope's message has no length field, so only a truncated header is detectable.
         let whole = if body[0] == ENVELOPE_KIND { ENVELOPE_OVERHEAD - 4 } else { length };
         for end in 0..whole {
             assert!(decode_body(&body[..end]).is_err(), "{body:?} up to {end}");

@@ -87,7 +87,7 @@ fn refused_dialler_logs_the_reason_once_and_keeps_retrying() {
             assert_eq!(logs.count(&line), 1, "{line}");
         }
         assert!(a.events.try_recv().is_err());
-        // The right node takes the place of the wrong one: no restart is needed.
+        // The right node replaces the wrong one, without a restart.
         b.handle.kill();
         drop(b);
         let listen = crate::common::bind_again(at_b).await;

@@ -1,8 +1,8 @@
-//! Fingerprints of strings that grow: a polynomial modulo 2^61 - 1, so that the fingerprint of a
-//! concatenation follows from those of its parts.
+//! Fingerprints of growing strings. A fingerprint is a polynomial modulo 2^61 - 1, so that of a
+//! concatenation can be computed from those of its parts.
 //!
-//! Equal strings have equal fingerprints. Two different strings of length n share one with a chance
-//! of about n / 2^61; [`crate::check`] says what follows from that.
+//! Equal strings have equal fingerprints. Two different strings of length n collide with a
+//! probability of about n / 2^61. [`crate::check`] explains the consequences.
 
 /// A Mersenne prime: reducing modulo it is a shift and an addition.
 const MODULUS: u64 = (1 << 61) - 1;
@@ -35,7 +35,7 @@ fn extend(hash: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut hash = hash;
     for word in words {
-        // Below 2^122 + 8 * 2^70: no overflow before the one reduction.
+        // The sum stays below 2^122 + 8 * 2^70, so one final reduction suffices.
         let mut wide = u128::from(hash) * u128::from(POWERS[8]);
         for (place, byte) in word.iter().enumerate() {
             wide += u128::from(*byte) * u128::from(POWERS[7 - place]);

@@ -57,10 +57,10 @@
 //!     *unknown*, never a guess.
 //!
 //! # Complexity
-//! In general the question is NP-complete. With values and appended tokens that are unique, and
-//! appends that return no lengths, 64 clients on one key are no trouble; a thousand operations cost
-//! milliseconds. Ambiguity makes it hard: repeated values, deletes next to many unknown outcomes,
-//! and lengths or versions where most writes are never read. Suites should write unique values.
+//! In general the question is NP-complete. It is easy if values and appended tokens are unique and
+//! appends return no lengths: with 64 clients on one key, a thousand operations take milliseconds.
+//! Ambiguity makes it hard: repeated values, deletes next to many unknown outcomes, and lengths or
+//! versions where most writes are never read. Suites should write unique values.
 //! `examples/million.rs` measures the cost.
 //!
 //! # Deviations

@@ -3,7 +3,7 @@
 /// Initial number of slots. Most keys need no entry at all.
 const SLOTS_MIN: usize = 16;
 
-/// The set. Its numbers must look random; 0 stands for an empty slot and is never inserted.
+/// The set. Its numbers must be well distributed. 0 marks an empty slot and is never inserted.
 #[derive(Debug, Default)]
 pub(crate) struct Memo {
     slots: Vec<u128>,

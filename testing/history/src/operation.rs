@@ -75,7 +75,7 @@ pub enum Output {
 /// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It took effect between its invocation and this answer.
+    /// The operation took effect between its invocation and this reply.
     Returned {
         /// When the client received the reply. Never before the invocation.
         at: u64,
@@ -137,8 +137,8 @@ impl Operation {
 
 /// Everything that clients saw. Operations that certainly did not happen are left out.
 ///
-/// An operation comes before another when its answer came strictly before the other's invocation;
-/// all others are concurrent. The order of `ops` means nothing.
+/// An operation precedes another if its reply came strictly before the other's invocation. All
+/// other operations are concurrent. The order of `ops` is irrelevant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     /// The operations, in any order.
@@ -155,7 +155,7 @@ impl History {
 /// Displays a value quoted and escaped. Elides the middle of a long value.
 pub(crate) struct ValueDisplay<'a>(pub(crate) &'a [u8]);
 
-/// How many bytes of a long value are shown, half of them from its end.
+/// How many bytes of a long value are shown: half from its start, and half from its end.
 const SHOWN_BYTES_MAX: usize = 24;
 
 impl fmt::Display for ValueDisplay<'_> {

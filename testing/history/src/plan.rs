@@ -74,8 +74,8 @@ pub(crate) struct Step {
     pub(crate) group: Option<(u32, u32)>,
     /// The token, for an append.
     pub(crate) token: Option<u32>,
-    /// An append that every value of a group beyond some length must contain: the group, and the
-    /// length of the value that it was appended to.
+    /// An append that all values of a group above some length must contain. Holds the group, and
+    /// the length of the value that was appended to.
     pub(crate) pin: Option<(u32, u64)>,
 }
 
@@ -105,8 +105,8 @@ pub(crate) struct Class {
     pub(crate) families: Vec<u32>,
 }
 
-/// Reads that may descend from the same classes: between the write of one of those classes and the
-/// read, there were only appends.
+/// Reads that may descend from the same classes. A read descends from a class if only appends lie
+/// between the class's write and the read.
 #[derive(Clone, Debug)]
 pub(crate) struct Family {
     pub(crate) roots: Vec<u32>,
@@ -274,8 +274,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Two operations of unknown outcome that do the same are interchangeable, once both are
-    /// invoked: the search takes the older one first.
+    /// Two identical operations of unknown outcome are interchangeable once both are invoked. The
+    /// search takes the older one first.
     fn find_twins(&mut self) {
         let mut last: BTreeMap<(u8, Print, u64), u32> = BTreeMap::new();
         for (place, step) in self.steps.iter_mut().enumerate() {

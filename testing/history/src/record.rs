@@ -28,10 +28,10 @@
 //! {"t":40,"client":2,"op":1,"e":"ok","value":"1","version":1}
 //! ```
 //!
-//! Two lines with the same `t` count as concurrent. A [`Recorder`] therefore uses each timestamp
-//! once, and moves a later line of the same microsecond on by one: the order of the file is the
-//! order of time. Clients that share a recorder must write `invoke` before the request is sent, and
-//! the completion after the reply arrives.
+//! Two lines with the same `t` count as concurrent. So a [`Recorder`] uses each timestamp once, and
+//! adds one to a later line of the same microsecond. The file is therefore in time order. Clients
+//! that share a recorder must write `invoke` before the request is sent, and the completion after
+//! the reply arrives.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -440,7 +440,7 @@ struct Draft {
     op: Operation,
     /// Whether its completion was read.
     is_complete: bool,
-    /// Whether it certainly did not happen.
+    /// Whether the operation certainly had no effect.
     is_void: bool,
 }
 

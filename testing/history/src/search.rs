@@ -324,7 +324,8 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Rules SEARCH-2 and SEARCH-7: whether the state can still become what the reads bound to it saw.
+    /// Rules SEARCH-2 and SEARCH-7: whether the state can still reach the values that its bound
+    /// reads saw.
     fn is_bound_kept(&mut self) -> bool {
         let plan = self.plan;
         for family in &self.bound {
@@ -507,7 +508,7 @@ impl<'p, 'a> Search<'p, 'a> {
                 let twin_first = step.twin.is_some_and(|twin| !self.has_effect[twin as usize]);
                 let mut is_hidden = plan.is_blind && op != required && self.is_dead(op);
                 if list == UNKNOWN && self.is_unseen(op) {
-                    // All of these do the same: they make the key present.
+                    // These candidates are equivalent: each only makes the key present.
                     is_hidden = self.state.is_present || has_maker;
                     has_maker = true;
                 }
@@ -682,8 +683,8 @@ fn frame_memo(frame: Option<Frame>) -> u128 {
     frame.map_or(1, |frame| frame.memo)
 }
 
-/// Doubly linked lists over the operations, from which one can be taken out and put back in the
-/// reverse order at no cost (Knuth's dancing links).
+/// Doubly linked lists over the operations. Elements can be removed, and restored in reverse order,
+/// in constant time (Knuth's dancing links).
 struct Lists {
     previous: Vec<u32>,
     following: Vec<u32>,

@@ -21,7 +21,8 @@ use crate::draw;
 use crate::operation::{Blob, Input, Operation, Outcome, Output};
 use crate::search::Meter;
 
-/// The smallest part of a history found that no order explains. All on one key.
+/// The smallest part of a history that was found to have no valid order. All its operations are on
+/// one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
     /// The key.

@@ -20,9 +20,9 @@
 //! and `QUORATE_TRACE=file` writes the trace of a failed world to that file.
 //!
 //! # The labs' networks
-//! A message is one way here, while the labs speak of a request with its reply. So a server that is
-//! *unreliable* loses 10 % of the requests that it receives and, of those that it has handled, 20 %
-//! of its answers: together 28 %, as in the labs. A *deaf* server receives only answers.
+//! Messages here are one-way, while the labs model a request together with its reply. So an
+//! *unreliable* server loses 10 % of its incoming requests, and 20 % of the replies to the rest.
+//! That makes 28 % in total, as in the labs. A *deaf* server receives only replies.
 //!
 //! The network of the Raft labs is *lossy* as a whole: requests take 0 to 26 ms longer, and one in
 //! ten of them is lost, as is one in ten answers.

@@ -16,9 +16,9 @@ use tokio::{
 
 use crate::{checkers::Violation, trace::Trace};
 
-/// A request to an unreliable server is lost with this probability, in parts of a thousand.
+/// The probability that a request to an unreliable server is lost, per thousand.
 const REQUEST_LOSS: u64 = 100;
-/// An answer of an unreliable server is lost with this probability: 20 % of the other 90 %.
+/// The probability that an unreliable server's reply is lost: 20 % of the remaining 90 %.
 const ANSWER_LOSS: u64 = 200;
 
 /// The loss rate per thousand, for both requests and answers, on the Raft labs' unreliable network.

@@ -165,9 +165,9 @@ fn leave_out_versions(history: &mut History) {
     }
 }
 
-/// ErrMaybe means that the Put took effect, or was refused for its version, before this answer. Each version is made
-/// once unless the key is removed, so a client that saw the next version shows which it was. Otherwise the history
-/// allows both.
+/// ErrMaybe means that before this reply, the Put either took effect or was refused for its
+/// version. Each version is created once unless the key is removed, so a client that saw the next
+/// version reveals which happened. Otherwise the history allows both.
 pub fn resolve_maybes(history: &mut History, maybes: &BTreeSet<Blob>) {
     let mut makers: BTreeMap<(Blob, u64), Blob> = BTreeMap::new();
     let removals = history.ops.iter().filter(|op| matches!(op.input, Input::Delete));
@@ -499,7 +499,7 @@ impl Recorded {
         let call = &mut state.collections.get_mut(key).expect("it was asked for")[place];
         match (answer, &mut *call) {
             (Some(answer), Some(call)) => call.returned = Some((at, answer)),
-            // Below the feature level it has no effect.
+            // Below the feature level, the call has no effect.
             _ => *call = None,
         }
     }

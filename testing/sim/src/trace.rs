@@ -127,7 +127,7 @@ impl Trace {
         let now = Instant::now();
         state.instant = if state.instant.0 == now { (now, state.instant.1 + 1) } else { (now, 0) };
         if state.instant.1 > EVENTS_PER_INSTANT_MAX {
-            // A panic would be caught, and the actor would go on.
+            // Do not panic: the supervisor would catch it and restart the actor.
             eprintln!("livelock: actors exchange messages while no time passes. Last events:");
             eprintln!("{}", self.tail(60));
             std::process::abort();

@@ -180,10 +180,10 @@ pub fn snapshot_rpc(rpc: Row, edition: Edition) {
         }
         world.sleep_ms(1000).await;
         lab.put(&clerk, "b", "B", 0).await;
-        // The majority has thrown away most of its log.
+        // The majority has discarded most of its log.
         rpc.check_sizes(world).await;
 
-        // A majority that needs the server that lagged.
+        // Form a majority that depends on the lagging server.
         world.net.partition(vec![pair(0, 2), vec![nodes[1]]]);
         let clerk = lab.clerk(pair(0, 2));
         lab.put(&clerk, "c", "C", 0).await;

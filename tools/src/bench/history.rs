@@ -14,7 +14,7 @@ use super::Error;
 use super::plan::{self, Kind};
 use crate::{clock, pipe};
 
-/// One more than the highest number that a key can hold.
+/// The exclusive upper bound of key numbers.
 const KEYS_MAX: u64 = 10_000_000_000_000;
 
 /// A file of invocations and completions.

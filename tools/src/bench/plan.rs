@@ -1,6 +1,6 @@
 //! The benchmark workload: options, keys, values, and each client's operations.
 //!
-//! It does not depend on the measured system: `benches/etcd-load` uses this file too.
+//! This module is independent of the measured system: `benches/etcd-load` uses it too.
 
 use std::time::Duration;
 

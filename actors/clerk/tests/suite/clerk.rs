@@ -33,7 +33,7 @@ impl Transport for Wire {
         let requests = match message {
             ToServer::Serve { requests, .. } => requests,
             ToServer::ServeSessionless { client_id, ops } => {
-                // It has no serial.
+                // This request has no serial.
                 let request = |(copy, command)| {
                     (copy, Request { client_id, serial: 0, acked_below: 0, after: 0, command })
                 };

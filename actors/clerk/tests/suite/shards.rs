@@ -381,7 +381,7 @@ fn partly_executed_multi_shard_operation_has_an_unknown_outcome() {
             scene.answer(&sent[&2], second).await;
             assert_eq!(scene.reported(), [(2, outcome)]);
         }
-        // A read leaves no trace, whatever became of its parts.
+        // A read has no effects, whatever happened to its parts.
         let sent = scene.split(3, of_keys("mget", &[key(0), key(2)])).await;
         scene.answer(&sent[&0], Answer::Done(values(&[None]))).await;
         scene.answer(&sent[&2], Answer::Busy).await;
@@ -465,7 +465,7 @@ fn duplicate_refusal_does_not_apply_to_a_later_attempt() {
         scene.answer(&first, wrong_group(B, 1)).await;
         let second = scene.one();
         assert_ne!(second.copy, first.copy);
-        // B carries it out, and its answer is lost.
+        // B executes the operation, and its answer is lost.
         scene.answer(&first, wrong_group(B, 1)).await;
         scene.after(50).await;
         assert!(scene.sent().is_empty(), "it is news of nothing");
@@ -488,7 +488,7 @@ fn clerk_returns_to_the_configured_owner_if_a_redirect_target_is_silent() {
         assert_eq!(second.group, A, "it is on its way from there");
         scene.answer(&second, Answer::Done(stored(1))).await;
         assert_eq!(scene.reported().len(), 1);
-        // It has arrived at B, and A has been stopped.
+        // The shard has arrived at B, and A has stopped.
         scene.submit(vec![(2, put(0, "b"))]).await;
         assert_eq!(scene.one().group, A, "where it was last");
         scene.after(3 * RETRY_MS).await;

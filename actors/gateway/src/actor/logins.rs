@@ -1,4 +1,5 @@
-//! Clients that have yet to log in. They hold their connections only briefly, and never displace a client that logs in.
+//! Tracks unauthenticated clients. They hold their connections only briefly, and never displace a
+//! client that logs in.
 
 use std::{collections::BTreeMap, time::Duration};
 

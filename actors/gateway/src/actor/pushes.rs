@@ -88,7 +88,7 @@ impl Pushes {
         std::mem::take(&mut self.full)
     }
 
-    /// Keeps a message until the users are known. Messages beyond the bound are lost, as on a
+    /// Holds a message until the users are known. Messages beyond the limit are dropped, as on a
     /// broken link.
     pub(super) fn hold(&mut self, publication: &Publication, is_key_event: bool) {
         let bytes = publication.channel.len() + publication.message.len();

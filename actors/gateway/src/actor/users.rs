@@ -150,7 +150,8 @@ impl RefreshState {
         (self.asked, Op::Redis(call))
     }
 
-    /// Returns the last query in flight. If that is overdue, turns to another group instead.
+    /// Returns the last query in flight. If that query is overdue, switches to another group
+    /// instead.
     pub(super) fn reuse_query(&mut self, now: Moment) -> Option<u64> {
         let (number, asked) = self.under_way.last_key_value()?;
         let is_young =

@@ -202,7 +202,8 @@ fn master_of(node: &NodeInfo, place: usize, alive: bool) -> Option<&str> {
     Some(&node.topology.member(followed.first).id)
 }
 
-/// The indexes of the node to ask for some slots, and of the nodes that also answer reads.
+/// The index of the node to ask for some slots, and the indexes of the nodes that also answer
+/// reads.
 type SlotNodes = (usize, Vec<usize>);
 
 /// Returns the nodes of each slot range. A node that leads any slots is never listed as a replica.
@@ -250,7 +251,7 @@ fn shards(call: &mut Call<'_>) -> ParseResult {
             ("health", Value::bulk("online")),
         ])
     };
-    // In the order of their first slots.
+    // Sorted by their first slots.
     let mut shards: Vec<(SlotNodes, Vec<RangeInclusive<u16>>)> = Vec::new();
     for (range, asked) in asked(call) {
         match shards.iter_mut().find(|(known, _)| *known == asked) {

@@ -110,7 +110,7 @@ impl Spec {
         Spec { subcommands, ..self }
     }
 
-    /// Whether it takes this many arguments, its name included.
+    /// Whether the command accepts this many arguments, including its name.
     pub(super) fn takes(&self, args: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         // A subcommand's arity counts the name of its command, too.
@@ -196,7 +196,7 @@ impl Table {
     }
 }
 
-/// Whether it is this command or one of its subcommands.
+/// Whether `spec` is the named command or one of its subcommands.
 pub(super) fn is_of(spec: &Spec, name: &str) -> bool {
     spec.name.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }

@@ -51,7 +51,7 @@ mod tests {
             assert!(!spec.summary.ends_with('.'), "{}", spec.name);
             assert_eq!(spec.name, spec.name.to_lowercase());
             assert!(spec.arity != 0);
-            // WATCH has keys and does nothing to them.
+            // WATCH names keys but neither reads nor writes them.
             let is_data = ["readonly", "write"].iter().any(|flag| spec.has_flag(flag));
             let is_data = is_data || spec.name == "watch" || spec.has_flag("movablekeys");
             let only_one = !(spec.has_flag("readonly") && spec.has_flag("write"));

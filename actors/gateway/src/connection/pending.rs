@@ -34,7 +34,7 @@ pub(super) struct Pending {
     pub(super) protocol: Protocol,
     pub(super) silent: bool,
     pub(super) footprint: Footprint,
-    /// It changes the users.
+    /// Whether the request changes the users.
     pub(super) changes_users: bool,
     /// Whether the command blocks if it finds no data.
     pub(super) may_block: bool,

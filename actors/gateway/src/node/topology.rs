@@ -28,7 +28,7 @@ pub struct Member {
     pub port: u16,
     /// Its port for other nodes.
     pub peer_port: u16,
-    /// Whether it answers other nodes.
+    /// Whether the node is reachable.
     pub alive: bool,
 }
 

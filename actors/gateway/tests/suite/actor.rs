@@ -571,7 +571,8 @@ fn stalled_tls_handshake_times_out_and_established_client_may_idle() {
     }
 }
 
-/// Values from a few bytes to more than sockets hold, in one pipeline whose answers are read at the end.
+/// Pipelines values from a few bytes to more than a socket buffer, and reads the replies at the
+/// end.
 #[test]
 fn one_port_serves_tls_and_plaintext_clients() {
     for is_required in [false, true] {

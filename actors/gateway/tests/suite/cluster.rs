@@ -393,7 +393,7 @@ fn shards_subcommands_change_and_report_the_configuration() {
     assert_eq!(server.node.topology.configuration().number, 5);
     let query = server.command("SHARDS QUERY");
     assert!(query.starts_with("*8\\r\\n$6\\r\\nnumber\\r\\n:5\\r\\n"), "{query}");
-    // g1 had 0 to 3 of the eight, then g2 was given 0, and g1 7.
+    // g1 owned shards 0 to 3 of eight. Then shard 0 moved to g2, and shard 7 to g1.
     let groups = "*2\n*3\n:1\n*3\n:1\n:2\n:3\n:4\n*3\n:2\n*3\n:2\n:3\n:4\n:4\n";
     assert!(query.contains(&groups.replace('\n', "\\r\\n")), "{query}");
     assert!(server.command("SHARDS HELP").starts_with("*23\\r\\n+SHARDS <subcommand> "));

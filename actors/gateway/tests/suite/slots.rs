@@ -170,7 +170,8 @@ impl Walk {
             _ => {
                 *number += 1;
                 let owner = |_| GroupId(rng.random_range(0..=node.topology.groups().len() as u32));
-                // Whole runs of shards of one group, or every shard by itself.
+                // Assign either contiguous runs of shards to one group, or each shard
+                // independently.
                 let owners: Vec<GroupId> = (0..*shards).map(owner).collect();
                 let configuration = Configuration {
                     splits: 0,

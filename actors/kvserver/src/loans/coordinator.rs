@@ -323,7 +323,7 @@ impl Coordinator {
             operation.redirect(vec![], turn.table);
             return Coordinator::pause(number, operation, turn);
         };
-        // LOANS-4. While it waits in one group, it holds nothing in higher ones.
+        // LOANS-4. While an operation waits in one group, it holds no keys in groups with higher ids.
         let queued =
             operation.loans.iter().find(|(_, loan)| matches!(loan.state, LoanState::Queued));
         if let Some(lowest) =

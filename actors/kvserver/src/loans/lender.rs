@@ -125,7 +125,7 @@ impl Lender {
         }
     }
 
-    /// LOANS-4. A loan that must wait for further keys first gives up those that it holds.
+    /// LOANS-4. A loan that must wait for more keys first releases the keys that it holds.
     fn lock(
         &mut self,
         id: LoanId,

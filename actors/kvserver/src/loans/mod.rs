@@ -23,9 +23,9 @@
 //! # Invariants
 //! LOANS-1. While a loan holds a key, no other operation reads or changes it, and its shard stays with the group.
 //! LOANS-2. An attempt takes effect only if every key that it accessed was locked for it, or was free at the executor. The
-//!     coordinator gives up an operation only while no attempt is under way.
+//!     coordinator aborts an operation only while no attempt is under way.
 //! LOANS-3. A loan takes effect once, however often its messages arrive.
-//! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. So none deadlock.
+//! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. This prevents deadlocks.
 //! LOANS-5. A shard that is wanted elsewhere takes no new operations, then no new loans, and moves when it has neither.
 //! LOANS-6. A group that serves a shard has the newest users, functions and settings, or a change of them holds its locks.
 

@@ -96,7 +96,8 @@ impl Copies {
         self.shake_hands();
     }
 
-    /// All running servers make handshakes, and report their commits. Returns the one that a majority expels.
+    /// All running servers shake hands and report their commits. Returns the server that a majority
+    /// expels, if any.
     pub(super) fn shake_hands(&mut self) -> Option<NodeId> {
         let servers = self.world.servers();
         let running = servers.iter().filter(|node| self.world.runs(**node));

@@ -464,7 +464,7 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
         Kind::SlowDisks => Fault::SlowDisk { node, sync_ms: 1 + skewed(rng, 300), ms },
         Kind::Pauses => Fault::Pause { node, ms },
         Kind::Clocks => {
-            // Half of them within a minute, half within a year.
+            // Half of the clock jumps are up to a minute, and half up to a year.
             let most = if rng.permille(500) { 60_000 } else { 365 * 24 * 3_600_000 };
             Fault::Clock { node, by_ms: rng.below(2 * most) as i64 - most as i64 }
         }

@@ -40,7 +40,7 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Load {
-    /// The size in bytes of every second value that is put. The others have the usual size.
+    /// The size in bytes of every other value that is put. The rest have the usual size.
     pub large_bytes: u64,
     /// The number of operations that each client has in flight.
     pub pipeline: u64,

@@ -13,7 +13,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum log size after the final checkpoint, as a multiple of the checkpoint threshold (the
 /// labs' bound).
 const LOG_TIMES_MAX: u64 = 8;
-/// Together with the allowance below, the minimum of that bound. It covers the last batches.
+/// The minimum of that bound, before the allowance below is added. It covers the last batches.
 const LOG_BYTES_MAX: u64 = 64 * 1024;
 /// Extra allowance for the entries that a lagging replica receives at once, with no checkpoint in
 /// between.

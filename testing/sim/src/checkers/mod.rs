@@ -11,9 +11,9 @@
 //! | durability | an acceptor's reported promises and votes survive any crash; a checkpoint covers the slots that it has discarded | likewise votes, terms and entries |
 //! | evidence | nothing is proposed in a ballot that no majority has promised, or announced or delivered before a majority acknowledges it; a proposer counts only replies that were sent | likewise; no entry of an older term is committed by counting; no round is answered that was not begun; a leader counts only replies sent in its term |
 //!
-//! For members: a generation is given once, to one directory. No actor uses a name that the log has
-//! not given to its directory. No configuration revives an ended generation, and no vote of one
-//! counts.
+//! For members: a generation is assigned once, to one directory. No actor uses a name that the log
+//! has not assigned to its directory. No configuration revives an ended generation, and votes of an
+//! ended generation do not count.
 //!
 //! For shards: at most one group executes operations on a shard, at any time.
 //!
@@ -325,7 +325,7 @@ impl Checkers {
         }
     }
 
-    /// Checks that an actor which takes part in consensus has its name from the group.
+    /// Checks that a consensus actor uses a name that its group has assigned.
     fn on_act(&mut self, actor: Name) -> Checked {
         if actor.role.is_of_engine() && !self.groups.contains_key(&actor.group) {
             let first =

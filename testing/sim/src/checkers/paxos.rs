@@ -211,7 +211,7 @@ impl Checker {
             self.promises.or_default(*ballot).insert(node);
         }
         if !matches!(answer, Answer::Confirmed { .. }) {
-            // Confirmed says that nothing higher is promised, and promises nothing.
+            // `Confirmed` reports that no higher ballot is promised. It is not itself a promise.
             commitments.promised = *ballot;
         }
         Ok(())

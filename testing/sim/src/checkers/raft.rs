@@ -266,8 +266,8 @@ impl Checker {
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)
             }
-            // A relayed message counts for nothing here. If the relay has changed it, the leader that counts it breaks
-            // a rule.
+            // Relayed messages are ignored here. If the relay has altered one, the leader that
+            // counts it breaks a rule.
             Message::PassOn { of, appeal } if *of == node => {
                 let Appeal { term, result, round, .. } = appeal;
                 let leader = self.leaders.get(term).copied().unwrap_or(node);

@@ -207,7 +207,7 @@ pub(super) fn key(group: &str, rng: &mut ChaCha8Rng) -> &'static str {
     }
 }
 
-/// Whether it is this command or one of its subcommands.
+/// Whether `command` is the named command or one of its subcommands.
 pub(crate) fn is_of(command: &str, name: &str) -> bool {
     command.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }

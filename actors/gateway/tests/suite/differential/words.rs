@@ -237,7 +237,7 @@ pub(crate) fn collection_word(
         "cursor" => &["0", "0", "0", "x"],
         "pattern" => &["*", "a*", "[ab1]", "?", ""],
         "numkeys" => &["1", "1", "2", "2", "3", "0", "x"],
-        // START, STOP, COUNT and whatever else is a number.
+        // START, STOP, COUNT and all other numbers.
         _ => &["0", "1", "2", "3", "5", "-1", "-2", "-3", "-100", "x"],
     };
     choices.choose(rng).expect("there are some").as_bytes().to_vec()
