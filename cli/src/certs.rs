@@ -77,7 +77,7 @@ fn make(args: Args) -> Done {
     for Node { number, hosts } in &nodes {
         let own = OWN_HOSTS.iter().map(|host| (*host).to_string());
         let hosts: Vec<String> = hosts.iter().cloned().chain(own).collect();
-        let signed = authority.sign(NodeId(*number), &hosts, days).map_err(Failure::usage)?;
+        let signed = authority.issue(NodeId(*number), &hosts, days).map_err(Failure::usage)?;
         let name = dir.join(format!("n{number}"));
         write(&name, &signed)?;
         files.push(name);
@@ -107,7 +107,7 @@ pub(crate) fn of_local(dir: &Path, nodes: u16) -> Result<(), Failure> {
         let name = dir.join(format!("n{number}"));
         if !name.with_extension("crt").exists() {
             let hosts = OWN_HOSTS.map(str::to_string);
-            let signed = authority.sign(NodeId(number.into()), &hosts, DAYS);
+            let signed = authority.issue(NodeId(number.into()), &hosts, DAYS);
             write(&name, &signed.map_err(Failure::usage)?)?;
         }
     }
@@ -142,11 +142,11 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
 fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     match (certificate.exists(), fs::read_to_string(&key)) {
-        (true, Ok(text)) => Authority::of_key(&text).map_err(|error| {
+        (true, Ok(text)) => Authority::from_key(&text).map_err(|error| {
             Failure::usage(format!("{} is not a valid key: {error}", key.display()))
         }),
         (false, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-            let (authority, kept) = Authority::new().map_err(Failure::refused)?;
+            let (authority, kept) = Authority::generate().map_err(Failure::refused)?;
             write(&dir.join("ca"), &kept)?;
             Ok(authority)
         }

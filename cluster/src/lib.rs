@@ -37,6 +37,7 @@ mod complaints;
 mod copies;
 pub mod counters;
 mod delay;
+mod deprecated;
 pub mod faults;
 pub mod frame;
 pub mod handshake;

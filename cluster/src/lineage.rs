@@ -72,6 +72,20 @@ pub enum Mismatch {
     Past,
 }
 
+/// Why a lineage file cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LineageError {
+    /// The file is damaged.
+    #[error("cannot parse the lineage: {0}")]
+    Unreadable(rmp_serde::decode::Error),
+    /// A newer version wrote the file, in this format.
+    #[error(
+        "it has format {0}, this version knows formats up to {LINEAGE_FORMAT}: use the newer version"
+    )]
+    NewerFormat(u32),
+}
+
 /// The history of this directory and the last known position of each peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
@@ -180,21 +194,19 @@ impl Lineage {
     /// Decodes the lineage file.
     ///
     /// # Errors
-    /// Returns a message with the problem and the remedy.
-    pub fn decode(bytes: &[u8]) -> Result<Lineage, String> {
+    /// The file is damaged, or has a newer format.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Lineage, LineageError> {
         /// The prefix common to all formats.
         #[derive(Deserialize)]
         struct Format {
             format: u32,
         }
-        let unreadable = |error| format!("cannot parse the lineage: {error}");
-        let Format { format } = rmp_serde::from_slice(bytes).map_err(unreadable)?;
+        let Format { format } = rmp_serde::from_slice(bytes).map_err(LineageError::Unreadable)?;
         if format > LINEAGE_FORMAT {
-            return Err(format!(
-                "it has format {format}, this version knows formats up to {LINEAGE_FORMAT}: use the newer version"
-            ));
+            return Err(LineageError::NewerFormat(format));
         }
-        let File { starts, peers, .. } = rmp_serde::from_slice(bytes).map_err(unreadable)?;
+        let File { starts, peers, .. } =
+            rmp_serde::from_slice(bytes).map_err(LineageError::Unreadable)?;
         let (history, peers) = (History { process: 0, starts }, peers.into_iter().collect());
         Ok(Lineage { history, peers, reached: BTreeMap::new() })
     }

@@ -26,7 +26,7 @@ const SAVE_AGAIN: Duration = Duration::from_secs(30);
 pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeError> {
     let path = dir.lineage();
     let bytes = read_atomic(disk, &path)?;
-    let lineage = bytes.map(|bytes| Lineage::decode(&bytes)).transpose();
+    let lineage = bytes.map(|bytes| Lineage::from_bytes(&bytes)).transpose();
     let lineage = lineage.map_err(|why| NodeError::content(&path, why))?;
     let lineage = lineage.unwrap_or_default().opened_by(random()?);
     let next = match dir.commits(disk) {

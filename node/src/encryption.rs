@@ -42,8 +42,8 @@ fn read(config: &TlsConfig) -> Result<Credentials, NodeError> {
 pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, NodeError> {
     let Some(files) = config.tls.clone() else { return Ok(None) };
     let named = |error| NodeError::Encryption(Box::new(error));
-    let tls = Tls::new(NodeId(config.node), read(&files).map_err(named)?);
-    let tls = tls.map_err(NodeError::Text).map_err(named)?;
+    let tls = Tls::from_credentials(NodeId(config.node), read(&files).map_err(named)?);
+    let tls = tls.map_err(|error| named(error.into()))?;
     let of = |mode: TlsMode| {
         Encryption::new(tls.clone(), mode == TlsMode::Require).map_err(|error| named(error.into()))
     };
@@ -61,7 +61,9 @@ async fn renew(files: TlsConfig, tls: Tls) {
             _ = hang_up.recv() => {}
             () = sleep(LOOK) => {}
         }
-        match read(&files).map_err(String::from).and_then(|credentials| tls.renew(credentials)) {
+        let renewed =
+            read(&files).and_then(|credentials| Ok(tls.replace_credentials(credentials)?));
+        match renewed.map_err(|error| error.to_string()) {
             Ok(is_new) => {
                 if is_new {
                     tracing::info!("new connections use the renewed certificate");

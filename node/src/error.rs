@@ -29,6 +29,10 @@ pub(crate) enum NodeError {
     Layout(#[from] LayoutError),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    RaftLog(#[from] quorate_raft::BrokenLog),
+    #[error(transparent)]
+    Tls(#[from] quorate_tls::TlsError),
     /// The error of a public function that was released with text as its error.
     #[error("{0}")]
     Text(String),

@@ -302,7 +302,7 @@ fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, NodeEr
         limits: usual.raft_limits,
         timing: usual.raft_timing,
     };
-    let peer = Peer::recover(config, decoded::<Entry>(records)?).map_err(NodeError::Text)?;
+    let peer = Peer::from_records(config, decoded::<Entry>(records)?)?;
     Ok(Log::Raft(Box::new(peer)))
 }
 

@@ -22,7 +22,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Change, Configuration, NodeId};
 
@@ -120,6 +120,27 @@ pub struct Testimony {
     pub lost: NodeId,
     /// An encoded summary of the author's promise and votes, or of its log.
     pub known: Bytes,
+}
+
+impl Testimony {
+    /// Decodes the author's state. Each engine has its own type for it.
+    ///
+    /// # Errors
+    /// The testimony is damaged, or comes from another engine.
+    pub fn decode<State: DeserializeOwned>(&self) -> Result<State, UnreadableTestimony> {
+        let (by, lost) = (self.by, self.lost);
+        crate::decode(&self.known).map_err(|error| UnreadableTestimony { by, lost, error })
+    }
+}
+
+/// A testimony holds no valid state of a voter.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the testimony of {by} without {lost} cannot be read: {error}")]
+#[non_exhaustive]
+pub struct UnreadableTestimony {
+    by: NodeId,
+    lost: NodeId,
+    error: crate::Unreadable,
 }
 
 impl fmt::Display for Testimony {

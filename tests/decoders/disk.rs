@@ -160,9 +160,13 @@ pub(super) fn lineages() -> Target {
     let history = lineage.history().clone();
     lineage.on_reached(peer, Some(&history)).and(lineage.on_called(peer, Some(&history))).unwrap();
     Target::new(vec![lineage.encode()], &[b"format", b"commits"], Bound::SERDE, |input, _| {
-        let Ok(found) = Lineage::decode(input) else { return false };
+        let Ok(found) = Lineage::from_bytes(input) else { return false };
         let found = found.with_run(u64::MAX);
-        assert_eq!(Lineage::decode(&found.encode()), Ok(found), "written again it is the same");
+        assert_eq!(
+            Lineage::from_bytes(&found.encode()).ok(),
+            Some(found),
+            "written again it is the same"
+        );
         true
     })
 }

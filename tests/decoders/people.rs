@@ -241,7 +241,7 @@ pub(super) fn scripts() -> Target {
     let bound = Bound { base: 32 << 20, per_byte: 10_000 };
     let samples = samples.iter().map(|sample| sample.to_vec()).collect();
     Target::new(samples, words, bound, move |input, _| {
-        let Ok(program) = Program::compile(input, "script") else { return false };
+        let Ok(program) = Program::from_source(input, "script") else { return false };
         assert_eq!(outcome(&program, &libraries[0]), outcome(&program, &libraries[1]));
         true
     })

@@ -424,8 +424,8 @@ fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
 #[test]
 fn import_from_a_tls_source_with_a_login_copies_its_users() {
     let (cluster, address) = (Cluster::started(1), free_address());
-    let (authority, root) = quorate_tls::Authority::new().unwrap();
-    let own = authority.sign(NodeId(1), &[address.ip().to_string()], 2).unwrap();
+    let (authority, root) = quorate_tls::Authority::generate().unwrap();
+    let own = authority.issue(NodeId(1), &[address.ip().to_string()], 2).unwrap();
     let [ca, cert, key] = [("ca", root.certificate), ("cert", own.certificate), ("key", own.key)]
         .map(|(name, text)| {
             let path = cluster.dir.path().join(name);

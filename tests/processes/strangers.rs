@@ -16,7 +16,7 @@ use std::{
 use quorate_cluster::frame::{Hello, encode_hello};
 use quorate_node::config::{Engine, TlsMode};
 use quorate_protocol::{Incarnation, Member, NodeId, Protocol};
-use quorate_tls::{Credentials, Tls, of_client, server_name};
+use quorate_tls::{Credentials, Tls, client_config, server_name};
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 
 use crate::{
@@ -157,7 +157,7 @@ fn forged(cluster: &Cluster, ca: &[u8]) -> Arc<ClientConfig> {
     let read = |name: &str| fs::read(own.join(name)).unwrap();
     let authorities = [ca, &read("ca.crt")].concat();
     let credentials = Credentials { authorities, certificate: read("n2.crt"), key: read("n2.key") };
-    Tls::new(NodeId(2), credentials).unwrap().to_nodes()
+    Tls::from_credentials(NodeId(2), credentials).unwrap().to_nodes()
 }
 
 fn ask<T: redis::FromRedisValue>(client: &mut redis::Connection, line: &str) -> T {
@@ -234,7 +234,7 @@ fn unauthorized_clients_get_only_a_refusal_on_every_port() {
 /// Runs all rows of `TABLE` concurrently.
 fn visit(cluster: &Cluster, certs: &Path) {
     let ca = fs::read(certs.join("ca.crt")).unwrap();
-    let (plain, forged) = (of_client(&ca).unwrap(), forged(cluster, &ca));
+    let (plain, forged) = (client_config(&ca).unwrap(), forged(cluster, &ca));
     let (clients, peers) = (cluster.resp(0), cluster.configs[0].listen_peer);
     let (host, node) = (ServerName::from(clients.ip()), server_name(NodeId(1)));
     let received = |port: Port, says: &[u8]| match port {
@@ -299,7 +299,7 @@ fn tls_handshakes_run_off_the_client_thread() {
     let main = fs::read_to_string(format!("/proc/{process}/comm")).unwrap();
     let both = || (worked(process, main.trim()), worked(process, "handshakes"));
     let (config, host) =
-        (of_client(&fs::read(certs.join("ca.crt")).unwrap()).unwrap(), cluster.resp(0).ip());
+        (client_config(&fs::read(certs.join("ca.crt")).unwrap()).unwrap(), cluster.resp(0).ip());
     let before = both();
     for _ in 0..300 {
         let mut stream = encrypted(cluster.resp(0), config.clone(), ServerName::from(host));

@@ -256,7 +256,7 @@ fn lineage() -> Vec<u8> {
 fn read_lineage(file: &[u8]) -> Decoded {
     let path = "/data/lineage";
     let content = read_atomic(disk_with(path, file).as_ref(), Path::new(path)).unwrap().unwrap();
-    let found = Lineage::decode(&content).map_err(|why| format!("{path}: {why}"))?;
+    let found = Lineage::from_bytes(&content).map_err(|why| format!("{path}: {why}"))?;
     Ok(format!("{found:?}"))
 }
 

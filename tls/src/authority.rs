@@ -9,7 +9,7 @@ use rcgen::{
 };
 use rustls::pki_types::{ServerName, UnixTime};
 
-use crate::name_of;
+use crate::{error::TlsError, name_of};
 
 /// The validity period of the CA certificate: ten years.
 const AUTHORITY_DAYS: u32 = 3650;
@@ -57,11 +57,11 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if no randomness is available.
-    pub fn new() -> Result<(Authority, KeyPair), String> {
-        let key = Key::generate().map_err(|error| error.to_string())?;
+    pub fn generate() -> Result<(Authority, KeyPair), TlsError> {
+        let key = Key::generate().map_err(TlsError::Signing)?;
         let mut params = authority(&key);
         hold(&mut params, AUTHORITY_DAYS);
-        let certificate = params.self_signed(&key).map_err(|error| error.to_string())?;
+        let certificate = params.self_signed(&key).map_err(TlsError::Signing)?;
         let kept = KeyPair { certificate: certificate.pem(), key: key.serialize_pem() };
         Ok((Authority::of(key), kept))
     }
@@ -70,8 +70,8 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if the key is invalid.
-    pub fn of_key(key: &str) -> Result<Authority, String> {
-        let key = Key::from_pem(key).map_err(|error| error.to_string())?;
+    pub fn from_key(key: &str) -> Result<Authority, TlsError> {
+        let key = Key::from_pem(key).map_err(TlsError::Signing)?;
         Ok(Authority::of(key))
     }
 
@@ -79,24 +79,23 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if a host name is invalid.
-    pub fn sign(&self, node: NodeId, hosts: &[String], days: u32) -> Result<KeyPair, String> {
+    pub fn issue(&self, node: NodeId, hosts: &[String], days: u32) -> Result<KeyPair, TlsError> {
         let is_name = |host: &&String| ServerName::try_from(host.as_str()).is_ok();
         if let Some(host) = hosts.iter().find(|host| !is_name(host)) {
-            return Err(format!("`{host}` is neither a host name nor an IP address"));
+            return Err(TlsError::InvalidHost(host.clone()));
         }
         let own = name_of(node);
         let names: Vec<String> = [&own].into_iter().chain(hosts).cloned().collect();
-        let mut params = CertificateParams::new(names).map_err(|error| {
-            format!("`{}` has no name for a certificate: {error}", hosts.join(" "))
-        })?;
+        let mut params = CertificateParams::new(names)
+            .map_err(|error| TlsError::InvalidNames(hosts.to_vec(), error))?;
         params.distinguished_name.push(DnType::CommonName, own);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         hold(&mut params, days);
-        let key = Key::generate().map_err(|error| error.to_string())?;
-        let signed = params.signed_by(&key, &self.0).map_err(|error| error.to_string())?;
+        let key = Key::generate().map_err(TlsError::Signing)?;
+        let signed = params.signed_by(&key, &self.0).map_err(TlsError::Signing)?;
         Ok(KeyPair { certificate: signed.pem(), key: key.serialize_pem() })
     }
 }

@@ -70,7 +70,7 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if the credentials are invalid. The message includes the remedy.
-    pub fn new(node: NodeId, credentials: Credentials) -> Result<Tls, String> {
+    pub fn from_credentials(node: NodeId, credentials: Credentials) -> Result<Tls, TlsError> {
         let settings = Settings::new(node, credentials)?;
         Ok(Tls { node, settings: Arc::new(RwLock::new(settings)) })
     }
@@ -79,7 +79,7 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if the new credentials are invalid. The old ones stay in use.
-    pub fn renew(&self, credentials: Credentials) -> Result<bool, String> {
+    pub fn replace_credentials(&self, credentials: Credentials) -> Result<bool, TlsError> {
         if self.of(|settings| settings.credentials == credentials) {
             return Ok(false);
         }
@@ -248,7 +248,7 @@ pub fn is_for(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
 ///
 /// # Errors
 /// There is no certificate.
-pub fn names_host(certificate: &[u8], host: &str) -> Result<bool, String> {
+pub fn covers_host(certificate: &[u8], host: &str) -> Result<bool, TlsError> {
     let certificates = certificates(certificate, "certificate")?;
     let parsed = certificates.first().and_then(|own| ParsedCertificate::try_from(own).ok());
     let name = ServerName::try_from(host).ok();
@@ -259,7 +259,7 @@ pub fn names_host(certificate: &[u8], host: &str) -> Result<bool, String> {
 ///
 /// # Errors
 /// Fails if the credentials are invalid.
-pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, String> {
+pub fn expiry_of(node: NodeId, credentials: &Credentials) -> Result<u64, TlsError> {
     let certificates = certificates(&credentials.certificate, "certificate")?;
     let (own, between) = certificates.split_first().ok_or(TlsError::NoCertificate)?;
     let roots = roots(&credentials.authorities)?;
@@ -271,7 +271,7 @@ pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, Strin
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
             Ok(not_after.as_secs())
         }
-        Err(error) => Err(TlsError::Unusable("certificate", error).into()),
+        Err(error) => Err(TlsError::Unusable("certificate", error)),
         Ok(_) => Ok(u64::MAX),
     }
 }
@@ -280,10 +280,10 @@ pub fn holds_until(node: NodeId, credentials: &Credentials) -> Result<u64, Strin
 ///
 /// # Errors
 /// Fails if their certificates are invalid.
-pub fn of_client(authorities: &[u8]) -> Result<Arc<ClientConfig>, String> {
+pub fn client_config(authorities: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
+        .map_err(TlsError::Protocols)?
         .with_root_certificates(roots(authorities)?)
         .with_no_client_auth();
     Ok(Arc::new(config))

@@ -13,14 +13,18 @@
 
 mod authority;
 mod credentials;
+mod deprecated;
 mod error;
 mod handshakes;
 
+#[expect(deprecated, reason = "released paths")]
+pub use self::deprecated::{holds_until, names_host, of_client};
 pub use self::{
     authority::{Authority, KeyPair},
     credentials::{
-        Credentials, Encryption, Tls, holds_until, is_for, name_of, names_host, of_client,
+        Credentials, Encryption, Tls, client_config, covers_host, expiry_of, is_for, name_of,
         server_name,
     },
+    error::TlsError,
     handshakes::Handshakes,
 };

@@ -5,7 +5,7 @@ use quorate_tls::{Authority, Credentials, KeyPair, Tls, is_for};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 fn credentials(authority: &Authority, kept: &KeyPair, node: u32) -> Credentials {
-    let pair = authority.sign(NodeId(node), &["10.0.0.1".into(), "db".into()], 1).unwrap();
+    let pair = authority.issue(NodeId(node), &["10.0.0.1".into(), "db".into()], 1).unwrap();
     Credentials {
         authorities: kept.certificate.clone().into_bytes(),
         certificate: pair.certificate.into_bytes(),
@@ -15,22 +15,22 @@ fn credentials(authority: &Authority, kept: &KeyPair, node: u32) -> Credentials 
 
 #[test]
 fn node_starts_only_with_credentials_that_its_peers_accept() {
-    let (authority, kept) = Authority::new().unwrap();
-    let (other, other_kept) = Authority::new().unwrap();
+    let (authority, kept) = Authority::generate().unwrap();
+    let (other, other_kept) = Authority::generate().unwrap();
     let own = credentials(&authority, &kept, 2);
-    let tls = Tls::new(NodeId(2), own.clone()).unwrap();
-    assert_eq!(tls.renew(own.clone()), Ok(false), "they are the same");
+    let tls = Tls::from_credentials(NodeId(2), own.clone()).unwrap();
+    assert!(!tls.replace_credentials(own.clone()).unwrap(), "they are the same");
     // Use encodings that Windows may produce.
     let text =
         |pem: &[u8]| format!("\u{feff}{}", String::from_utf8_lossy(pem).replace('\n', "\r\n"));
     let wide = |pem: &[u8]| text(pem).encode_utf16().flat_map(u16::to_le_bytes).collect();
     let (authorities, certificate) = (wide(&own.authorities), text(&own.certificate).into());
     let saved = Credentials { authorities, certificate, key: wide(&own.key) };
-    assert_eq!(tls.renew(saved), Ok(true));
+    assert!(tls.replace_credentials(saved).unwrap());
     let with = |change: fn(&mut Credentials, &Credentials), from: &Credentials| {
         let mut changed = own.clone();
         change(&mut changed, from);
-        Tls::new(NodeId(2), changed).err().unwrap()
+        Tls::from_credentials(NodeId(2), changed).err().unwrap().to_string()
     };
     let third = credentials(&authority, &kept, 3);
     let foreign = credentials(&other, &other_kept, 2);
@@ -43,19 +43,19 @@ fn node_starts_only_with_credentials_that_its_peers_accept() {
     ] {
         assert!(error.contains(says), "{says}: {error}");
     }
-    assert!(tls.renew(third).is_err());
-    assert_eq!(tls.renew(foreign), Ok(true));
+    assert!(tls.replace_credentials(third).is_err());
+    assert!(tls.replace_credentials(foreign).unwrap());
 }
 
 /// A CA restored from its key issues certificates that the original CA certificate verifies.
 #[test]
 fn restored_ca_issues_certificates_that_the_original_ca_verifies() {
-    let (_, kept) = Authority::new().unwrap();
-    let again = Authority::of_key(&kept.key).unwrap();
+    let (_, kept) = Authority::generate().unwrap();
+    let again = Authority::from_key(&kept.key).unwrap();
     let own = credentials(&again, &kept, 7);
     let certificate = CertificateDer::from_pem_slice(&own.certificate).unwrap();
     assert!(is_for(&certificate, NodeId(7)) && !is_for(&certificate, NodeId(1)));
-    Tls::new(NodeId(7), own).unwrap();
-    assert!(Authority::of_key("no key").is_err());
-    assert!(again.sign(NodeId(1), &["not a name".into()], 1).is_err());
+    Tls::from_credentials(NodeId(7), own).unwrap();
+    assert!(Authority::from_key("no key").is_err());
+    assert!(again.issue(NodeId(1), &["not a name".into()], 1).is_err());
 }

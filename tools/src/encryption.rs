@@ -19,9 +19,9 @@ pub enum TrustError {
     /// It cannot be read.
     #[error("--ca {0}: {1}")]
     Unreadable(PathBuf, io::Error),
-    /// `quorate_tls` rejects its content for this reason.
+    /// It holds no usable certificate.
     #[error("--ca {0}: {1}")]
-    Invalid(PathBuf, String),
+    Invalid(PathBuf, quorate_tls::TlsError),
 }
 
 /// Enables TLS for all connections, trusting the CA in the given file.
@@ -33,8 +33,8 @@ pub fn trust(ca: Option<PathBuf>) -> Result<(), TrustError> {
     let Some(path) = ca.or_else(variable) else { return Ok(()) };
     let authorities =
         fs::read(&path).map_err(|error| TrustError::Unreadable(path.clone(), error))?;
-    let config = quorate_tls::of_client(&authorities)
-        .map_err(|error| TrustError::Invalid(path, error.to_string()))?;
+    let config = quorate_tls::client_config(&authorities)
+        .map_err(|error| TrustError::Invalid(path, error))?;
     CONFIG.get_or_init(|| config);
     Ok(())
 }

@@ -55,6 +55,7 @@
 mod actor;
 mod ballot_clock;
 mod core;
+mod deprecated;
 mod membership;
 mod messages;
 

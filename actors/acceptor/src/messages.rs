@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use quorate_protocol::{
-    Durability, Fenced, Member, NodeId, Protocol,
-    log::{Proposal, Testimony},
-};
+use quorate_protocol::{Durability, Fenced, Member, NodeId, Protocol, log::Proposal};
 use serde::{Deserialize, Serialize};
 
 /// A ballot: a proposer and one of its rounds. Ballots are totally ordered. No two proposers share one, and a proposer
@@ -97,17 +94,6 @@ pub struct Vote {
     pub round: Round,
     /// The value voted for.
     pub value: Value,
-}
-
-impl VoterState {
-    /// Decodes the acceptor state in a testimony.
-    ///
-    /// # Errors
-    /// The testimony does not hold a valid acceptor state.
-    pub fn of(testimony: &Testimony) -> Result<VoterState, String> {
-        quorate_protocol::decode(&testimony.known)
-            .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
-    }
 }
 
 /// A message to an acceptor.

@@ -105,9 +105,9 @@ impl Proposer {
 
     /// Handles another voter's testimony.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
-        let known = match VoterState::of(testimony) {
+        let known = match testimony.decode::<VoterState>() {
             Ok(known) => known,
-            Err(why) => return out.alarm(why),
+            Err(error) => return out.alarm(error.to_string()),
         };
         let (by, lost) = (testimony.by, testimony.lost);
         let evidence = SoleSurvivor { by, lost, known };

@@ -75,14 +75,31 @@ pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
 }
 
 /// Why recovered entries form no log.
-#[derive(Debug, thiserror::Error)]
-enum BrokenLog {
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BrokenLog {
+    /// Entries are missing.
     #[error("the log ends at {last}, but the next entry is at {log_index}")]
-    Gap { last: LogIndex, log_index: LogIndex },
+    Gap {
+        /// The last entry before the gap.
+        last: LogIndex,
+        /// The first entry after the gap.
+        log_index: LogIndex,
+    },
+    /// An entry's term is below that of the previous entry, or above the current term.
     #[error(
         "the entry at {log_index} has term {found} after term {before}; the current term is {term}"
     )]
-    Term { log_index: LogIndex, found: Term, before: Term, term: Term },
+    Term {
+        /// The entry.
+        log_index: LogIndex,
+        /// Its term.
+        found: Term,
+        /// The term of the previous entry.
+        before: Term,
+        /// The current term.
+        term: Term,
+    },
 }
 
 /// Builds the log from the recovered entries after `base`. `term` is the current term.
@@ -110,7 +127,7 @@ impl Peer {
     ///
     /// # Errors
     /// An entry is missing or out of order.
-    pub fn recover(config: Config, records: Vec<Record>) -> Result<Self, String> {
+    pub fn from_records(config: Config, records: Vec<Record>) -> Result<Self, BrokenLog> {
         let (mut term, mut voted_for) = (Term(0), None);
         let mut dead = Fenced::default();
         let mut base: Option<Position> = None;
@@ -151,7 +168,7 @@ impl Peer {
             configuration: config.formation.clone(),
             ..Position::default()
         });
-        let log = rebuild_log(base, entries, term).map_err(|error| error.to_string())?;
+        let log = rebuild_log(base, entries, term)?;
         let commit = log.base_place();
         let forwarding = Forwarding::new(config.me);
         let shared = Shared {
@@ -612,7 +629,7 @@ impl DurableCore for Peer {
     type Config = Config;
 
     fn recover(config: &Config, records: Vec<Record>) -> Result<Self, String> {
-        Peer::recover(config.clone(), records)
+        Peer::from_records(config.clone(), records).map_err(|error| error.to_string())
     }
 
     fn start(&mut self, out: &mut Out<Self>) {

@@ -98,6 +98,7 @@ mod actor;
 mod candidate;
 mod config;
 mod core;
+mod deprecated;
 mod follower;
 mod forwarding;
 mod leader;
@@ -109,7 +110,7 @@ mod reads;
 mod shared;
 mod sole_survivor;
 
-pub use crate::core::{Outbound, Peer, Timer};
+pub use crate::core::{BrokenLog, Outbound, Peer, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{RaftActor, Wiring};
 pub use config::{Config, Limits, Timing};

@@ -23,17 +23,6 @@ use crate::{
     shared::Shared,
 };
 
-impl VoterState {
-    /// Decodes a testimony.
-    ///
-    /// # Errors
-    /// The testimony has a different format.
-    pub fn of(testimony: &Testimony) -> Result<VoterState, String> {
-        quorate_protocol::decode(&testimony.known)
-            .map_err(|error| format!("the testimony of {testimony} cannot be read: {error}"))
-    }
-}
-
 /// Returns the set of three voters that contains all of `among`, if any. In a joint configuration,
 /// this may be the outgoing set.
 fn three<'a>(configuration: &'a Configuration, among: &[NodeId]) -> Option<&'a BTreeSet<NodeId>> {
@@ -88,9 +77,9 @@ impl Peer {
     /// Another voter has testified.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
         let VoterState { term, last_log_index, last_log_term, fenced } =
-            match VoterState::of(testimony) {
+            match testimony.decode::<VoterState>() {
                 Ok(known) => known,
-                Err(why) => return out.alarm(why),
+                Err(error) => return out.alarm(error.to_string()),
             };
         let shared = &mut self.shared;
         let (by, lost, me) = (testimony.by, testimony.lost, shared.me());

@@ -54,13 +54,26 @@ struct Args {
     load: Load,
 }
 
+/// Why the measurement cannot start.
+#[derive(Debug, thiserror::Error)]
+enum LoadError {
+    #[error(transparent)]
+    Runtime(#[from] std::io::Error),
+    #[error(transparent)]
+    Address(#[from] tonic::transport::Error),
+    #[error(transparent)]
+    Fill(#[from] Status),
+    #[error(transparent)]
+    Writer(#[from] tokio::task::JoinError),
+}
+
 fn main() -> ExitCode {
     let args = Args::parse();
     let json = args.load.json;
     let report = match measure(args) {
         Ok(report) => report,
-        Err(text) => {
-            eprintln!("etcd-load: {text}");
+        Err(error) => {
+            eprintln!("etcd-load: {error}");
             return ExitCode::from(4);
         }
     };
@@ -75,10 +88,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn measure(args: Args) -> Result<Report, String> {
+fn measure(args: Args) -> Result<Report, LoadError> {
     let Args { node: nodes, connections, load } = args;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async move {
         let mut members = Vec::new();
         for _ in 0..connections {
@@ -113,8 +125,8 @@ fn measure(args: Args) -> Result<Report, String> {
     })
 }
 
-fn connect(node: &str) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(node.to_string()).map_err(|error| error.to_string())?;
+fn connect(node: &str) -> Result<Channel, LoadError> {
+    let endpoint = Endpoint::from_shared(node.to_string())?;
     let endpoint = endpoint.tcp_nodelay(true).connect_timeout(Duration::from_secs(2));
     Ok(endpoint.connect_lazy())
 }
@@ -176,7 +188,7 @@ async fn once(
 }
 
 /// Writes every key once.
-async fn fill(member: &Etcd, load: &Load) -> Result<(), String> {
+async fn fill(member: &Etcd, load: &Load) -> Result<(), LoadError> {
     let mut writers = JoinSet::new();
     for first in 0..FILL {
         let (mut member, keys) = (member.clone(), load.keys);
@@ -184,13 +196,13 @@ async fn fill(member: &Etcd, load: &Load) -> Result<(), String> {
         writers.spawn_local(async move {
             for number in (first..keys).step_by(FILL as usize) {
                 let put = Put { key: key(number).to_vec(), value: source.value().to_vec() };
-                member.put(put).await.map_err(|status| status.to_string())?;
+                member.put(put).await?;
             }
-            Ok::<(), String>(())
+            Ok::<(), Status>(())
         });
     }
     while let Some(done) = writers.join_next().await {
-        done.map_err(|error| error.to_string())??;
+        done??;
     }
     Ok(())
 }

@@ -10,13 +10,13 @@ fn encryption(
     node: u32,
     is_required: bool,
 ) -> Option<Encryption> {
-    let pair = authority.sign(NodeId(node), &[], 1).unwrap();
+    let pair = authority.issue(NodeId(node), &[], 1).unwrap();
     let credentials = Credentials {
         authorities: kept.certificate.clone().into_bytes(),
         certificate: pair.certificate.into_bytes(),
         key: pair.key.into_bytes(),
     };
-    let tls = Tls::new(NodeId(node), credentials).unwrap();
+    let tls = Tls::from_credentials(NodeId(node), credentials).unwrap();
     Some(Encryption::new(tls, is_required).unwrap())
 }
 
@@ -42,7 +42,7 @@ async fn exchange(a: &mut Subject, b: &mut Subject) {
 #[test]
 fn nodes_encrypt_as_soon_as_both_can() {
     on_loopback(async |logs| {
-        let authority = Authority::new().unwrap();
+        let authority = Authority::generate().unwrap();
         for (one, other) in [(true, true), (true, false), (false, false)] {
             let [mut a, mut b] =
                 two(encryption(&authority, 1, one), encryption(&authority, 2, other));
@@ -58,13 +58,15 @@ fn nodes_encrypt_as_soon_as_both_can() {
 #[test]
 fn node_that_requires_tls_rejects_plaintext_peers() {
     on_loopback(async |logs| {
-        let authority = Authority::new().unwrap();
+        let authority = Authority::generate().unwrap();
         let [a, b] = two(encryption(&authority, 1, true), None);
         logs.wait_for("n1 takes encrypted links only, and n2 does not encrypt").await;
         drop((a, b));
         // n2 uses a different certificate authority.
-        let [mut a, _b] =
-            two(encryption(&authority, 1, true), encryption(&Authority::new().unwrap(), 2, true));
+        let [mut a, _b] = two(
+            encryption(&authority, 1, true),
+            encryption(&Authority::generate().unwrap(), 2, true),
+        );
         logs.wait_for("UnknownIssuer").await;
         assert!(a.events.try_recv().is_err(), "they are not linked");
         // A raw plaintext connection.
@@ -80,7 +82,7 @@ fn node_that_requires_tls_rejects_plaintext_peers() {
 #[test]
 fn certificate_authenticates_only_the_node_that_it_names() {
     on_loopback(async |logs| {
-        let authority = Authority::new().unwrap();
+        let authority = Authority::generate().unwrap();
         let third = encryption(&authority, 3, true);
         let [_a, _b] = two(encryption(&authority, 1, true), third);
         logs.wait_for("n1 received a certificate that does not belong to n2").await;

@@ -7,7 +7,7 @@ const MEMBER: Member = Member { node: NodeId(2), incarnation: Incarnation(7) };
 
 /// Starts a process on a directory with the given commit count.
 fn start(directory: &Lineage, process: u64, commits: u64) -> Lineage {
-    Lineage::decode(&directory.encode()).unwrap().opened_by(process).with_run(commits)
+    Lineage::from_bytes(&directory.encode()).unwrap().opened_by(process).with_run(commits)
 }
 
 fn meet(own: &mut Lineage, other: &Lineage) -> Result<(), Mismatch> {

@@ -18,6 +18,7 @@
 
 mod code;
 mod compiler;
+mod deprecated;
 mod lexer;
 mod library;
 mod machine;
@@ -38,14 +39,27 @@ pub fn digits(value: f64) -> String {
     number::general(value, 17, false)
 }
 
+/// Why a script does not compile, in the words of reference Lua.
+#[derive(Debug, thiserror::Error)]
+#[error("{name}:{error}")]
+#[non_exhaustive]
+pub struct CompileError {
+    name: String,
+    error: Box<lexer::SyntaxError>,
+}
+
 /// A script that has been compiled.
 #[derive(Clone, Debug)]
 pub struct Program(Arc<code::Prototype>);
 
 impl Program {
     /// Compiles a script. `name` appears in error messages.
-    pub fn compile(source: &[u8], name: &str) -> Result<Program, String> {
-        let made = compiler::compile(source, name).map_err(|error| format!("{name}:{error}"))?;
+    ///
+    /// # Errors
+    /// The script has a syntax error, or exceeds a limit of the compiler.
+    pub fn from_source(source: &[u8], name: &str) -> Result<Program, CompileError> {
+        let made = compiler::compile(source, name)
+            .map_err(|error| CompileError { name: name.into(), error })?;
         Ok(Program(Arc::new(made)))
     }
 }

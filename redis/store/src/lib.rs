@@ -13,6 +13,7 @@
 
 mod call;
 pub mod commands;
+mod deprecated;
 mod hash_slot;
 mod keyspace;
 mod limits;

@@ -39,6 +39,7 @@ pub fn units_of(part: u32) -> Option<Range<usize>> {
 
 /// A unit's totals and the index of its last change.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Unit {
     /// The totals of the unit's hash slots.
     pub totals: Totals,

@@ -78,6 +78,7 @@
 
 pub mod check;
 pub mod collections;
+mod deprecated;
 mod draw;
 mod fingerprint;
 mod lineage;

@@ -48,18 +48,34 @@ enum Node<'a> {
 }
 
 /// An observation that no serial order of the operations explains.
-#[derive(Clone, Debug, thiserror::Error)]
-enum Anomaly {
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Anomaly {
+    /// An account holds bytes that are not postings.
     #[error("{0} holds {text}", text = .1.escape_ascii())]
     Garbled(String, Vec<u8>),
+    /// Two reads of an account show different transfers in one place.
     #[error("reads of {0} have seen transfer {1} and transfer {2} in one place")]
     Forked(String, u64, u64),
+    /// A read of all accounts does not sum to zero.
     #[error("a read at {invoked} to {returned} has seen half of a transfer: the sum is {sum}")]
-    Torn { invoked: u64, returned: u64, sum: i64 },
+    Torn {
+        /// When the read began.
+        invoked: u64,
+        /// When the read ended.
+        returned: u64,
+        /// The sum of its postings.
+        sum: i64,
+    },
+    /// An account holds a transfer that cannot have taken effect.
     #[error("{0} holds transfer {1}, which was refused or never sent")]
     Unsent(String, u64),
+    /// An account holds a transfer twice.
     #[error("{0} holds transfer {1} twice")]
     Twice(String, u64),
+    /// The order of the operations has a cycle. These are descriptions of its first operations.
+    #[error("each of these must precede the next, and the last the first:\n  {}", .0.join("\n  "))]
+    Cycle(Vec<String>),
 }
 
 /// The text that a transfer appends to an account, padded to `bytes`.
@@ -135,10 +151,9 @@ impl Bank {
     /// Checks the history.
     ///
     /// # Errors
-    /// No serial order explains the history. The text says why.
-    pub fn judge(&self) -> Result<(), String> {
-        let edges = self.violation.clone().map_or_else(|| self.dependencies(), Err);
-        let mut edges = edges.map_err(|anomaly| anomaly.to_string())?;
+    /// No serial order explains the history.
+    pub fn check(&self) -> Result<(), Anomaly> {
+        let mut edges = self.violation.clone().map_or_else(|| self.dependencies(), Err)?;
         edges.extend(self.real_time());
         let Some(cycle) = cycle(&edges) else { return Ok(()) };
         let shown = |node: &Node<'_>| match *node {
@@ -146,11 +161,7 @@ impl Bank {
             Node::Read(at) => Some(format!("{:?}", self.reads[at])),
             Node::End(_) | Node::Time(_) => None,
         };
-        let shown: Vec<String> = cycle.iter().filter_map(shown).take(12).collect();
-        Err(format!(
-            "each of these must precede the next, and the last the first:\n  {}",
-            shown.join("\n  ")
-        ))
+        Err(Anomaly::Cycle(cycle.iter().filter_map(shown).take(12).collect()))
     }
 
     /// The pairs of operations whose order the accounts show.

@@ -140,8 +140,8 @@ impl Tellers {
     pub(crate) fn verdict(&self) -> Result<(), Violation> {
         self.bank
             .borrow()
-            .judge()
-            .map_err(|text| Violation::new("transfers-are-serializable", text))
+            .check()
+            .map_err(|anomaly| Violation::new("transfers-are-serializable", anomaly.to_string()))
     }
 
     /// Timestamps are unique, so that a response and an invocation in the same microsecond are

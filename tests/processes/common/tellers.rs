@@ -81,7 +81,7 @@ impl Tellers {
         println!("transfers and reads: {:?}; errors: {errors:?}", bank.counts());
         println!("longest time without a transfer: {} ms", self.progress.lock().unwrap().1 / 1000);
         assert!(!errors.contains_key("ERR") && !errors.contains_key("CROSSSLOT"), "{errors:?}");
-        bank.judge().unwrap_or_else(|violation| panic!("{violation}"));
+        bank.check().unwrap_or_else(|violation| panic!("{violation}"));
     }
 
     fn micros(&self) -> u64 {

@@ -2,11 +2,11 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::{fmt, fs, io};
+use std::{fs, io};
 
 use quorate_node::config::{NodeConfig, TlsConfig};
 use quorate_protocol::NodeId;
-use quorate_tls::{Credentials, Tls, holds_until, names_host};
+use quorate_tls::{Credentials, Tls, TlsError, covers_host, expiry_of};
 
 use super::finding::Finding;
 use crate::clock;
@@ -32,13 +32,8 @@ struct Facts {
 enum Unusable {
     #[error("{0} cannot be read: {1}")]
     Unreadable(PathBuf, io::Error),
-    /// The reason that `quorate_tls` gives.
-    #[error("{0}")]
-    Invalid(String),
-}
-
-fn invalid(error: impl fmt::Display) -> Unusable {
-    Unusable::Invalid(error.to_string())
+    #[error(transparent)]
+    Invalid(#[from] TlsError),
 }
 
 pub(super) fn examine(config: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
@@ -61,14 +56,14 @@ fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
         key: read(&tls.key)?,
     };
     let node = NodeId(config.node);
-    let until = holds_until(node, &credentials).map_err(invalid)?;
+    let until = expiry_of(node, &credentials)?;
     let own = config.nodes.iter().find(|peer| peer.node == config.node);
     let host = own.and_then(|own| Some(own.resp.rsplit_once(':')?.0.trim_matches(['[', ']'])));
     let is_named = match host {
-        Some(host) => names_host(&credentials.certificate, host).map_err(invalid)?,
+        Some(host) => covers_host(&credentials.certificate, host)?,
         None => true,
     };
-    Tls::new(node, credentials).map_err(invalid)?;
+    Tls::from_credentials(node, credentials)?;
     let mode = fs::metadata(&tls.key).map_or(0, |found| found.permissions().mode());
     Ok(Facts {
         now: clock::wall_ms() / 1000,
@@ -136,8 +131,8 @@ mod tests {
             fs::write(dir.path().join(name), text).unwrap();
             dir.path().join(name)
         };
-        let (authority, own) = Authority::new().unwrap();
-        let pair = authority.sign(NodeId(1), &["10.0.0.1".into()], 20).unwrap();
+        let (authority, own) = Authority::generate().unwrap();
+        let pair = authority.issue(NodeId(1), &["10.0.0.1".into()], 20).unwrap();
         let tls = TlsConfig {
             ca: file("ca.crt", &own.certificate),
             certificate: file("n1.crt", &pair.certificate),

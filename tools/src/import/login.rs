@@ -45,7 +45,7 @@ pub(super) struct TlsArgs {
 impl TlsArgs {
     fn config(&self) -> Result<Arc<ClientConfig>, BoxedError> {
         let read = |path: &Path| fs::read(path).map_err(|error| Fatal::of_file(path, error));
-        let mut config = quorate_tls::of_client(&read(&self.source_ca)?)?;
+        let mut config = quorate_tls::client_config(&read(&self.source_ca)?)?;
         if let (Some(certificate), Some(key)) = (&self.source_cert, &self.source_key) {
             let chain =
                 CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>()?;

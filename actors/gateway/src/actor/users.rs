@@ -103,7 +103,7 @@ pub(super) fn parse_users(outcome: Outcome) -> Option<Users> {
     match outcome {
         Outcome::Done(Reply::Redis(Value::Array(lines))) => {
             let line = |line| if let Value::Bulk(line) = line { line } else { Bytes::new() };
-            let users = Users::of_lines(lines.into_iter().map(line));
+            let users = Users::from_lines(lines.into_iter().map(line));
             users.inspect_err(|error| tracing::error!(%error, "the users cannot be read")).ok()
         }
         // The cluster still has nodes whose version does not support users.

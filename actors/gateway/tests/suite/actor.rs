@@ -16,7 +16,7 @@ use quorate_protocol::{FeatureLevel, Name, NodeId, Role, log::Index};
 use quorate_rsm::{At, StateMachine};
 use quorate_runtime::{Actor, Context, CrashMode, Limits, Mailbox, Node, PendingActor, Sender};
 use quorate_shardmaster::{Command, ShardMaster};
-use quorate_tls::{Authority, Credentials, Encryption, Tls, of_client};
+use quorate_tls::{Authority, Credentials, Encryption, Tls, client_config};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -535,18 +535,18 @@ fn unauthenticated_client_with_large_input_is_dropped_under_pressure() {
 
 /// A node's encryption, and the authority that its clients trust.
 fn encryption(is_required: bool) -> (Encryption, Vec<u8>) {
-    let (authority, kept) = Authority::new().unwrap();
-    let pair = authority.sign(NodeId(1), &["localhost".into()], 1).unwrap();
+    let (authority, kept) = Authority::generate().unwrap();
+    let pair = authority.issue(NodeId(1), &["localhost".into()], 1).unwrap();
     let authorities = kept.certificate.into_bytes();
     let (certificate, key) = (pair.certificate.into_bytes(), pair.key.into_bytes());
     let credentials = Credentials { authorities: authorities.clone(), certificate, key };
-    let tls = Tls::new(NodeId(1), credentials).unwrap();
+    let tls = Tls::from_credentials(NodeId(1), credentials).unwrap();
     (Encryption::new(tls, is_required).unwrap(), authorities)
 }
 
 async fn connect_encrypted(scene: &Scene, authorities: &[u8]) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(scene.stream.peer_addr().unwrap()).await.unwrap();
-    let connector = TlsConnector::from(of_client(authorities).unwrap());
+    let connector = TlsConnector::from(client_config(authorities).unwrap());
     connector.connect("localhost".try_into().unwrap(), stream).await.unwrap()
 }
 

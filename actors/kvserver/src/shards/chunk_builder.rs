@@ -184,10 +184,10 @@ impl<'a> ChunkBuilder<'a> {
             let dirty = only.map_or(Some(&DirtySlot::All), |only| only.get(&slot));
             match (dirty, if is_begun { rest } else { Some(0) }) {
                 (None, _) | (_, None) => true,
-                (Some(DirtySlot::All), Some(from)) => self.add_slot((slot, from), is_begun),
                 (Some(DirtySlot::Hashes(hashes)), Some(from)) => {
                     hashes.range(from..).all(|hash| self.add_place((slot, *hash)))
                 }
+                (Some(_), Some(from)) => self.add_slot((slot, from), is_begun),
             }
         })
     }

@@ -53,14 +53,14 @@ impl Round {
         let mut left = bytes_max;
         let mut take = |bytes: u64| left.checked_sub(bytes).map(|rest| left = rest).is_some();
         let keys_fit = self.keys.iter().all(|(slot, dirty)| match dirty {
-            DirtySlot::All => {
-                let (keys, bytes) = store.load(*slot..=*slot);
-                take(bytes + keys * KEY_COST as u64)
-            }
             DirtySlot::Hashes(hashes) => hashes.iter().all(|hash| {
                 let bytes: u64 = store.entries_at((*slot, *hash)).map(Entry::weight).sum();
                 take(bytes + KEY_COST as u64)
             }),
+            _ => {
+                let (keys, bytes) = store.load(*slot..=*slot);
+                take(bytes + keys * KEY_COST as u64)
+            }
         });
         let sessions = self.sessions.after(None);
         let mut sessions = sessions.filter(|(client_id, _)| self.clients.contains(client_id));
@@ -145,12 +145,10 @@ fn large_keys(store: &Store, keys: &Dirty) -> Vec<LargeKey> {
     let slots = keys.iter().filter(|(slot, _)| store.load(**slot..=**slot).1 >= LARGE_KEY_BYTES);
     let entries = slots.flat_map(|(slot, dirty)| -> Box<dyn Iterator<Item = &Entry>> {
         match dirty {
-            DirtySlot::All => {
-                Box::new(store.entries_from(*slot..=*slot, (0, 0)).map(|(_, entry)| entry))
-            }
             DirtySlot::Hashes(hashes) => {
                 Box::new(hashes.iter().flat_map(|hash| store.entries_at((*slot, *hash))))
             }
+            _ => Box::new(store.entries_from(*slot..=*slot, (0, 0)).map(|(_, entry)| entry)),
         }
     });
     let large = entries.take(SEARCHED_MAX).filter(|entry| entry.weight() >= LARGE_KEY_BYTES);

@@ -140,7 +140,7 @@ fn only_one_of_two_testifying_proposers_leads_alone() {
     let second = loop {
         two = two.left();
         let testimony = two.testify().unwrap();
-        if VoterState::of(&testimony).unwrap().promised > one.proposer.highest() {
+        if testimony.decode::<VoterState>().unwrap().promised > one.proposer.highest() {
             break testimony;
         }
     };

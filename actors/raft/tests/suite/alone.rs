@@ -187,8 +187,8 @@ fn peer_does_not_testify_with_a_live_leader_or_right_after_starting() {
     let mut five = Solo::with_log(1, &[1, 2, 3, 4, 5], 3, &[1]);
     five.timer(Timer::Election);
     assert_eq!(testify(&mut five), None, "four are left of five");
-    let known =
-        testify(&mut left(1, 3, &[1, 2])).map(|testimony| VoterState::of(&testimony).unwrap());
+    let known = testify(&mut left(1, 3, &[1, 2]))
+        .map(|testimony| testimony.decode::<VoterState>().unwrap());
     let known = known.expect("nobody answers it");
     assert_eq!((known.last_log_index, known.last_log_term), (LogIndex(2), Term(2)));
     assert!(known.term > Term(1000), "far above all that it knows of");

@@ -849,7 +849,7 @@ fn recovery_tolerates_records_older_than_the_hard_state() {
     let base = position(100, 100, 1);
     let records =
         vec![hard_state(2, base), of(98, &[1, 1, 1, 1]), hard_state(2, position(100, 100, 1))];
-    let peer = Peer::recover(config(1, THREE), records).unwrap();
+    let peer = Peer::from_records(config(1, THREE), records).unwrap();
     assert_eq!((peer.log().base().log_index, peer.log().last()), (100, LogIndex(101)));
 }
 
@@ -863,9 +863,9 @@ fn recovery_does_not_revive_entries_discarded_by_a_snapshot() {
         Record::Installed { base: base.clone() },
         of(56, &[9, 9]),
     ];
-    let before = Peer::recover(config(1, THREE), records[..3].to_vec()).unwrap();
+    let before = Peer::from_records(config(1, THREE), records[..3].to_vec()).unwrap();
     assert_eq!(before.log().last(), LogIndex(55));
-    let peer = Peer::recover(config(1, THREE), records).unwrap();
+    let peer = Peer::from_records(config(1, THREE), records).unwrap();
     assert_eq!((terms(&peer), peer.log().last()), (vec![9, 9], LogIndex(57)));
     assert_eq!(peer.log().base(), &base);
 }
@@ -875,19 +875,19 @@ fn recovery_does_not_revive_entries_discarded_by_a_snapshot() {
 fn recovery_detects_a_missing_entry() {
     let start = hard_state(2, position(50, 50, 1));
     let covered = vec![start.clone(), of(80, &[1; 30]), hard_state(2, position(100, 100, 1))];
-    assert_eq!(Peer::recover(config(1, THREE), covered).unwrap().log().last(), LogIndex(109));
+    assert_eq!(Peer::from_records(config(1, THREE), covered).unwrap().log().last(), LogIndex(109));
     let missing = vec![start, of(80, &[1; 30])];
-    let error = Peer::recover(config(1, THREE), missing).err().unwrap();
-    assert!(error.contains("ends at 50") && error.contains("next entry is at 80"), "{error}");
+    let error = Peer::from_records(config(1, THREE), missing).err().unwrap();
+    assert_eq!(error.to_string(), "the log ends at 50, but the next entry is at 80");
     let falling = vec![hard_state(2, position(0, 0, 0)), of(1, &[2, 1])];
-    assert!(Peer::recover(config(1, THREE), falling).is_err());
+    assert!(Peer::from_records(config(1, THREE), falling).is_err());
 }
 
 /// An append overwrites existing entries (section 5.3), also during recovery.
 #[test]
 fn later_append_overwrites_earlier_entries_during_recovery() {
     let records = vec![hard_state(5, position(0, 0, 0)), of(1, &[1, 1, 1, 1]), of(3, &[5])];
-    let peer = Peer::recover(config(1, THREE), records).unwrap();
+    let peer = Peer::from_records(config(1, THREE), records).unwrap();
     assert_eq!(terms(&peer), [1, 1, 5]);
     assert_eq!(peer.commit(), LogIndex(0), "what is committed is learnt anew");
 }

@@ -237,13 +237,12 @@ fn script_name(name: &[u8]) -> String {
 
 fn compile(machine: &mut Machine<'_>, text: &[u8], name: &[u8]) -> Result<Values, Stop> {
     machine.work(text.len())?;
-    let program = match text.first() {
-        Some(0x1b) => Err("a script must be text".to_string()),
-        _ => Program::compile(text, &script_name(name)),
-    };
-    match program {
+    if text.first() == Some(&0x1b) {
+        return Ok(vec![Value::Nil, machine.text("a script must be text")?]);
+    }
+    match Program::from_source(text, &script_name(name)) {
         Ok(program) => one(machine.function_of(&program)),
-        Err(error) => Ok(vec![Value::Nil, machine.text(error)?]),
+        Err(error) => Ok(vec![Value::Nil, machine.text(error.to_string())?]),
     }
 }
 

@@ -18,18 +18,31 @@ impl Host for Alone {
     }
 }
 
+/// How a script ends.
+#[derive(Debug)]
+enum Outcome {
+    /// It returned these values, or failed with this message.
+    Text(String),
+    TooManySteps,
+    TooMuchMemory,
+}
+
 /// Runs a script on a thread with Rust's default stack size.
-fn outcome(script: impl Into<String>) -> Result<String, String> {
+fn outcome(script: impl Into<String>) -> Outcome {
     let script = script.into();
     let thread = thread::Builder::new().stack_size(2 << 20).spawn(move || {
-        let program = Program::compile(script.as_bytes(), "script")?;
+        let program = match Program::from_source(script.as_bytes(), "script") {
+            Ok(program) => program,
+            Err(error) => return Outcome::Text(error.to_string()),
+        };
         let libraries = Rc::new(Libraries::new());
         let mut host = Alone;
         let mut machine = Machine::new(&libraries, LIMITS, &mut host);
         match machine.run(&program) {
-            Ok(values) => Ok(values.iter().map(|value| machine.shown(value)).collect()),
-            Err(Failure::Thrown(thrown)) => Err(machine.shown(&thrown.value)),
-            Err(failure) => Err(format!("{failure:?}")),
+            Ok(values) => Outcome::Text(values.iter().map(|value| machine.shown(value)).collect()),
+            Err(Failure::Thrown(thrown)) => Outcome::Text(machine.shown(&thrown.value)),
+            Err(Failure::TooManySteps) => Outcome::TooManySteps,
+            Err(Failure::TooMuchMemory) => Outcome::TooMuchMemory,
         }
     });
     thread.unwrap().join().expect("a script does not panic")
@@ -71,7 +84,7 @@ fn scripts_that_never_end_are_stopped() {
     ] {
         let start = now();
         let outcome = outcome(script);
-        assert_eq!(outcome, Err("TooManySteps".into()), "{script}");
+        assert!(matches!(outcome, Outcome::TooManySteps), "{script}: {outcome:?}");
         assert!(start.elapsed() < LONGEST, "{script} took {:?}", start.elapsed());
     }
 }
@@ -93,7 +106,7 @@ fn scripts_that_take_all_memory_are_stopped() {
     ] {
         let start = now();
         let outcome = outcome(script);
-        assert_eq!(outcome, Err("TooMuchMemory".into()), "{script}");
+        assert!(matches!(outcome, Outcome::TooMuchMemory), "{script}: {outcome:?}");
         assert!(start.elapsed() < LONGEST, "{script} took {:?}", start.elapsed());
     }
 }
@@ -138,8 +151,8 @@ fn deep_nesting_is_an_error_instead_of_a_stack_overflow() {
     ] {
         let shown: String = script.chars().take(80).collect();
         match outcome(script) {
-            Err(words) => assert!(words.contains(error), "{shown}: {words}"),
-            Ok(values) => assert!(values.contains(error), "{shown} gives {values}"),
+            Outcome::Text(text) => assert!(text.contains(error), "{shown}: {text}"),
+            limit => panic!("{shown}: {limit:?}"),
         }
     }
 }

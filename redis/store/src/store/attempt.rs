@@ -16,6 +16,7 @@ use crate::{Database, HashSlot, Key};
 
 /// The keys that an attempt has accessed.
 #[derive(Clone, Debug, Default)]
+#[non_exhaustive]
 pub struct Access {
     /// The need of each key: [`Need::Version`] or [`Need::Whole`]. Omits keys in [`Store::served`].
     pub keys: BTreeMap<Key, Need>,

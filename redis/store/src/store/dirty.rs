@@ -18,8 +18,9 @@ use crate::{HASH_SLOT_COUNT, HashSlot};
 /// dirty.
 const SURPLUS_HASHES_MAX: u64 = 1024;
 
-/// The changed keys of one hash slot.
+/// The changed keys of one hash slot. Treat an unknown variant like `All`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum DirtySlot {
     /// The keys with these hashes, in any database. Checkpoints share the set.
     Hashes(Arc<BTreeSet<u32>>),

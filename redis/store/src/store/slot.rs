@@ -231,6 +231,7 @@ pub(crate) type Databases = [[u64; 2]; Database::COUNT as usize];
 
 /// Aggregate counts for a set of hash slots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Totals {
     /// The number of keys.
     pub keys: u64,

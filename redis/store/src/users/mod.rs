@@ -334,6 +334,18 @@ impl fmt::Display for UserError {
     }
 }
 
+/// Why a line of `ACL LIST` is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LineError {
+    /// The line does not describe a user.
+    #[error("a line does not begin with `user`")]
+    NoUser,
+    /// The user that the line describes is invalid.
+    #[error("{0}")]
+    User(UserError),
+}
+
 impl Users {
     /// Whether only the unrestricted default user exists.
     pub fn is_none(&self) -> bool {
@@ -388,14 +400,14 @@ impl Users {
     ///
     /// # Errors
     /// Fails if a line is invalid.
-    pub fn of_lines(lines: impl IntoIterator<Item = Bytes>) -> Result<Users, String> {
+    pub fn from_lines(lines: impl IntoIterator<Item = Bytes>) -> Result<Users, LineError> {
         let mut users = Users::default();
         for line in lines.into_iter().filter(|line| !line.is_empty()) {
-            let rest = line.strip_prefix(b"user ").ok_or("a line does not begin with `user`")?;
+            let rest = line.strip_prefix(b"user ").ok_or(LineError::NoUser)?;
             let end = rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len());
             let (name, rules) = (line.slice_ref(&rest[..end]), line.slice_ref(&rest[end..]));
             users.0.remove(&name);
-            users.set(&name, &words(&rules)).map_err(|error| error.to_string())?;
+            users.set(&name, &words(&rules)).map_err(LineError::User)?;
         }
         Ok(users)
     }
@@ -420,6 +432,7 @@ impl TryFrom<Bytes> for Users {
     type Error = String;
 
     fn try_from(text: Bytes) -> Result<Users, String> {
-        Users::of_lines(text.split(|byte| *byte == b'\n').map(|line| text.slice_ref(line)))
+        Users::from_lines(text.split(|byte| *byte == b'\n').map(|line| text.slice_ref(line)))
+            .map_err(|error| error.to_string())
     }
 }

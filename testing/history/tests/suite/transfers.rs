@@ -26,7 +26,7 @@ fn concurrent_and_unknown_transfers_may_take_any_one_order() {
     read(&mut bank, (10, 12), &[("a", &[]), ("b", &[])]);
     read(&mut bank, (20, 30), &[("a", &[2]), ("b", &[2])]);
     read(&mut bank, (40, 50), &[("a", &[2, 1])]);
-    assert_eq!(bank.judge(), Ok(()));
+    assert_eq!(bank.check(), Ok(()));
 }
 
 #[test]
@@ -46,8 +46,11 @@ fn transfer_checker_detects_each_kind_of_anomaly() {
     for (word, transfers, reads) in cases {
         let mut bank = bank(transfers);
         reads.iter().for_each(|(times, accounts)| read(&mut bank, *times, accounts));
-        let verdict = bank.judge();
-        assert!(verdict.as_ref().is_err_and(|text| text.contains(word)), "{reads:?}: {verdict:?}");
+        let verdict = bank.check();
+        assert!(
+            verdict.as_ref().is_err_and(|anomaly| anomaly.to_string().contains(word)),
+            "{reads:?}: {verdict:?}"
+        );
     }
 }
 
@@ -55,5 +58,5 @@ fn transfer_checker_detects_each_kind_of_anomaly() {
 fn a_read_of_all_accounts_must_sum_to_zero() {
     let mut bank = bank(CONCURRENT);
     bank.read((1, 2), &[("a".into(), posting(1, -5, 0).into()), ("b".into(), vec![])], true);
-    assert!(bank.judge().is_err_and(|text| text.contains("the sum is -5")));
+    assert!(bank.check().is_err_and(|anomaly| anomaly.to_string().contains("the sum is -5")));
 }

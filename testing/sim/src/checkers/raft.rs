@@ -245,7 +245,7 @@ impl Checker {
     }
 
     pub(super) fn on_testified(&mut self, testimony: &Testimony) {
-        if let Ok(known) = VoterState::of(testimony) {
+        if let Ok(known) = testimony.decode::<VoterState>() {
             self.testimonies.on_testified(testimony.by, testimony.lost, known.term);
         }
     }

@@ -42,7 +42,7 @@ fn config(me: NodeId, nodes: &[NodeId]) -> Config {
 impl Explored for Peer {
     fn memory(records: &[Record]) -> String {
         // The node id and the peers do not affect the recovered state.
-        format!("{:?}", Peer::recover(config(NodeId(0), &[]), records.to_vec()))
+        format!("{:?}", Peer::from_records(config(NodeId(0), &[]), records.to_vec()))
     }
 }
 
@@ -117,7 +117,9 @@ impl fmt::Display for Wire {
             Wire::Peer(from, message) => write!(f, "({from}) {message}"),
             Wire::Log(event) => write!(f, "{event:?}"),
             Wire::Testify(lost) => write!(f, "testify of {lost}"),
-            Wire::Testimony(testimony) => write!(f, "{testimony}: {:?}", Testified::of(testimony)),
+            Wire::Testimony(testimony) => {
+                write!(f, "{testimony}: {:?}", testimony.decode::<Testified>())
+            }
         }
     }
 }
@@ -292,7 +294,7 @@ impl<'a> Run<'a> {
 
 impl Raft {
     fn carried(&self, testimony: Testimony) -> Testimony {
-        let mut known = Testified::of(&testimony).expect("a peer has said it");
+        let mut known = testimony.decode::<Testified>().expect("a peer has said it");
         match self.planted {
             Some(Planted::LogNotTestified) => {
                 (known.last_log_index, known.last_log_term) = (LogIndex(0), Term(0));
@@ -305,7 +307,7 @@ impl Raft {
 
     /// The machine starts with this disk.
     fn come_back(&self, node: &mut Node, disk: Vec<Record>, fx: &mut Effects<Self>) {
-        let core = Peer::recover(config(node.me, &self.nodes), disk.clone());
+        let core = Peer::from_records(config(node.me, &self.nodes), disk.clone());
         let core = core.unwrap_or_else(|error| panic!("the disk cannot be read: {error}"));
         node.peer = HashedCow::new(DrivenCore::new(core, disk));
         // Waiting clients lose their connections, and the state machine is rebuilt from the log.
@@ -329,7 +331,7 @@ impl Engine for Raft {
     type Judge = Judge;
 
     fn boot(&self, me: NodeId, fx: &mut Effects<Self>) -> Node {
-        let core = Peer::recover(config(me, &self.nodes), vec![]).expect("a blank disk");
+        let core = Peer::from_records(config(me, &self.nodes), vec![]).expect("a blank disk");
         let peer = HashedCow::new(DrivenCore::new(core, vec![]));
         let (wanted, applied) = (BTreeMap::new(), vec![]);
         let mut node = Node { me, peer, wanted, reading: None, applied };

@@ -91,7 +91,9 @@ impl fmt::Display for Wire {
             Body::Ask => f.write_str("what have you promised?"),
             Body::Report(ballot) => write!(f, "promised {ballot}"),
             Body::Testify => f.write_str("testify"),
-            Body::Testimony(testimony) => write!(f, "{testimony}: {:?}", Testified::of(testimony)),
+            Body::Testimony(testimony) => {
+                write!(f, "{testimony}: {:?}", testimony.decode::<Testified>())
+            }
         }
     }
 }
@@ -203,7 +205,7 @@ impl Wiped {
     }
 
     fn carried(&self, testimony: Testimony) -> Testimony {
-        let mut known = Testified::of(&testimony).expect("an acceptor has said it");
+        let mut known = testimony.decode::<Testified>().expect("an acceptor has said it");
         match self.carries {
             Some(Carries::NoVotes) => known.votes.clear(),
             Some(Carries::All) | None => {}

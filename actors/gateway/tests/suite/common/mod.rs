@@ -106,7 +106,7 @@ pub(crate) fn deliver_users(
         other => panic!("{other:?}"),
     };
     let line = |line| if let Value::Bulk(line) = line { line } else { panic!("{line:?}") };
-    node.access.adopt(Users::of_lines(lines.into_iter().map(line)).expect("the store says so"));
+    node.access.adopt(Users::from_lines(lines.into_iter().map(line)).expect("the store says so"));
     connection.learned_users(true);
     true
 }

@@ -54,7 +54,7 @@ impl StepOutput {
 
 impl Solo {
     pub fn new(me: u32, voters: &[u32], records: Vec<Record>) -> Solo {
-        let peer = Peer::recover(config(me, voters), records).unwrap();
+        let peer = Peer::from_records(config(me, voters), records).unwrap();
         let (timers, alarms) = (BTreeMap::new(), vec![]);
         let mut solo = Solo { peer, me: NodeId(me), timers, alarms, records: vec![] };
         solo.step(|peer, out| peer.start(out));

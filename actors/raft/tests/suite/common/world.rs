@@ -212,7 +212,7 @@ impl World {
             },
             timing: timing(),
         };
-        let peer = Peer::recover(config, on.journal.records());
+        let peer = Peer::from_records(config, on.journal.records());
         on.peer = Some(peer.unwrap_or_else(|error| panic!("{id} cannot recover: {error}")));
         on.epoch += 1;
         on.events.clear();

@@ -16,7 +16,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_lua::{Failure, Libraries, Limits, Machine, Program, Thrown, Value as Lua, Values};
+use quorate_lua::{
+    CompileError, Failure, Libraries, Limits, Machine, Program, Thrown, Value as Lua, Values,
+};
 use sha1::{Digest, Sha1};
 
 use self::{functions::Registry, host::Redis};
@@ -155,12 +157,12 @@ fn compiled(text: &Bytes) -> Result<(Header, CompiledScript), Value> {
 }
 
 /// Returns the cached program for `text`, or compiles `code`.
-fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<CompiledScript, String> {
+fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<CompiledScript, CompileError> {
     PROGRAMS.with_borrow_mut(|programs| {
         if let Some(script) = programs.by_text.get(text) {
             return Ok(script.clone());
         }
-        let program = Program::compile(code, chunk)?;
+        let program = Program::from_source(code, chunk)?;
         let script = CompiledScript { program, name: name_of(text).into() };
         if programs.bytes > PROGRAMS_BYTES_MAX {
             *programs = Programs::default();
