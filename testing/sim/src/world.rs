@@ -62,7 +62,7 @@ pub struct Options {
     pub inline_bytes_max: u64,
     /// The approximate size of one image in bytes.
     pub image_bytes_max: u64,
-    /// Approximate bytes of a shard per message.
+    /// Approximate size of a chunk of a moving shard, in bytes.
     pub piece_bytes: u32,
     /// The sharding of the store, if any.
     pub sharding: Option<Sharding>,
