@@ -64,6 +64,59 @@ pub enum Timer {
     Open,
 }
 
+/// The state of an acceptor before a step.
+#[derive(Clone, Copy, Debug)]
+struct StepStart {
+    promised: Ballot,
+    forgotten: Slot,
+    waits: bool,
+    records: usize,
+    sends_at_once: usize,
+}
+
+impl StepStart {
+    fn of(acceptor: &Acceptor, out: &Out<Acceptor>) -> Self {
+        let Acceptor { promised, forgotten, waits, .. } = *acceptor;
+        let (records, sends_at_once) = (out.records.len(), out.sends_at_once.len());
+        StepStart { promised, forgotten, waits, records, sends_at_once }
+    }
+
+    /// Checks the step that began with this state.
+    fn check(self, acceptor: &Acceptor, out: &Out<Acceptor>) {
+        let end = StepStart::of(acceptor, out);
+        let is_recorded = end.records > self.records;
+        if end.promised != self.promised && !is_planted(Bug::AcceptBelowPromise) {
+            assert!(end.promised > self.promised, "ACCEPTOR-1: {end:?} follows {self:?}");
+            assert!(
+                is_recorded || is_planted(Bug::PromiseNotRecorded),
+                "ACCEPTOR-1: the promise {} has no record",
+                end.promised
+            );
+        }
+        if end.forgotten != self.forgotten {
+            assert!(end.forgotten > self.forgotten, "ACCEPTOR-4: {end:?} follows {self:?}");
+            assert!(
+                is_recorded,
+                "ACCEPTOR-4: slots are forgotten below {} without a record",
+                end.forgotten
+            );
+        }
+        assert!(
+            end.waits == self.waits || is_recorded,
+            "ACCEPTOR-5: the wait ends without a record"
+        );
+        for outbound in &out.sends_at_once[self.sends_at_once..] {
+            assert!(
+                matches!(
+                    outbound,
+                    Outbound::Heard(_) | Outbound::Answer(_, Answer::Confirmed { .. })
+                ),
+                "ACCEPTOR-3: {outbound:?} does not wait for the disk"
+            );
+        }
+    }
+}
+
 fn value_bytes(value: &Value) -> usize {
     value.as_ref().map_or(0, |proposal| proposal.command.len())
 }
@@ -116,11 +169,12 @@ impl Acceptor {
         }
     }
 
-    fn vote(&mut self, slot: Slot, vote: Vote) {
+    /// Stores a vote, and returns the ballot of the vote that it replaces.
+    fn vote(&mut self, slot: Slot, vote: Vote) -> Ballot {
         self.bytes += vote_bytes(&vote);
-        if let Some(former) = self.votes.insert(slot, vote) {
-            self.bytes -= vote_bytes(&former);
-        }
+        let Some(former) = self.votes.insert(slot, vote) else { return Ballot::NONE };
+        self.bytes -= vote_bytes(&former);
+        former.ballot
     }
 
     fn mark(&mut self, ballot: Ballot, through: Round) {
@@ -175,7 +229,14 @@ impl Acceptor {
         self.bytes
     }
 
+    /// Panics unless the acceptor may answer the proposer on `node`.
+    fn check_serves(&self, node: NodeId) {
+        assert!(!self.waits, "ACCEPTOR-5: a newcomer answers {node} before its state is durable");
+        assert!(!self.fenced.holds(node), "ACCEPTOR-6: the lost voter {node} gets an answer");
+    }
+
     fn on_prepare(&mut self, from: NodeId, ballot: Ballot, slot: Slot, out: &mut Out<Self>) {
+        self.check_serves(from);
         if ballot < self.promised && !is_planted(Bug::PromiseBelowPromise) {
             return self.nack(from, ballot, out);
         }
@@ -218,6 +279,7 @@ impl Acceptor {
         progress: Progress,
         out: &mut Out<Self>,
     ) {
+        self.check_serves(from);
         if ballot < self.promised && !is_planted(Bug::AcceptBelowPromise) {
             return self.nack(from, ballot, out);
         }
@@ -247,7 +309,15 @@ impl Acceptor {
         };
         if !entries.iter().all(known) {
             for (slot, value) in &entries {
-                self.vote(*slot, Vote { ballot, round, value: value.clone() });
+                assert!(
+                    *slot >= self.forgotten,
+                    "ACCEPTOR-4: a vote for the forgotten slot {slot}"
+                );
+                let former = self.vote(*slot, Vote { ballot, round, value: value.clone() });
+                assert!(
+                    former <= ballot || is_planted(Bug::AcceptBelowPromise),
+                    "ACCEPTOR-2: a vote of {ballot} replaces one of {former} in slot {slot}"
+                );
             }
             let stamps = entries.iter().filter_map(|(_, value)| Some(value.as_ref()?.time_ms));
             self.clock.follow(ballot, stamps.max().unwrap_or(0), out.now);
@@ -257,6 +327,13 @@ impl Acceptor {
             // ACCEPTOR-1. There is no new vote, but the higher promise must still be persisted.
             out.persist(Record::Promised(ballot));
         }
+        debug_assert!(
+            entries
+                .iter()
+                .all(|(slot, _)| self.votes.get(slot).is_some_and(|vote| vote.ballot == ballot))
+                || is_planted(Bug::LowerVoteKept),
+            "ACCEPTOR-3: round {round} of {ballot} is answered without a vote for each slot"
+        );
         self.mark(ballot, through);
         let below = self.forgotten;
         let answer = match forgotten {
@@ -268,6 +345,7 @@ impl Acceptor {
     }
 
     fn on_confirm(&mut self, from: NodeId, ballot: Ballot, id: u64, out: &mut Out<Self>) {
+        self.check_serves(from);
         if ballot < self.promised && !is_planted(Bug::ConfirmsTheDeposed) {
             return self.nack(from, ballot, out);
         }
@@ -278,9 +356,15 @@ impl Acceptor {
 
     /// Fences `lost`, raises the promise and reports the votes (ACCEPTOR-6).
     fn on_testify(&mut self, from: NodeId, lost: NodeId, above: u64, out: &mut Out<Self>) {
+        assert!(!self.waits, "ACCEPTOR-5: a newcomer testifies before its state is durable");
         let round = self.promised.round.saturating_add(above);
         // This ballot exceeds all ballots of earlier rounds and belongs to no proposer.
-        self.promised = Ballot { round, proposer: None };
+        let promised = Ballot { round, proposer: None };
+        if promised < self.promised {
+            // ACCEPTOR-1. Only a faulty peer uses the last round.
+            return out.alarm(format!("no ballot above {} is left for a testimony", self.promised));
+        }
+        self.promised = promised;
         self.fenced.fence(lost);
         out.persist(self.hard_state());
         let mut votes: Vec<(Slot, Slot, Ballot)> = vec![];
@@ -329,6 +413,7 @@ impl Core for Acceptor {
     type Record = Record;
 
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
+        let start = StepStart::of(self, out);
         match message {
             // ACCEPTOR-5, ACCEPTOR-6.
             Message::Prepare { .. } | Message::Accept { .. } | Message::Confirm { .. }
@@ -369,6 +454,7 @@ impl Core for Acceptor {
             Message::Intact => {}
             Message::Journal(_) => {}
         }
+        start.check(self, out);
     }
 
     fn on_timer(&mut self, Timer::Open: Timer, _: &mut Out<Self>) {}
@@ -379,15 +465,14 @@ impl Core for Acceptor {
     }
 
     fn invariants(&self) {
-        if let Some((slot, vote)) = self.votes.last_key_value() {
+        let ends = [self.votes.first_key_value(), self.votes.last_key_value()];
+        for (slot, vote) in ends.into_iter().flatten() {
             assert!(
                 vote.ballot <= self.promised,
                 "ACCEPTOR-2: slot {slot} voted in {} above promise {}",
                 vote.ballot,
                 self.promised
             );
-        }
-        if let Some((slot, _)) = self.votes.first_key_value() {
             assert!(
                 *slot >= self.forgotten,
                 "ACCEPTOR-4: slot {slot} kept below {}",

@@ -104,6 +104,11 @@ impl ChosenValues {
             self.chosen.first_key_value().is_none_or(|(slot, _)| *slot >= self.forgotten),
             "LEARNER-3: a forgotten slot is kept"
         );
+        let ChosenValues { below, forgotten, .. } = self;
+        assert!(
+            forgotten <= below,
+            "LEARNER-3: forgotten below {forgotten}, but chosen only below {below}"
+        );
     }
 
     fn extend_prefix(&mut self) {

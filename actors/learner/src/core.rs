@@ -71,6 +71,33 @@ pub struct Learner {
     pub(crate) done: DoneMarks,
 }
 
+/// The state of a learner before a step.
+#[derive(Clone, Copy, Debug)]
+struct StepStart {
+    ballot: Ballot,
+    forgotten: Slot,
+    below: Slot,
+    next: Option<Slot>,
+}
+
+impl StepStart {
+    fn of(learner: &Learner) -> Self {
+        let (forgotten, below) = (learner.forgotten(), learner.below());
+        StepStart { ballot: learner.votes.ballot(), forgotten, below, next: learner.next }
+    }
+
+    /// Checks the step that began with this state. Only a subscription may go back in the log.
+    fn check(self, learner: &Learner, is_subscription: bool) {
+        let end = StepStart::of(learner);
+        assert!(end.ballot >= self.ballot, "LEARNER-8: {end:?} follows {self:?}");
+        assert!(end.forgotten >= self.forgotten, "LEARNER-3: {end:?} follows {self:?}");
+        assert!(
+            is_subscription || (end.below >= self.below && end.next >= self.next),
+            "LEARNER-4: {end:?} follows {self:?}"
+        );
+    }
+}
+
 impl Learner {
     /// Creates an empty learner. It recovers its state from the local acceptor: see
     /// [`Learner::start`].
@@ -174,14 +201,13 @@ impl Learner {
         while next < below {
             let mut batch = vec![];
             while next < below && batch.len() < CHOSEN_ENTRIES_MAX {
-                let Some(value) = self.chosen().get(&next) else { break };
+                let Some(value) = self.chosen().get(&next) else {
+                    panic!("LEARNER-4: slot {next} is in the chosen prefix, but has no value");
+                };
                 let for_machine = |proposal: &&Proposal| !is_own(proposal.id);
                 let proposal = value.as_ref().filter(for_machine).cloned();
                 batch.push(Chosen { index: Index(next.0), proposal });
                 next = next.next();
-            }
-            if batch.is_empty() {
-                break;
             }
             let position = membership.at(Index(next.0 - 1));
             out.send(Outbound::Log(Event::Chosen { entries: batch, position }));
@@ -290,6 +316,10 @@ impl Learner {
             // known slots end before `saved`, Subscribe resumes after it. The votes in between
             // remain useful to peers.
             Request::Forget { saved, below } => {
+                debug_assert!(
+                    below <= saved.index.next(),
+                    "LEARNER-3: slots would be forgotten below {below}, but the state ends at {saved}"
+                );
                 let (reached, known) = (self.below(), self.known());
                 self.forget_below(Slot(below.0), out);
                 self.on_saved(saved, out);
@@ -318,6 +348,8 @@ impl Core for Learner {
     type Record = Never;
 
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
+        let start = StepStart::of(self);
+        let is_subscription = matches!(message, Message::Log(Request::Subscribe { .. }));
         self.members.observe_node(from.node);
         match message {
             Message::Report(report) => self.on_report(report, out),
@@ -349,6 +381,7 @@ impl Core for Learner {
             Message::Library(Library::Done(slot)) => self.on_done_here(slot.next(), out),
         }
         self.hand_over(out);
+        start.check(self, is_subscription);
     }
 
     fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
@@ -375,6 +408,13 @@ impl Core for Learner {
             None,
             "LEARNER-4: ready slots were not delivered to the rsm"
         );
+        if let Some(membership) = &self.members.membership {
+            let (base, known) = (membership.base().index, membership.known());
+            debug_assert!(
+                base.0 < known.0,
+                "LEARNER-6: the members begin at {base}, but are known below {known}"
+            );
+        }
         if self.mode == Mode::Log {
             assert!(self.below().0 >= 1, "LEARNER-5: a log begins at 1");
             assert!(

@@ -30,6 +30,8 @@
 //!     extend beyond the slots known to be chosen.
 //! LEARNER-7. A voter that was removed without a replacement stays outgoing until all values chosen
 //!     with its vote are durable on this node.
+//! LEARNER-8. The learner buffers only votes of the highest ballot that it has seen. So an
+//!     announcement never marks the vote of another ballot as chosen.
 //!
 //! # Deviations
 //! - Acceptors report only to their local learner, and the proposer announces chosen rounds by

@@ -50,9 +50,20 @@ impl Ballots {
 
     /// Begins a ballot of `me` above all earlier ones.
     pub(crate) fn begin(&mut self, me: Member) -> Ballot {
+        assert!(
+            self.promised_known,
+            "PROPOSER-1: a ballot begins before the local promise is known"
+        );
         let is_ours = self.highest.proposer == Some(me);
         let step = u64::from(!(is_ours && is_planted(Bug::BallotReused)));
-        self.highest = Ballot::new(self.highest.round + step, me);
+        let ballot = Ballot::new(self.highest.round + step, me);
+        // A faulty peer can break this, by using the last round.
+        debug_assert!(
+            ballot > self.highest || is_planted(Bug::BallotReused),
+            "PROPOSER-1: {ballot} begins after {}",
+            self.highest
+        );
+        self.highest = ballot;
         self.failed_ballots += 1;
         self.highest
     }

@@ -61,6 +61,10 @@ impl ReadBarriers {
         if self.queued.is_empty() || self.in_flight.len() >= CONFIRMS_MAX {
             return None;
         }
+        assert!(
+            self.in_flight.values().all(|earlier| earlier.from <= from),
+            "PROPOSER-9: a barrier at slot {from} covers less than an earlier one"
+        );
         self.last += 1;
         let confirm = Confirm { requests: self.take_queued(), acks: BTreeSet::new(), from };
         self.in_flight.insert(self.last, confirm);

@@ -12,7 +12,10 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::messages::PendingProposal;
+use crate::{
+    core::{Outbound, is_majority},
+    messages::PendingProposal,
+};
 
 /// One campaign for one ballot.
 #[derive(Clone, Debug)]
@@ -100,8 +103,14 @@ impl Campaign {
         clocks.min_by_key(|clock| clock.timestamp_ms(now)).unwrap_or_default()
     }
 
-    pub(crate) fn prepare(&self) -> ToAcceptor {
-        ToAcceptor::Prepare { ballot: self.ballot, from: self.first }
+    /// Returns the Prepare message from `me` to the acceptors on `nodes`.
+    pub(crate) fn prepare(&self, me: NodeId, nodes: Vec<NodeId>) -> Outbound {
+        assert!(
+            self.promised_by(me) || nodes == [me],
+            "PROPOSER-1: {} would leave this node before the local acceptor has promised it",
+            self.ballot
+        );
+        Outbound::Acceptors(nodes, ToAcceptor::Prepare { ballot: self.ballot, from: self.first })
     }
 
     pub(crate) fn promised(&self) -> &BTreeSet<NodeId> {
@@ -137,6 +146,33 @@ impl Campaign {
         &mut self,
     ) -> Vec<(NodeId, Vec<PendingProposal>, Option<ProposalId>)> {
         std::mem::take(&mut self.forwarded)
+    }
+
+    /// Panics unless `me` has won this campaign, and may propose from slot `first` on.
+    pub(crate) fn check_won(&self, me: NodeId, first: Slot, alone: bool) {
+        let Campaign { ballot, promised, forgotten, configuration, .. } = self;
+        let voters = &configuration.voters;
+        assert!(self.promised_by(me), "PROPOSER-1: {ballot} leads without the local promise");
+        match alone {
+            true => assert!(voters.len() == 3, "PROPOSER-8: {ballot} leads alone among {voters:?}"),
+            false => assert!(
+                is_majority(voters, promised, 0),
+                "PROPOSER-7: {ballot} leads with the promises of {promised:?} among {voters:?}"
+            ),
+        }
+        assert!(first >= self.first, "PROPOSER-2: phase 1 did not ask for slot {first}");
+        assert!(
+            first >= *forgotten || is_planted(Bug::NoOpWhereForgotten),
+            "PROPOSER-2: {ballot} begins at slot {first}, but a voter has forgotten the slots below {forgotten}"
+        );
+    }
+
+    pub(crate) fn invariants(&self, me: NodeId) {
+        let (promised, voters) = (&self.promised, &self.configuration.voters);
+        assert!(
+            voters.contains(&me) && promised.is_subset(voters),
+            "PROPOSER-7: {me} counts the promises of {promised:?} among {voters:?}"
+        );
     }
 
     /// Returns the highest vote of each slot, the configuration and the position.

@@ -212,6 +212,10 @@ impl Proposer {
         if self.config.mode == Mode::Log && is_own(id) {
             return out.alarm(format!("{id} is reserved for the engine's internal entries"));
         }
+        if self.config.mode == Mode::Log && wanted.slot.is_some() {
+            return out
+                .alarm(format!("{id} asks for a slot, but the leader of a log assigns them"));
+        }
         if let Some(slot) = wanted.slot
             && self.slots.is_settled(slot)
         {
@@ -433,6 +437,11 @@ impl Proposer {
             out.alarm(format!("{from} forwarded a proposal with a reserved id"));
             proposals.retain(|wanted| !is_own(wanted.proposal.id));
         }
+        if self.config.mode == Mode::Log && proposals.iter().any(|w| w.slot.is_some()) {
+            // PROPOSER-2. The slot may already have a value in this ballot.
+            out.alarm(format!("{from} forwarded a proposal that asks for a slot of the log"));
+            proposals.retain(|wanted| wanted.slot.is_none());
+        }
         if let (Some(over), Phase::Following) = (appeal, &self.phase)
             && self.accepts_appeal(over)
         {
@@ -565,14 +574,32 @@ impl Core for Proposer {
     }
 
     fn invariants(&self) {
-        if let Phase::Leading(lead) = &self.phase {
-            assert!(
-                lead.ballot() == self.ballots.highest(),
-                "PROPOSER-3: leads below the highest ballot seen"
-            );
-            lead.invariants();
-        } else {
-            assert!(self.offers.is_empty(), "PROPOSER-6: only a leader keeps offers");
+        let (me, highest) = (self.config.me, self.ballots.highest());
+        match &self.phase {
+            Phase::Following => {}
+            Phase::Campaigning(campaign) => {
+                assert!(
+                    campaign.ballot() == highest,
+                    "PROPOSER-3: campaigns below the highest ballot seen"
+                );
+                campaign.invariants(me.node);
+            }
+            Phase::Leading(lead) => {
+                assert!(
+                    lead.ballot() == highest,
+                    "PROPOSER-3: leads below the highest ballot seen"
+                );
+                assert!(
+                    !lead.is_alone() || self.testimony.is_some(),
+                    "PROPOSER-8: leads alone without a testimony"
+                );
+                lead.invariants();
+            }
         }
+        assert!(
+            matches!(self.phase, Phase::Following) || highest.proposer == Some(me),
+            "PROPOSER-1: {highest} belongs to another proposer"
+        );
+        assert!(self.leads() || self.offers.is_empty(), "PROPOSER-6: only a leader keeps offers");
     }
 }

@@ -92,6 +92,7 @@ impl Leader {
         (first, alone): (Slot, bool),
         down: &BTreeSet<NodeId>,
     ) -> Self {
+        campaign.check_won(config.me.node, first, alone);
         let ballot = campaign.ballot();
         let (mut votes, configuration, position) = campaign.into_parts();
         let recovered_values: BTreeMap<Slot, Value> =
@@ -216,6 +217,8 @@ impl Leader {
 
     /// Like `enqueue_last`, but at the front of the queue.
     pub(crate) fn enqueue_first(&mut self, proposal: Proposal) -> Slot {
+        // This moves the queued proposals to later slots. A sole survivor has accepted no offer.
+        assert!(self.alone, "PROPOSER-6: a proposal overtakes the offers in the queue");
         self.queue.push_first(PendingProposal { slot: None, proposal });
         self.next_slot
     }
@@ -227,9 +230,34 @@ impl Leader {
 
     /// Gives a round its number, without sending it.
     pub(crate) fn line_up(&mut self, entries: Vec<Entry>, waiters: BTreeSet<NodeId>) -> Round {
+        if self.mode == Mode::Log {
+            self.check_slots(&entries);
+        }
         let highest = entries.iter().map(|(slot, _)| *slot).max().unwrap_or_default();
         self.last_proposed = self.last_proposed.max(highest);
         self.rounds.add(entries, waiters)
+    }
+
+    /// Panics unless this ballot may propose `entries` in a log.
+    fn check_slots(&self, entries: &[Entry]) {
+        let (Some((first, _)), Some((last, _))) = (entries.first(), entries.last()) else {
+            panic!("PROPOSER-5: a round has no slot");
+        };
+        let Leader { ballot, last_proposed, .. } = self;
+        assert!(*first >= self.first, "PROPOSER-2: another ballot has chosen slot {first}");
+        assert!(
+            first > last_proposed,
+            "PROPOSER-2: {ballot} proposes slot {first} after slot {last_proposed}"
+        );
+        debug_assert!(
+            entries.is_sorted_by(|(one, _), (next, _)| one < next),
+            "PROPOSER-2: a round of {ballot} repeats a slot, or is out of order"
+        );
+        // A damaged position can break this.
+        debug_assert!(
+            *last < self.limit(),
+            "PROPOSER-7: the configuration of slot {last} is unknown"
+        );
     }
 
     /// Answers completed barriers. Then sends recovered rounds, new proposals and Confirm requests,
@@ -453,6 +481,10 @@ impl Leader {
     fn answer(&mut self, out: &mut Out<Proposer>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, id, from) in self.barriers.take_answers(self.me, progress.below) {
+            assert!(
+                from <= self.below,
+                "PROPOSER-9: a read would wait for open slots below {from}"
+            );
             let message = Message::Barrier { id, ballot, progress, from };
             out.send(Outbound::Proposer(node, message));
         }
@@ -553,6 +585,22 @@ impl Leader {
             "PROPOSER-7: proposed for slot {} of another configuration",
             self.last_proposed
         );
+        assert!(self.voters.contains(&self.me), "PROPOSER-7: leads without being a voter");
+        if self.mode == Mode::Log {
+            let Leader { first, below, recovered, last_proposed, next_slot, .. } = *self;
+            assert!(
+                last_proposed < next_slot,
+                "PROPOSER-2: slot {next_slot} is next, but has a value"
+            );
+            assert!(
+                first <= below && below <= next_slot,
+                "PROPOSER-5: chosen below slot {below}, outside this ballot's slots {first} to {next_slot}"
+            );
+            assert!(
+                recovered <= next_slot,
+                "PROPOSER-9: reads wait for slot {next_slot}, which has no value"
+            );
+        }
         self.rounds.invariants();
     }
 }

@@ -21,7 +21,7 @@
 //! PROPOSER-2. A ballot proposes one value per slot: that of the highest vote, if there are votes.
 //!     It proposes nothing for a slot that a counted promise reports as forgotten, and counts no
 //!     vote from an acceptor that has forgotten the slot.
-//! PROPOSER-3. A leader has seen no higher ballot.
+//! PROPOSER-3. A leader or candidate has seen no higher ballot.
 //! PROPOSER-4. The number of rounds in flight is bounded.
 //! PROPOSER-5. A majority has accepted every round that is announced as chosen, without gaps.
 //! PROPOSER-6. Only a leader assigns a slot to an offer, and only once. The sender is notified when
@@ -30,6 +30,8 @@
 //!     configuration's voters, and proposes only for slots known to belong to it.
 //! PROPOSER-8. If one of three voters is permanently lost, a survivor that has the other survivor's
 //!     state may choose values alone: see `sole_survivor.rs`.
+//! PROPOSER-9. A read barrier covers every slot that the leader has recovered or chosen. It is
+//!     answered only after all those slots are chosen.
 //!
 //! # Members
 //! A configuration chosen in slot i takes effect at i + ALPHA (`quorate_acceptor::Membership`). So

@@ -35,7 +35,7 @@ impl Proposer {
         }
         let ballot = self.ballots.begin(me);
         let campaign = Campaign::new(ballot, first, configuration, position);
-        out.send(Outbound::Acceptors(vec![me.node], campaign.prepare()));
+        out.send(campaign.prepare(me.node, vec![me.node]));
         self.phase = Phase::Campaigning(Box::new(campaign));
         self.arm_campaign(0, out);
         self.report_leader(out);
@@ -71,7 +71,7 @@ impl Proposer {
         if from == me {
             let voters = campaign.configuration().voters.iter().copied();
             let others = voters.filter(|node| *node != me).collect();
-            out.send(Outbound::Acceptors(others, campaign.prepare()));
+            out.send(campaign.prepare(me, others));
         }
         // Every majority must include the local promise: see `campaign`.
         let Phase::Campaigning(campaign) = &self.phase else { return };

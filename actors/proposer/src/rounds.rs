@@ -222,6 +222,11 @@ impl Rounds {
             self.through <= self.last,
             "PROPOSER-5: chosen through a round that was never sent"
         );
+        assert!(
+            self.through == self.last || self.kept.contains_key(&self.through.next()),
+            "PROPOSER-5: round {} is dropped before it is announced as chosen",
+            self.through.next()
+        );
     }
 }
 

@@ -55,8 +55,9 @@ impl Proposer {
                 };
                 let owed: Vec<NodeId> =
                     campaign.configuration().voters.iter().filter(is_owed).copied().collect();
-                if campaign.promised_by(self.config.me.node) && !owed.is_empty() {
-                    out.send(Outbound::Acceptors(owed, campaign.prepare()));
+                let me = self.config.me.node;
+                if campaign.promised_by(me) && !owed.is_empty() {
+                    out.send(campaign.prepare(me, owed));
                 }
             }
             Phase::Following => {}
@@ -123,12 +124,12 @@ impl Proposer {
         } else {
             vec![me]
         };
-        let prepare = campaign.prepare();
+        let prepare = campaign.prepare(me, missing.clone());
         if self.wants_something() {
             if tries > TRIES_ALONE {
                 self.fetch_from_silent(&missing, out);
             }
-            out.send(Outbound::Acceptors(missing, prepare));
+            out.send(prepare);
             self.arm_campaign(tries, out);
         } else {
             self.phase = Phase::Following;

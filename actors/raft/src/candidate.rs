@@ -71,6 +71,15 @@ impl Candidate {
         };
         !shared.has_quorum(may_vote)
     }
+
+    pub(crate) fn invariants(&self, shared: &Shared) {
+        let Shared { term, voted_for, .. } = *shared;
+        let is_current = match self.pre_vote {
+            true => self.term == term.next(),
+            false => self.term == term && voted_for == Some(shared.me()),
+        };
+        assert!(is_current, "RAFT-8: {self:?} campaigns in {term}, with a vote for {voted_for:?}");
+    }
 }
 
 impl Shared {
@@ -214,6 +223,11 @@ impl Peer {
     }
 
     fn lead(&mut self, out: &mut Out<Self>) {
+        assert!(
+            matches!(&self.role, Role::Candidate(it) if !it.pre_vote && it.has_won(&self.shared)),
+            "RAFT-8: {:?} has won no election",
+            self.role
+        );
         out.cancel_timer(Timer::Election);
         self.shared.last_leader_term = self.shared.term;
         self.shared.stop_retry(out);

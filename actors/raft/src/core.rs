@@ -13,6 +13,7 @@ use crate::{
     config::Config,
     follower::Follower,
     forwarding::Forwarding,
+    invariants::StepStart,
     leader::Leader,
     log::Log,
     messages::{Entry, LogIndex, Match, Message, PeerRole, Record, Status, Term},
@@ -484,12 +485,13 @@ impl Peer {
     }
 
     /// Runs at the end of each step.
-    fn conclude(&mut self, out: &mut Out<Self>) {
+    fn conclude(&mut self, start: StepStart, out: &mut Out<Self>) {
         self.report_leader(out);
         self.report_configuration(out);
         if !self.leads() {
             self.shared.arm_retry(out);
         }
+        start.check(self, out);
     }
 }
 
@@ -504,6 +506,7 @@ impl Core for Peer {
         if self.shared.fenced.holds(from) {
             return;
         }
+        let start = StepStart::of(self, out);
         match message {
             Message::RequestVote { term, last_log_index, last_log_term, pre_vote, transfer } => {
                 let last = (last_log_term, last_log_index);
@@ -550,10 +553,11 @@ impl Core for Peer {
             Message::LinkUp(node) => self.on_link_up(node, out),
             Message::LinkDown(node) => self.on_link_down(node, out),
         }
-        self.conclude(out);
+        self.conclude(start, out);
     }
 
     fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
+        let start = StepStart::of(self, out);
         match timer {
             Timer::Open => {}
             Timer::Election => self.on_election_timer(out),
@@ -586,17 +590,18 @@ impl Core for Peer {
             }
             Timer::Retry => self.on_retry(out),
         }
-        self.conclude(out);
+        self.conclude(start, out);
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
+        let start = StepStart::of(self, out);
         match &self.role {
             Role::Follower(_) => self.forward_unsent(out),
             // Pending requests wait for a leader.
             Role::Candidate(_) => {}
             Role::Leader(_) => self.drive(Beat::None, out),
         }
-        self.conclude(out);
+        self.conclude(start, out);
     }
 
     fn summary(&self) -> String {
@@ -610,18 +615,7 @@ impl Core for Peer {
     }
 
     fn invariants(&self) {
-        let Shared { term, voted_for, log, commit, config, .. } = &self.shared;
-        assert!(log.last_term() <= *term, "RAFT-2: an entry of {} in {term}", log.last_term());
-        assert!(
-            log.base_place() <= *commit && *commit <= log.last(),
-            "RAFT-3: base {}, commit {commit}, last {}",
-            log.base_place(),
-            log.last()
-        );
-        if let Role::Leader(leader) = &self.role {
-            assert!(*voted_for == Some(config.me), "RAFT-8: leads without its own vote in {term}");
-            leader.invariants(&self.shared);
-        }
+        self.check_invariants();
     }
 }
 

@@ -44,6 +44,16 @@ impl Follower {
             shared.answer(leader, self.round, Match::Through(log_index), out);
         }
     }
+
+    pub(crate) fn invariants(&self, shared: &Shared) {
+        // A faulty leader can break this, by replacing its own entries.
+        debug_assert!(
+            self.matched <= shared.log.last() || is_planted(Bug::MatchedCutOff),
+            "RAFT-12: {} is acknowledged, but the log ends at {}",
+            self.matched,
+            shared.log.last()
+        );
+    }
 }
 
 impl Peer {

@@ -90,9 +90,14 @@ impl Leader {
     ) {
         let term = shared.term;
         for payload in &mut payloads {
-            if let Payload::Command(proposal) = payload {
-                proposal.time_ms = self.clock.timestamp_ms(out.now);
-                self.proposed.insert(proposal.id);
+            match payload {
+                Payload::NoOp => {}
+                Payload::Command(proposal) => {
+                    assert!(!shared.is_alone(), "RAFT-10: a sole survivor appends a command");
+                    proposal.time_ms = self.clock.timestamp_ms(out.now);
+                    self.proposed.insert(proposal.id);
+                }
+                Payload::Configuration(next) => self.check_change(shared, next),
             }
         }
         let entries = payloads.into_iter().map(|payload| Entry { term, payload }).collect();
@@ -418,6 +423,11 @@ impl Leader {
                 break;
             }
             let Some((from, ids)) = self.reads.take_first() else { break };
+            assert!(round <= self.round, "RAFT-14: round {round} is confirmed, but was never sent");
+            assert!(
+                from <= shared.log.index_at(shared.commit).next(),
+                "RAFT-14: a read would wait for the uncommitted entries before {from}"
+            );
             for id in ids {
                 if id.node == me {
                     shared.settle_barrier(id, from, out);
@@ -500,14 +510,7 @@ impl Leader {
 
     pub(crate) fn invariants(&self, shared: &Shared) {
         for (node, progress) in &self.progress {
-            assert!(
-                progress.match_index < progress.next_index
-                    && progress.next_index <= shared.log.last().next(),
-                "RAFT-9: {node} has match index {}, next index {}, and the log ends at {}",
-                progress.match_index,
-                progress.next_index,
-                shared.log.last()
-            );
+            progress.invariants(*node, shared);
         }
         assert!(
             shared.log.last() >= self.first

@@ -44,7 +44,7 @@
 //!
 //! `core.rs` holds the common logic and role transitions. `follower.rs`, `candidate.rs` and
 //! `leader.rs` implement the roles. `forwarding.rs` sends local requests to the leader. `log.rs`
-//! stores the entries.
+//! stores the entries. `invariants.rs` checks each step.
 //!
 //! # Invariants
 //! RAFT-1. The term never decreases, and a peer votes at most once per term, even across crashes
@@ -60,6 +60,13 @@
 //! RAFT-9. A follower's match index is below its next index, and within the leader's log.
 //! RAFT-10. If one of three voters is permanently lost, a survivor whose log is as up to date as
 //!     the other's may continue alone: see `sole_survivor.rs`.
+//! RAFT-11. A step that changes the term, the vote or the log also persists a record.
+//! RAFT-12. A leader sends only entries of its log, with the true term of the entry before them. A
+//!     follower acknowledges only entries of its log (section 5.3).
+//! RAFT-13. A leader changes the voters only through a joint configuration. It appends a
+//!     configuration only after the previous one and an entry of its term are committed (section 6).
+//! RAFT-14. A read barrier waits for a round that the leader sends after it arrived. It names only
+//!     committed entries (section 8).
 //!
 //! # Log indexes and command indexes
 //! A [`LogIndex`] counts all entries; the log interface's index counts commands. So the first
@@ -101,6 +108,7 @@ mod core;
 mod deprecated;
 mod follower;
 mod forwarding;
+mod invariants;
 mod leader;
 mod log;
 mod membership_change;

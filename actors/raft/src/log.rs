@@ -225,4 +225,23 @@ impl Log {
         self.base = base;
         self.configurations = self.configurations.split_off(&self.base_place().next());
     }
+
+    pub(crate) fn invariants(&self) {
+        let retained = self.base_place().next()..=self.last();
+        let ends = [self.configurations.first_key_value(), self.configurations.last_key_value()];
+        for (log_index, _) in ends.into_iter().flatten() {
+            assert!(
+                retained.contains(log_index),
+                "RAFT-13: the configuration at {log_index} has no entry"
+            );
+        }
+        if let Some(IndexedEntry { entry, index }) = self.entries.front() {
+            let commands = u64::from(matches!(entry.payload, Payload::Command(_)));
+            assert!(
+                index.0 == self.base.index.0 + commands,
+                "RAFT-7: the first entry has index {index}, and the base has {}",
+                self.base.index
+            );
+        }
+    }
 }

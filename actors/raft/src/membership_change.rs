@@ -73,6 +73,20 @@ impl Leader {
         Some(Configuration { outgoing, ..target.clone() })
     }
 
+    /// Panics unless `next` may follow the newest configuration.
+    pub(crate) fn check_change(&self, shared: &Shared, next: &Configuration) {
+        let (newest, log_index) = shared.log.configuration();
+        assert!(
+            log_index <= shared.commit && self.has_committed_in_term(shared),
+            "RAFT-13: {next} is appended while only {} is committed",
+            shared.commit
+        );
+        assert!(
+            next.voters == newest.voters || (!newest.is_joint() && next.outgoing == newest.voters),
+            "RAFT-13: a majority of {next} may miss a majority of {newest}"
+        );
+    }
+
     /// Whether a committed configuration excludes this peer from the voters. The leader must then
     /// step down (section 6).
     pub(crate) fn is_removed(&self, shared: &Shared) -> bool {

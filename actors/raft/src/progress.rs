@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_protocol::AdaptiveTimeout;
+use quorate_protocol::{AdaptiveTimeout, NodeId};
 
 use crate::{
     config::Limits,
@@ -92,9 +92,7 @@ impl Progress {
         self.mode = Mode::Probe { sent: None };
         self.in_flight.clear();
     }
-}
 
-impl Progress {
     /// Returns the index range of each AppendEntries to send now, and whether to send
     /// InstallSnapshot.
     pub(crate) fn next_messages(
@@ -205,6 +203,22 @@ impl Progress {
             Match::Fetching => {}
         }
     }
+
+    pub(crate) fn invariants(&self, node: NodeId, shared: &Shared) {
+        let Progress { match_index, next_index, mode, .. } = *self;
+        let last = shared.log.last();
+        assert!(node != shared.me(), "RAFT-9: the leader is its own follower");
+        assert!(
+            match_index < next_index && next_index <= last.next(),
+            "RAFT-9: {node} has match index {match_index}, next index {next_index}, and the log ends at {last}"
+        );
+        if let Some((through, _)) = self.in_flight.back() {
+            assert!(
+                mode == Mode::Replicate && *through < next_index,
+                "RAFT-9: {through} is in flight to {node}, in {mode:?} with next index {next_index}"
+            );
+        }
+    }
 }
 
 /// The last log index of a message that starts at `from`.
@@ -219,10 +233,17 @@ pub(crate) fn append_entries(
     (prev_log_index, through): (LogIndex, LogIndex),
     round: u64,
 ) -> Message {
+    let Some(prev_log_term) = shared.log.term_at(prev_log_index) else {
+        panic!("RAFT-12: entries would be sent after {prev_log_index}, which is not in the log");
+    };
+    assert!(
+        through <= shared.log.last(),
+        "RAFT-12: {through} would be sent, but is not in the log"
+    );
     Message::AppendEntries {
         term: shared.term,
         prev_log_index,
-        prev_log_term: shared.log.term_at(prev_log_index).unwrap_or_default(),
+        prev_log_term,
         entries: shared.log.slice(prev_log_index, through),
         leader_commit: shared.commit,
         round,

@@ -117,6 +117,13 @@ impl Shared {
     pub(crate) fn append(&mut self, entries: Vec<Entry>, out: &mut Out<Peer>) {
         let from = self.log.last().next();
         for entry in &entries {
+            let last_term = self.log.last_term();
+            assert!(
+                last_term <= entry.term && entry.term <= self.term,
+                "RAFT-2: an entry of {} follows one of {last_term} in {}",
+                entry.term,
+                self.term
+            );
             self.log.append(entry.clone());
             if let Payload::Command(proposal) = &entry.payload {
                 if entry.term != self.clock.0 {
@@ -182,6 +189,10 @@ impl Shared {
             // Use the position of the last command, not of later entries of the engine. So the index determines the
             // position, and a replica that has applied the index has the entry.
             let position = self.log.position(last);
+            assert!(
+                entries.last().is_some_and(|entry| entry.index == position.index),
+                "RAFT-7: the commands before {next} would be delivered with the position {position}"
+            );
             out.send_at_once(Outbound::Log(Event::Chosen { entries, position }));
         }
         self.next = Some(next);

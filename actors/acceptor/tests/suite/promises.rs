@@ -96,3 +96,13 @@ fn a_repeated_accept_writes_nothing() {
     written_once(Message::Forget { below: Slot(4) });
     written_once(accept(ballot(2, N1), 1, 1..=3));
 }
+
+/// A testimony raises the round. If no round is left, it would lower the promise instead.
+#[test]
+fn acceptor_does_not_testify_after_promising_the_last_round() {
+    let mut node = Node::default();
+    let last = ballot(u64::MAX, N2);
+    node.hear(N2, Message::Prepare { ballot: last, from: Slot(1) });
+    assert_eq!(node.hear(N1, Message::Testify { lost: N2, above: 1000 }), []);
+    assert_eq!(node.acceptor.promised(), last);
+}

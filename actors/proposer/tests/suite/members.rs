@@ -732,3 +732,18 @@ fn new_member_addresses_peers_by_machine_not_by_obsolete_member_id() {
     assert_eq!(machines, [N1, N2].into());
     assert_eq!(asked(&said).last().map(|(_, from)| *from), Some(Slot(10)));
 }
+
+/// Only the labs' library chooses its slots. In a log, the slot may already have a value in this ballot.
+#[test]
+fn leader_of_a_log_refuses_a_proposal_that_asks_for_a_slot() {
+    let wanted = PendingProposal { slot: Some(Slot(1)), proposal: command(N2, 1) };
+    let proposals = vec![wanted.clone()];
+    let forward = Message::Forward { proposals, barrier: None, change: None, appeal: None };
+    for (from, message) in [(N2, forward), (N1, Message::Start(wanted))] {
+        let mut leader = leader(N1, at(0, of(&[1, 2, 3])), &[N1, N2]);
+        let mut out = Out::default();
+        leader.on_message(name(from), message, &mut out);
+        leader.on_drained(&mut out);
+        assert_eq!((out.alarms.len(), out.sends), (1, vec![]));
+    }
+}

@@ -1,0 +1,103 @@
+//! Checks the state of a peer after each step, and what the step has changed.
+
+use quorate_protocol::{
+    NodeId, Out,
+    planted_bugs::{Bug, is_planted},
+};
+
+use crate::{
+    core::{Peer, Role},
+    messages::{LogIndex, Term},
+    shared::Shared,
+};
+
+/// A summary of the state that the journal must hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Persistent {
+    term: Term,
+    voted_for: Option<NodeId>,
+    base: LogIndex,
+    last: LogIndex,
+    last_term: Term,
+}
+
+/// The state of a peer before a step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepStart {
+    persistent: Persistent,
+    commit: LogIndex,
+    leads: bool,
+    records: usize,
+}
+
+impl StepStart {
+    pub(crate) fn of(peer: &Peer, out: &Out<Peer>) -> Self {
+        let Shared { term, voted_for, commit, ref log, .. } = peer.shared;
+        let (base, last, last_term) = (log.base_place(), log.last(), log.last_term());
+        let persistent = Persistent { term, voted_for, base, last, last_term };
+        StepStart { persistent, commit, leads: peer.leads(), records: out.records.len() }
+    }
+
+    /// Checks the step that began with this state.
+    pub(crate) fn check(self, peer: &Peer, out: &Out<Peer>) {
+        let end = StepStart::of(peer, out);
+        let (old, new) = (self.persistent, end.persistent);
+        let keeps_vote = old.voted_for.is_none() || new.voted_for == old.voted_for;
+        assert!(
+            new.term > old.term || (new.term == old.term && keeps_vote),
+            "RAFT-1: {new:?} follows {old:?}"
+        );
+        assert!(
+            end.commit >= self.commit && new.base >= old.base,
+            "RAFT-3: {end:?} follows {self:?}"
+        );
+        if self.leads && new.term == old.term {
+            assert!(
+                new.last >= old.last,
+                "RAFT-4: a leader's log shrinks from {} to {}",
+                old.last,
+                new.last
+            );
+        }
+        let may_skip_record = is_planted(Bug::VoteNotRecorded) || is_planted(Bug::MatchedCutOff);
+        assert!(
+            new == old || end.records > self.records || may_skip_record,
+            "RAFT-11: {new:?} follows {old:?} without a record"
+        );
+    }
+}
+
+impl Peer {
+    pub(crate) fn check_invariants(&self) {
+        let shared = &self.shared;
+        let Shared { term, durable_term, voted_for, log, commit, next, alone, .. } = shared;
+        assert!(durable_term <= term, "RAFT-1: {durable_term} is durable in {term}");
+        assert!(log.last_term() <= *term, "RAFT-2: an entry of {} in {term}", log.last_term());
+        assert!(
+            log.base_place() <= *commit && *commit <= log.last(),
+            "RAFT-3: base {}, commit {commit}, last {}",
+            log.base_place(),
+            log.last()
+        );
+        log.invariants();
+        // An rsm that needs compacted commands waits for a snapshot.
+        if let Some(next) = next.filter(|next| *next > log.base().index) {
+            assert!(next > log.index_at(*commit), "RAFT-7: {next} is committed, but not delivered");
+        }
+        assert!(
+            alone.is_empty() || (alone.len() == 3 && alone.contains(&shared.me())),
+            "RAFT-10: the peer decides alone among {alone:?}"
+        );
+        match &self.role {
+            Role::Follower(follower) => follower.invariants(shared),
+            Role::Candidate(candidate) => candidate.invariants(shared),
+            Role::Leader(leader) => {
+                assert!(
+                    *voted_for == Some(shared.me()),
+                    "RAFT-8: leads without its own vote in {term}"
+                );
+                leader.invariants(shared);
+            }
+        }
+    }
+}
