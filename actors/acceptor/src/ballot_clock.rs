@@ -6,12 +6,14 @@ use quorate_protocol::LeaderClock;
 
 use crate::messages::Ballot;
 
-/// Follows the clock of the latest ballot that has asked for a vote. It never runs ahead of the original.
+/// A copy of the clock of the last leader that asked for a vote. The copy never runs ahead of the
+/// original.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BallotClock(Option<(Ballot, LeaderClock)>);
 
 impl BallotClock {
-    /// Takes a timestamp of a ballot, or 0 for none. A new ballot starts anew, because its clock may lag the former one.
+    /// Records a timestamp from the leader of `ballot`; 0 means none. A new ballot resets the copy,
+    /// because its leader's clock may lag the former one.
     pub(crate) fn follow(&mut self, ballot: Ballot, time_ms: u64, now: Duration) {
         self.0.take_if(|(former, _)| *former != ballot);
         if time_ms > 0 {
@@ -19,7 +21,7 @@ impl BallotClock {
         }
     }
 
-    /// A log time that shortens no time to live among the acceptor's votes.
+    /// Returns the log time. A leader that continues from it expires no key early.
     pub(crate) fn now_ms(&self, now: Duration) -> Option<u64> {
         self.0.map(|(_, clock)| clock.timestamp_ms(now))
     }

@@ -40,9 +40,9 @@ pub struct Acceptor {
     /// Lost members that this acceptor ignores, even if a configuration lists them as voters
     /// (ACCEPTOR-6).
     fenced: Fenced,
-    /// The members, if some have left. Not persisted.
+    /// The current configuration, once a member has been removed. Not persisted.
     members: Option<Box<Configuration>>,
-    /// Not persisted.
+    /// A copy of the leader's log clock. Not persisted.
     clock: BallotClock,
 }
 
@@ -418,7 +418,8 @@ impl Core for Acceptor {
             // ACCEPTOR-5, ACCEPTOR-6.
             Message::Prepare { .. } | Message::Accept { .. } | Message::Confirm { .. }
                 if self.waits || self.fenced.holds(from.node) => {}
-            // A removed node that is started again would depose the leader.
+            // Ignore former members. Otherwise a removed node that restarts would depose the
+            // leader.
             Message::Prepare { .. }
                 if self.members.as_ref().is_some_and(|now| is_former(now, from.node)) => {}
             Message::Members(members) => self.members = Some(members),

@@ -125,8 +125,8 @@ pub enum Message {
         /// The request id, echoed in the reply.
         id: u64,
     },
-    /// From a new leader that continues the former one's clock. The values that it recovers have old timestamps. Requires
-    /// protocol 15.
+    /// From a new leader: the log time at which it continues. The acceptor cannot take that time
+    /// from recovered values, because their timestamps are old. Requires protocol 15.
     KeepTime {
         /// The leader's ballot.
         ballot: Ballot,
@@ -224,11 +224,12 @@ pub enum Answer {
         #[serde(default)]
         fenced: Fenced,
     },
-    /// Before a promise, if the acceptor follows the log clock of a leader. Requires protocol 15.
+    /// The acceptor's copy of the last leader's log clock, if it has one. Sent before a Promise.
+    /// Requires protocol 15.
     Counted {
         /// The promised ballot.
         ballot: Ballot,
-        /// The log time now. It shortens no time to live in the acceptor's votes.
+        /// The current log time. A leader that continues from it expires no key early.
         time_ms: u64,
     },
     /// To the local proposer, after Testify.

@@ -1,4 +1,4 @@
-//! The exchange between learners: one that misses a chosen value asks the others.
+//! Fetches missing chosen values from other learners, and answers their requests.
 
 use std::collections::BTreeSet;
 
@@ -68,8 +68,10 @@ impl Learner {
 
     pub(crate) fn on_learn(&mut self, asker: NodeId, from: Slot, below: Slot, out: &mut Out<Self>) {
         let (mut entries, mut bytes) = (vec![], 0);
-        // A slot that is only in a checkpoint may be impossible to propose again, since its voters may be dead. The
-        // same may hold for a later slot, which a newcomer cannot ask for until it knows how the log begins.
+        // Refer the requester to the checkpoint if it covers a requested slot whose value is
+        // missing here. The voters of that slot may be dead, so no leader may be able to recover
+        // it. Check all covered slots: a newcomer cannot ask for later ones until it knows how the
+        // log begins.
         let (saved, known) = (self.saved(), self.chosen().range(from..self.saved().max(from)));
         let is_whole = from >= saved || known.count() as u64 == saved.0 - from.0;
         let is_here = from < self.forgotten() || (self.chosen().contains_key(&from) && is_whole);

@@ -33,7 +33,8 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    /// A configuration with generations is not the founding one, and no founder starts with such a configuration.
+    /// Creates the view. `initial` counts as the founding configuration only if neither it nor `me`
+    /// has a generation.
     pub(crate) fn new(me: NodeId, initial: Configuration, mode: Mode) -> Self {
         let formed = mode == Mode::Log && initial.lives.is_empty() && me.generation() == 0;
         let mut members = Members {

@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl Learner {
-    /// Marks the initial members as the founders, although they have generations. A group that is made while the cluster
-    /// runs has such founders.
+    /// Marks the initial members as the founders, even if they have generations. The founders of a
+    /// group that a running cluster creates may have them.
     pub fn of_founder(mut self) -> Self {
         self.members.formed = self.mode == Mode::Log;
         self.members.begin();
@@ -49,7 +49,8 @@ impl Learner {
 
     /// Returns the first slot to fetch. Its value may be needed only to derive the configurations.
     pub(crate) fn reach(&self) -> Slot {
-        // The node's state covers the slots that its acceptor has forgotten, and has their configuration.
+        // Forgotten slots need no fetch: this node's checkpoint covers them and their
+        // configuration.
         match self.known() < self.forgotten() {
             true => self.below(),
             false => self.below().min(self.known()),
@@ -61,8 +62,8 @@ impl Learner {
         self.is_newcomer() || self.reach() < self.end()
     }
 
-    /// The end of the slots to fetch. Below a chosen slot there may be slots that were never announced, if their leader
-    /// is gone. Later slots are useless until those are known.
+    /// Returns the exclusive end of the slots to fetch. They include all gaps below a chosen slot,
+    /// because a failed leader never announces those, and they block delivery.
     pub(crate) fn end(&self) -> Slot {
         let last = match self.mode {
             Mode::Log => self.chosen().last_key_value().map(|(slot, _)| slot.next()),
@@ -71,7 +72,7 @@ impl Learner {
         self.chosen_below().max(last.unwrap_or_default())
     }
 
-    /// Every slot below is chosen, whether it is known here or not.
+    /// Returns the slot below which all slots are chosen, even if their values are unknown here.
     pub(crate) fn chosen_below(&self) -> Slot {
         self.claimed.0.max(self.below())
     }
@@ -105,7 +106,7 @@ impl Learner {
         }
     }
 
-    /// Every slot below is in a durable state of this node.
+    /// Returns the first slot that this node's checkpoint does not cover.
     pub(crate) fn saved(&self) -> Slot {
         self.members.saved.as_ref().map_or(Slot(0), |saved| Slot(saved.index.0 + 1))
     }
@@ -117,8 +118,8 @@ impl Learner {
         self.me.generation() > 0 && ruling.contains(&self.me)
     }
 
-    /// Asks for a checkpoint. Until the state is durable here, the local acceptor does not count, and no removed member
-    /// may leave.
+    /// Asks the rsm for a checkpoint if a membership change waits for one. A new voter needs it
+    /// before it votes (ACCEPTOR-5), and a removed voter before it leaves (LEARNER-7).
     pub(crate) fn want_saved(&self, out: &mut Out<Self>) {
         let Some(newest) = self.members() else { return };
         let is_saved = self.members.saved.as_ref().is_some_and(|saved| self.is_voter(saved));

@@ -34,7 +34,7 @@ pub(crate) struct Campaign {
     votes: BTreeMap<Slot, Vote>,
     /// Below this slot some acceptor has forgotten its votes.
     forgotten: Slot,
-    /// The log time that each acceptor has counted.
+    /// The log clock that each acceptor has reported.
     clocks: BTreeMap<NodeId, LeaderClock>,
     tries: u32,
     /// Requests that other nodes forwarded during the campaign.
@@ -95,8 +95,9 @@ impl Campaign {
         self.clocks.entry(from).or_default().keep_time(time_ms, now);
     }
 
-    /// The slowest clock of those who have promised, unless one has none. Each entry that the log gets from former leaders
-    /// has the vote of one of them, so this clock shortens no time to live (RSM-9).
+    /// Returns the slowest clock among the acceptors that have promised, or a stopped clock if one
+    /// of them has none. One of them voted for each entry of a former leader, so this clock expires
+    /// no key early (RSM-9).
     pub(crate) fn clock(&self, now: Duration) -> LeaderClock {
         let clocks =
             self.promised.iter().map(|node| self.clocks.get(node).copied().unwrap_or_default());

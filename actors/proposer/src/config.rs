@@ -20,8 +20,8 @@ pub struct Limits {
     /// Maximum rounds retained for members that have not accepted them. Members that lag further
     /// fetch the missing slots.
     pub rounds_kept_max: usize,
-    /// The rounds that a voter skips when it testifies (PROPOSER-8). A silent proposer may have begun that many
-    /// meanwhile.
+    /// The number of ballot rounds that a voter skips when it testifies (PROPOSER-8). It must
+    /// exceed the number of ballots that the unreachable proposer may have begun meanwhile.
     pub rounds_left_free: u64,
 }
 
@@ -53,7 +53,7 @@ pub struct Timing {
     pub linger: Duration,
     /// Time to wait for an acknowledgement before resending a message.
     pub resend: Duration,
-    /// When the leader's link is known to be down: how long each voter waits for the one before it to campaign.
+    /// The delay between the campaigns of successive voters when the link to the leader is down.
     pub hurry: Duration,
 }
 

@@ -51,7 +51,7 @@ pub enum Outbound {
     Log(Event),
 }
 
-/// Whether the nodes that agree are a majority of the voters; `extra` is for a planted error.
+/// Whether the nodes that agree are a majority of the voters. Planted bugs add `extra` votes.
 pub(crate) fn is_majority(
     voters: &BTreeSet<NodeId>,
     agree: &BTreeSet<NodeId>,
@@ -247,7 +247,7 @@ impl Proposer {
             Request::PreferLeader(node) => self.on_prefer_leader(node, out),
             Request::Testify { lost } => self.on_testify(lost, out),
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
-            // The subscriber may have restarted. An unreported leader is reported anyway.
+            // The subscriber may have restarted, so repeat the last report, if there was one.
             Request::Subscribe { .. } => {
                 if let Some(leader) = self.reported_leader {
                     out.send(Outbound::Log(Event::Role { leader }));

@@ -401,7 +401,7 @@ impl Leader {
         false
     }
 
-    /// Advances the chosen prefix. Waiting nodes learn of it with the next Accept, or by a message of its own.
+    /// Advances the chosen prefix. The next Accept or an Inform tells the waiting nodes.
     fn advance(&mut self, config: &Config, out: &mut Out<Proposer>) {
         let (last, mut waiters) = self.rounds.advance();
         if let (Mode::Log, Some(slot)) = (self.mode, last) {

@@ -17,15 +17,15 @@ use crate::{
 const ATTEMPTS_PENDING_MAX: u32 = 5;
 
 impl Proposer {
-    /// The slot where a campaign would begin, its configuration, and the position there; `None` while the configuration
-    /// is unknown.
+    /// Returns the first slot of a new campaign, its configuration, and the position that
+    /// determines it. Returns `None` while that configuration is unknown.
     pub(crate) fn configuration_window(&self) -> Option<(Slot, Configuration, Option<Position>)> {
         if self.config.mode == Mode::Instances {
             let first = self.slots.first_needed();
             return Some((first, self.config.formation.clone(), None));
         }
-        // A missing slot needs its own configuration, not a later one. The learner supplies it, and may know less now
-        // than before.
+        // A missing slot needs its own configuration, which may be older than the newest one
+        // reported. So the learner sends it with the slot.
         if let Some((missing, before)) = self.slots.missing_with_position() {
             return Some((missing, ruler(before, missing).0, Some(before.clone())));
         }
@@ -70,8 +70,8 @@ impl Proposer {
         }
     }
 
-    /// Tells the local acceptor whose campaigns to ignore. A node that was removed itself still serves the former
-    /// configuration, which its successors may need.
+    /// Tells the local acceptor to ignore the campaigns of former members. A removed node skips
+    /// this, because the remaining members may still need its votes for older slots.
     pub(crate) fn shut_out_former_members(&self, out: &mut Out<Self>) {
         let me = self.config.me.node;
         let has_removed =

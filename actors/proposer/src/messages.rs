@@ -70,7 +70,7 @@ pub enum Message {
         ballot: Ballot,
         /// The chosen rounds and slots.
         progress: Progress,
-        /// First slot that need not be applied.
+        /// The read waits until all slots before this one are applied.
         from: Slot,
     },
     /// From the cluster: the link to a node has come up.

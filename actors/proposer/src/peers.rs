@@ -75,7 +75,7 @@ impl Peers {
 
     /// Records an announcement to `node`, and returns whether it may be new to that node.
     pub(crate) fn announce_to(&mut self, node: NodeId, through: Round) -> bool {
-        // A node outside the group has no other way to learn it.
+        // Always inform a node outside the group, because it gets no announcements.
         let Some(peer) = self.peers.get_mut(&node) else { return true };
         let is_new = peer.announced < through;
         peer.announced = peer.announced.max(through);

@@ -62,7 +62,7 @@ impl Proposer {
         if !is_current || !campaign.configuration().voters.contains(&from) {
             return;
         }
-        // This holds even if the part completes no promise.
+        // Forgotten slots are chosen, even if this part completes no promise.
         campaign.on_forgotten(forgotten);
         if !campaign.on_promise(from, (first, below), votes) {
             // This is one part of a large promise. The other parts are in flight.
@@ -99,7 +99,7 @@ impl Proposer {
             self.forget(forgotten);
         }
         let first = self.slots.begin_leading(campaign.first(), forgotten);
-        // A sole survivor has no majority.
+        // Only the clocks of a majority are safe to continue, and a sole survivor has no majority.
         let clock = if alone { LeaderClock::default() } else { campaign.clock(out.now) };
         let mut lead = Leader::new(&self.config, *campaign, (first, alone), &self.down);
         lead.continue_clock(clock, out);
@@ -115,7 +115,8 @@ impl Proposer {
         let status =
             reported.map_or(LeadStatus::Active, |reported| lead.on_members(reported, &self.down));
         if status == LeadStatus::Finished {
-            // Otherwise each next campaign would ask the same voters, until the learner has fetched a snapshot.
+            // Start the next campaign in the new configuration. Otherwise every campaign would ask
+            // the former voters until the learner has fetched a snapshot.
             self.positions.skip_to(first);
         }
         self.retries.reset();

@@ -22,7 +22,8 @@ pub struct Limits {
     pub read_rounds_max: usize,
     /// Maximum number of entries by which a new member may lag when it becomes a voter.
     pub newcomer_lag_max: u64,
-    /// The terms that a voter skips when it testifies (RAFT-10). A silent peer may have entered that many meanwhile.
+    /// The number of terms that a voter skips when it testifies (RAFT-10). It must exceed the
+    /// number of terms that the unreachable peer may have entered meanwhile.
     pub terms_left_free: u64,
 }
 

@@ -289,7 +289,7 @@ impl Peer {
     pub(crate) fn arm_election(&self, out: &mut Out<Self>) {
         let (at_least, at_most) = self.shared.config.timing.election;
         let terms = self.shared.term.0.saturating_sub(self.shared.last_leader_term.0);
-        // The terms skipped by a testimony had no elections.
+        // A testimony skips many terms. They had no elections, so they add no backoff.
         let without = terms % self.shared.config.limits.terms_left_free.max(1);
         let backoff = |timeout| election_backoff(timeout, without);
         out.set_timer(Timer::Election, backoff(at_least), backoff(at_most));
@@ -371,7 +371,7 @@ impl Peer {
             Request::TakeTestimony(testimony) => self.on_testimony(&testimony, out),
             Request::Subscribe { from } => {
                 self.shared.next = Some(from);
-                // The subscriber may have restarted, so it hears of the leader again.
+                // The subscriber may have restarted, so report the leader again.
                 self.reported_leader = None;
                 let base = self.shared.log.base().index;
                 if from <= base {
@@ -391,7 +391,7 @@ impl Peer {
         }
     }
 
-    /// The state through `saved` is durable on this node.
+    /// Handles the rsm's report that its state is durable through `saved`.
     fn on_forget(&mut self, saved: Position, below: Index, out: &mut Out<Self>) {
         let (log_index, leads) = (LogIndex(saved.log_index), self.leads());
         let shared = &mut self.shared;
@@ -413,7 +413,7 @@ impl Peer {
             self.follow(Term(saved.term), None, out);
         }
         let shared = &mut self.shared;
-        // The snapshot may cover commands that another clock has stamped.
+        // Reset the clock too: the snapshot may end in a command of another leader.
         (shared.log, shared.clock) = (Log::new(saved.clone()), Default::default());
         shared.commit = log_index;
         shared.next = shared.next.map(|next| next.max(saved.index.next()));

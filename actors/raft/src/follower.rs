@@ -15,9 +15,9 @@ use crate::{
 /// Follower state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
-    /// Its leader, once known.
+    /// The leader, once known.
     pub(crate) leader: Option<NodeId>,
-    /// Heard from the leader within the shortest election timeout.
+    /// Whether the leader has sent a message within the shortest election timeout.
     pub(crate) has_leader_contact: bool,
     /// The log is known to match the leader's through this index.
     matched: LogIndex,

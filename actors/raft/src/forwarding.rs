@@ -269,7 +269,7 @@ impl Peer {
         barrier: Option<ProposalId>,
         out: &mut Out<Self>,
     ) {
-        // Only a leader answers. The sender learns of the real one by its heartbeats.
+        // Only a leader answers. Its heartbeats tell the sender where to forward.
         if let Role::Leader(leader) = &mut self.role {
             leader.on_forward(&self.shared, from, proposals, barrier);
             out.want_drained();

@@ -151,8 +151,8 @@ impl Leader {
             self.reads.add(shared.me(), id);
         }
         if self.transfer.is_some() || shared.is_alone() {
-            // Leave them to the next leader. Followers forward theirs again, and local ones remain
-            // unsent.
+            // Accept no proposals now. Followers forward theirs again, and local proposals stay
+            // queued.
             self.inbox.clear();
             return;
         }
@@ -185,7 +185,8 @@ impl Leader {
         }
     }
 
-    /// Chooses the nodes that get the log: the newest configuration and, until that is committed, the one before.
+    /// Updates the set of followers to the members of the newest configuration. Members of the
+    /// previous configuration stay until the newest is committed.
     pub(crate) fn retarget(&mut self, shared: &Shared) {
         let (newest, log_index) = shared.log.configuration();
         let mut members = newest.members();
@@ -537,8 +538,8 @@ impl Timings {
         Timings { heartbeat: timing.heartbeat, quorum: timing.election.1 }
     }
 
-    /// Sets a timer to the node's last beat within `delay`. A node beats at the multiples of the
-    /// heartbeat interval. So all its leaders wake together, and their messages share a write.
+    /// Sets a timer, rounded down to a multiple of the heartbeat interval. So all leaders on a node
+    /// wake together, and their messages share one write.
     fn set_on_beat(&self, timer: Timer, delay: Duration, out: &mut Out<Peer>) {
         let past_beat = (out.now + delay).as_nanos().checked_rem(self.heartbeat.as_nanos());
         let past_beat = Duration::from_nanos(past_beat.unwrap_or(0) as u64);

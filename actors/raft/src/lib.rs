@@ -93,8 +93,8 @@
 //!   a leader receives requests. Here a request whose Forward is lost travels with an answer to
 //!   AppendEntries (Appeal), or through another follower (PassOn). A leader answers a pre-vote in
 //!   its own term with the entries that the follower lacks. This needs no campaign and no new term,
-//!   and healthy links send no extra messages. A learner asks for no votes, so a deaf learner gets
-//!   nothing.
+//!   and healthy links send no extra messages. A learner asks for no votes, so it gets no entries
+//!   while it receives no requests.
 //! - *A forwarded proposal may be committed twice*, if it was forwarded twice: the rsm recognizes
 //!   it by its id.
 //!

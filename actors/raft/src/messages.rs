@@ -27,8 +27,8 @@ impl fmt::Display for Term {
     }
 }
 
-/// A position in the log: what the paper calls an index. It counts every entry, those of Raft itself
-/// too, from 1; the log interface's [`Index`] counts commands only.
+/// The paper's log index. It counts all entries from 1, including no-ops and configurations. The
+/// log interface's [`Index`] counts only commands.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -186,7 +186,7 @@ pub enum Message {
     Barrier {
         /// The barrier's id. The reply also covers all earlier barriers of the same epoch.
         id: ProposalId,
-        /// First index that need not be applied.
+        /// The read waits until all commands before this index are applied.
         from: Index,
     },
     /// From a follower, instead of Appended, when the leader seems to receive its replies but not

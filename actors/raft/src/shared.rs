@@ -30,8 +30,8 @@ pub(crate) struct Shared {
     /// The latest term with a known leader, or the term at startup.
     pub(crate) last_leader_term: Term,
     pub(crate) log: Log,
-    /// The clock that has stamped the last command in the log, and its term. It never runs ahead of the original, so a new
-    /// leader can continue it (RSM-9).
+    /// The term of the last command, and a copy of that leader's clock. The copy never runs ahead
+    /// of the original, so a new leader can continue it (RSM-9).
     pub(crate) clock: (Term, LeaderClock),
     pub(crate) commit: LogIndex,
     /// The next index to deliver. `None` until the rsm subscribes.
@@ -43,7 +43,7 @@ pub(crate) struct Shared {
     pub(crate) down: BTreeSet<NodeId>,
     /// Nodes declared lost. Their messages are ignored, even if they are still listed as voters.
     pub(crate) fenced: Fenced,
-    /// The voters among which this peer may decide alone (RAFT-10). Usually empty.
+    /// The three voters of which this peer is the sole survivor (RAFT-10). Usually empty.
     pub(crate) alone: BTreeSet<NodeId>,
 }
 
@@ -97,7 +97,7 @@ impl Shared {
             out.persist(Record::Voted { term, voted_for });
         }
         if is_new {
-            // This message arrives once the term is durable.
+            // The peer learns from this message to itself that the term is durable.
             let (round, result) = (0, Match::Through(LogIndex(0)));
             out.send(to(self.me(), Message::Appended { term, round, result }));
         }
@@ -127,7 +127,8 @@ impl Shared {
             self.log.append(entry.clone());
             if let Payload::Command(proposal) = &entry.payload {
                 if entry.term != self.clock.0 {
-                    // This leader's clock may lag the former one, and its keys must not expire early.
+                    // Start a new copy. This leader's clock may lag the former one, and the faster
+                    // clock would expire keys early.
                     self.clock = (entry.term, LeaderClock::default());
                 }
                 if proposal.time_ms > 0 {
@@ -186,8 +187,8 @@ impl Shared {
                 }
                 log_index = log_index.next();
             }
-            // Use the position of the last command, not of later entries of the engine. So the index determines the
-            // position, and a replica that has applied the index has the entry.
+            // Report the position of the last command, not that of a later no-op or configuration.
+            // Then each index has one position on all replicas.
             let position = self.log.position(last);
             assert!(
                 entries.last().is_some_and(|entry| entry.index == position.index),

@@ -4,10 +4,10 @@
 //!
 //! A voter that testifies enters a term far above any that it knows, and ignores the lost voter
 //! from then on. The other survivor must never have been in such a term, and its log must be at
-//! least as up to date (section 5.4.1). It then holds the first voter's vote for every later term
-//! and entry. No election succeeds without both, so neither loses an entry. The survivor accepts no
-//! client requests until the replacement is a voter or the first voter replies, because they would
-//! be stored on only one disk.
+//! least as up to date (section 5.4.1). The testimony then counts as the first voter's vote for
+//! every later term and entry. No election succeeds without both, so neither loses an entry. The
+//! survivor accepts no client requests until the replacement is a voter or the first voter replies,
+//! because they would be stored on only one disk.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +51,8 @@ impl Peer {
     /// Produces a testimony. Called when one voter has lost its disk and the other is unreachable.
     pub(crate) fn on_testify(&mut self, lost: NodeId, out: &mut Out<Self>) {
         let me = self.shared.me();
-        // A peer with a leader needs no testimony, and one that has just started cannot tell.
+        // Only an unanswered candidate testifies. Any other peer has a leader, or may soon find
+        // one.
         let is_left = match &self.role {
             Role::Candidate(candidate) => candidate.is_unanswered(&self.shared),
             Role::Follower(_) | Role::Leader(_) => false,
@@ -74,7 +75,7 @@ impl Peer {
         out.send(Outbound::Log(Event::Testified(Testimony { by: me, lost, known })));
     }
 
-    /// Another voter has testified.
+    /// Handles the other survivor's testimony. If it is valid, this peer continues alone.
     pub(crate) fn on_testimony(&mut self, testimony: &Testimony, out: &mut Out<Self>) {
         let VoterState { term, last_log_index, last_log_term, fenced } =
             match testimony.decode::<VoterState>() {
