@@ -1,6 +1,9 @@
 //! A replicated counter, complete: its machine, and three nodes that keep it on disk.
 
-use quorate_node::service::{At, Config, Error, Restore, Service, StateMachine, Writer};
+use quorate_node::service::{
+    Config, Error, Service,
+    machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole},
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -12,15 +15,18 @@ enum Command {
 #[derive(Default)]
 struct Counter(i64);
 
-impl StateMachine for Counter {
+impl ReplicatedMachine for Counter {
     type Command = Command;
     type Reply = i64;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = ();
 
     fn is_read(command: &Command) -> bool {
         matches!(command, Command::Get)
     }
 
-    fn apply(&mut self, _: At, command: Command) -> i64 {
+    fn apply(&mut self, command: Command, _: Context<'_, Self>) -> i64 {
         if let Command::Add(number) = command {
             self.0 += number;
         }
@@ -31,14 +37,12 @@ impl StateMachine for Counter {
         self.0
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(self.0.to_le_bytes().to_vec())
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            Ok(Counter(i64::from_le_bytes(bytes.try_into().map_err(|_| "not 8 bytes")?)))
-        })
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| Ok(Counter(i64::from_le_bytes(bytes.try_into()?))))
     }
 }
 

@@ -112,7 +112,7 @@ pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Nam
     let (replicas, gateway) = (replicas.clone(), gateway.clone());
     Sender::from_fn(move |_, wants: bool| {
         let gateway = gateway.clone();
-        let listener = Sender::from_fn(move |from, Changed(changes)| {
+        let listener = Sender::from_fn(move |from, Changed(changes): Changed| {
             let changes = changes.and_then(|changes| changes.downcast::<Changes>().ok());
             gateway.send(from, ToGateway::Changed(changes.map(|changes| *changes)));
         });

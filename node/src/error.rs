@@ -33,6 +33,8 @@ pub(crate) enum NodeError {
     RaftLog(#[from] quorate_raft::BrokenLog),
     #[error(transparent)]
     Tls(#[from] quorate_tls::TlsError),
+    #[error(transparent)]
+    Apply(#[from] quorate_rsm::core::ApplyError),
     /// The error of a public function that was released with text as its error.
     #[error("{0}")]
     Text(String),

@@ -12,7 +12,8 @@ use quorate_protocol::{
     log::{Event, Testimony},
 };
 use quorate_rsm::{
-    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, StateMachine, Wiring as RsmWiring,
+    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, Wiring as RsmWiring,
+    machine::ReplicatedMachine,
 };
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
@@ -30,7 +31,7 @@ use crate::{
 };
 
 /// A running replica: its mailboxes, and handles that abort it as a kill would.
-pub struct Group<M: StateMachine> {
+pub struct Group<M: ReplicatedMachine> {
     /// The rsm.
     pub rsm: Mailbox<ToRsm<M>>,
     /// The membership actor's targets: the rsm, and the engine, which handles membership changes.
@@ -47,7 +48,7 @@ pub struct Group<M: StateMachine> {
 
 /// Routes engine events: state machine events to the rsm, membership events to the membership
 /// actor.
-fn sorted<M: StateMachine>(
+fn sorted<M: ReplicatedMachine>(
     rsm: Mailbox<ToRsm<M>>,
     configured: Option<Sender<Configuration>>,
     testified: Option<Sender<Testimony>>,
@@ -75,7 +76,7 @@ fn sorted<M: StateMachine>(
 }
 
 /// Starts a replica of any state machine on this node.
-pub fn replicated<M: StateMachine>(
+pub fn replicated<M: ReplicatedMachine>(
     node: &Node,
     config: &GroupConfig,
     empty: Empty<M>,
@@ -87,12 +88,15 @@ pub fn replicated<M: StateMachine>(
     replica(node, config, empty, (watcher, None), transport, journal, files)
 }
 
+/// The receiver of a machine's messages for other groups.
+type Relay<M> = Sender<Outbox<<M as ReplicatedMachine>::Outbox>>;
+
 /// Like [`replicated`], for a machine that may send messages to other groups.
-fn replica<M: StateMachine>(
+fn replica<M: ReplicatedMachine>(
     node: &Node,
     config: &GroupConfig,
     empty: Empty<M>,
-    (watcher, outbox): (Option<Sender<StateChanged>>, Option<Sender<Outbox>>),
+    (watcher, outbox): (Option<Sender<StateChanged>>, Option<Relay<M>>),
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,

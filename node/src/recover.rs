@@ -196,7 +196,7 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
         }
         for (slot, vote) in &votes {
             let value = vote.value.as_ref().filter(|proposal| !is_own(proposal.id));
-            replay.apply(Index(slot.0), value).map_err(NodeError::Text)?;
+            replay.apply_entry(Index(slot.0), value)?;
         }
         Ok(replay)
     };
@@ -313,9 +313,7 @@ fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), NodeErro
         if let Some(Payload::Command(proposal)) =
             log.get(LogIndex(log_index)).map(|entry| &entry.payload)
         {
-            replay
-                .apply(log.index_at(LogIndex(log_index)), Some(proposal))
-                .map_err(NodeError::Text)?;
+            replay.apply_entry(log.index_at(LogIndex(log_index)), Some(proposal))?;
         }
     }
     Ok(())

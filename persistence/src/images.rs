@@ -78,12 +78,27 @@ pub enum Head {
     Other(u32),
 }
 
+/// Why a checkpoint header is invalid.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HeadError {
+    /// The image table claims this many bytes.
+    #[error("the image table is too large: {0} bytes")]
+    TooLarge(usize),
+    /// The image table cannot be decoded.
+    #[error(transparent)]
+    Undecodable(#[from] rmp_serde::decode::Error),
+    /// The images are not in the order of their parts.
+    #[error("the image table is not sorted")]
+    Unsorted,
+}
+
 impl Head {
     /// Parses a checkpoint header.
     ///
     /// # Errors
     /// Fails if the header is invalid.
-    pub fn read(bytes: &[u8]) -> Result<Head, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Head, HeadError> {
         let Some((format, rest)) = bytes.split_first_chunk::<4>() else { return Ok(Head::Short) };
         let format = u32::from_le_bytes(*format);
         if format != CHECKPOINT_FORMAT {
@@ -92,13 +107,13 @@ impl Head {
         let Some((len, rest)) = rest.split_first_chunk::<4>() else { return Ok(Head::Short) };
         let len = u32::from_le_bytes(*len) as usize;
         if len > TABLE_BYTES_MAX {
-            return Err(format!("the image table is too large: {len} bytes"));
+            return Err(HeadError::TooLarge(len));
         }
         let Some(table) = rest.get(..len) else { return Ok(Head::Short) };
-        let images: Vec<Image> = rmp_serde::from_slice(table).map_err(|error| error.to_string())?;
+        let images: Vec<Image> = rmp_serde::from_slice(table)?;
         match images.is_sorted_by(|one, next| one.part < next.part) {
             true => Ok(Head::Manifest(images, 8 + len)),
-            false => Err("the image table is not sorted".into()),
+            false => Err(HeadError::Unsorted),
         }
     }
 }
@@ -120,7 +135,7 @@ pub(crate) fn named(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<Image>>, 
     let mut bytes = vec![];
     while let Some(chunk) = readable(cursor.next_chunk(disk))? {
         bytes.extend_from_slice(&chunk);
-        match Head::read(&bytes) {
+        match Head::parse(&bytes) {
             Ok(Head::Short) => {}
             Ok(Head::Manifest(images, _)) => return Ok(Some(images)),
             Ok(Head::Other(format)) if format < CHECKPOINT_FORMAT => return Ok(Some(vec![])),

@@ -33,6 +33,7 @@
 //!   merge.
 
 mod actor;
+mod deprecated;
 pub mod disk;
 mod extent;
 pub mod files;
@@ -59,11 +60,14 @@ pub use files::{
     write_atomic_with,
 };
 pub use files_actor::{FilesActor, FilesTimer, SAVE_PAUSE, STEP_BYTES};
-pub use images::{CHECKPOINT_FORMAT, Head, Image, manifest_head};
+pub use images::{CHECKPOINT_FORMAT, Head, HeadError, Image, manifest_head};
 pub use inspect::{Inspection, Peek, inspect, peek};
 pub use journal::{Committed, Journal, JournalError, JournalOptions, JournalStats};
 pub use layout::{DataDir, Expected, Identity, LayoutError, Numbered};
-pub use messages::{FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader, Room, Writer};
+pub use messages::{
+    Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader, Room,
+    Writer,
+};
 pub use pins::{PINS_FORMAT, encode_pins, read_pins};
 pub use quarantine::{PROTECTED, set_aside, was_set_aside};
 pub use real::RealDisk;

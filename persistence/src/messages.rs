@@ -137,7 +137,48 @@ impl Iterator for Writer {
     }
 }
 
+/// Why a [`Consumer`] refuses a file. Each consumer has its own error types.
+pub type ContentError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Consumes a file's content piece by piece, on the files actor's thread.
+pub trait Consumer: Send {
+    /// Consumes the next piece.
+    ///
+    /// # Errors
+    /// Fails if the piece is invalid, which ends the read.
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), ContentError>;
+
+    /// Called at the end of each file. Returns the next image to read from the same directory, or
+    /// `None` to finish.
+    ///
+    /// # Errors
+    /// Fails if the content so far is invalid, which ends the read.
+    fn end_file(&mut self) -> Result<Option<Image>, ContentError> {
+        Ok(None)
+    }
+
+    /// Called after all content. The consumer sends its result, with `me` as the sender.
+    ///
+    /// # Errors
+    /// Fails if content is missing.
+    fn end(self: Box<Self>, me: Name) -> Result<(), ContentError>;
+}
+
+impl<C: Consumer> Reader for C {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.consume(bytes).map_err(|error| error.to_string())
+    }
+
+    fn next_image(&mut self) -> Result<Option<Image>, String> {
+        self.end_file().map_err(|error| error.to_string())
+    }
+
+    fn finish(self: Box<Self>, me: Name) -> Result<(), String> {
+        self.end(me).map_err(|error| error.to_string())
+    }
+}
+
+/// A [`Consumer`] whose errors are the text of a [`FileEvent::Refused`].
 pub trait Reader: Send {
     /// Consumes the next piece.
     ///

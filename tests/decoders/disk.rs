@@ -298,9 +298,9 @@ pub(super) fn images() -> Target {
     });
     let bound = Bound { base: 16 << 20, per_byte: 400 };
     Target::new(samples.to_vec(), &[b"quorate-kv"], bound, |input, rng| {
-        let Ok(Head::Manifest(images, used)) = Head::read(input) else { return false };
+        let Ok(Head::Manifest(images, used)) = Head::parse(input) else { return false };
         let again = manifest_head(&images);
-        assert_eq!(Head::read(&again), Ok(Head::Manifest(images.clone(), again.len())));
+        assert_eq!(Head::parse(&again).unwrap(), Head::Manifest(images.clone(), again.len()));
         // An empty table of shards, and an empty store.
         let head: Vec<u8> = StateMachine::head(&Machine::whole()).flatten().collect();
         let rest = &input[used..];

@@ -12,7 +12,10 @@ use std::{
 
 use quorate_node::{
     process::{self, Ended},
-    service::{At, Config, Engine, Error, Restore, Service, StateMachine, Writer},
+    service::{
+        Config, Engine, Error, Service,
+        machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole},
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,15 +34,18 @@ enum Command {
 #[derive(Default)]
 struct Numbers(Vec<u64>);
 
-impl StateMachine for Numbers {
+impl ReplicatedMachine for Numbers {
     type Command = Command;
     type Reply = Vec<u64>;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = ();
 
     fn is_read(command: &Command) -> bool {
         matches!(command, Command::All)
     }
 
-    fn apply(&mut self, _: At, command: Command) -> Vec<u64> {
+    fn apply(&mut self, command: Command, _: Context<'_, Self>) -> Vec<u64> {
         if let Command::Push(number) = command {
             self.0.push(number);
         }
@@ -50,12 +56,12 @@ impl StateMachine for Numbers {
         self.0.clone()
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(self.0.iter().flat_map(|number| number.to_le_bytes()).collect::<Vec<u8>>())
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| {
             let (numbers, rest) = bytes.as_chunks();
             assert!(rest.is_empty(), "{} bytes are left", rest.len());
             Ok(Numbers(numbers.iter().map(|number| u64::from_le_bytes(*number)).collect()))

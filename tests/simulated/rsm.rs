@@ -14,7 +14,10 @@ use std::{
 use quorate_history::{History, Input, Operation, Output, Verdict, check};
 use quorate_node::config::Engine;
 use quorate_protocol::{NodeId, Role};
-use quorate_rsm::{At, Outcome, Restore, StateMachine, Writer};
+use quorate_rsm::{
+    Outcome,
+    machine::{Context, Decoder, ReplicatedMachine, Section, Statistics, Writer, decode_whole},
+};
 use quorate_runtime::CrashMode;
 use quorate_sim::{
     ENGINES, Options, for_each_seed,
@@ -36,15 +39,18 @@ enum Command {
 #[derive(Default)]
 struct Counter(u64);
 
-impl StateMachine for Counter {
+impl ReplicatedMachine for Counter {
     type Command = Command;
     type Reply = u64;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = ();
 
     fn is_read(_: &Command) -> bool {
         false
     }
 
-    fn apply(&mut self, _: At, command: Command) -> u64 {
+    fn apply(&mut self, command: Command, _: Context<'_, Self>) -> u64 {
         match command {
             Command::Inc => self.0 += 1,
             Command::Null => {}
@@ -58,19 +64,16 @@ impl StateMachine for Counter {
     }
 
     /// Exposes this replica's local count, without consensus.
-    fn size(&self) -> (u64, u64) {
-        (self.0, 0)
+    fn statistics(&self) -> Statistics {
+        Statistics::new((self.0, 0), vec![])
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(self.0.to_le_bytes().to_vec())
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            let bytes = bytes.try_into().map_err(|_| format!("{} bytes, not 8", bytes.len()))?;
-            Ok(Counter(u64::from_le_bytes(bytes)))
-        })
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| Ok(Counter(u64::from_le_bytes(bytes.try_into()?))))
     }
 }
 

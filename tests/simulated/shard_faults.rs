@@ -237,7 +237,7 @@ fn watch_chunks(lab: &Lab) -> ChunkLog {
         if let (Role::Migrator, Ok(ToMigrator::Pulled { piece: Some(chunk), .. })) =
             (envelope.to.role, rmp_serde::from_slice(&envelope.body))
         {
-            let read = Chunk::decode(&chunk).expect("migrators send chunks");
+            let read = Chunk::parse(&chunk).expect("migrators send chunks");
             copies.lock().unwrap().push((read.shard, read.number, chunk));
         }
     });
@@ -308,7 +308,7 @@ fn migrator_retries_after_corrupt_replies() {
             if n % 3 == 0 {
                 return;
             }
-            let read = Chunk::decode(&chunk).expect("migrators send chunks");
+            let read = Chunk::parse(&chunk).expect("migrators send chunks");
             let other = |read: Chunk| {
                 let chunk = read.encode();
                 let crc = crc32fast::hash(&chunk);

@@ -50,6 +50,7 @@
 
 mod actor;
 pub mod backup;
+mod deprecated;
 mod encoding;
 mod loans;
 mod messages;
@@ -75,8 +76,8 @@ pub use quorate_redis::{
 };
 pub use request::{Message, Served};
 pub use shards::{
-    Chunk, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST, LARGE_KEY_BYTES, LargeKey,
-    Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
+    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST,
+    LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
 };
 pub use store::{Restore, Store};
 

@@ -138,7 +138,7 @@ impl Migrator {
         let shard = *shard;
         transfer.pending = None;
         let right = chunk.filter(|chunk| crc32fast::hash(chunk) == crc);
-        let read = right.and_then(|chunk| match Chunk::decode(&chunk) {
+        let read = right.and_then(|chunk| match Chunk::parse(&chunk) {
             Ok(read) => Some((read, chunk)),
             Err(error) => {
                 if self.warned.insert((shard, transfer.number)) {

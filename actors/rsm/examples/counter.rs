@@ -1,7 +1,7 @@
 //! A replicated counter, complete: the machine, and three replicas of it in a simulated world.
 
 use quorate_protocol::NodeId;
-use quorate_rsm::{At, Restore, StateMachine, Writer};
+use quorate_rsm::machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole};
 use quorate_sim::machine::run_machine;
 use serde::{Deserialize, Serialize};
 
@@ -15,15 +15,18 @@ pub(crate) enum Command {
 #[derive(Default)]
 pub(crate) struct Counter(i64);
 
-impl StateMachine for Counter {
+impl ReplicatedMachine for Counter {
     type Command = Command;
     type Reply = i64;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = ();
 
     fn is_read(command: &Command) -> bool {
         matches!(command, Command::Read)
     }
 
-    fn apply(&mut self, _: At, command: Command) -> i64 {
+    fn apply(&mut self, command: Command, _: Context<'_, Self>) -> i64 {
         match command {
             Command::Inc => self.0 += 1,
             Command::Dec => self.0 -= 1,
@@ -36,15 +39,12 @@ impl StateMachine for Counter {
         self.0
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(self.0.to_le_bytes().to_vec())
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            let bytes = bytes.try_into().map_err(|_| format!("{} bytes, not 8", bytes.len()))?;
-            Ok(Counter(i64::from_le_bytes(bytes)))
-        })
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| Ok(Counter(i64::from_le_bytes(bytes.try_into()?))))
     }
 }
 

@@ -34,7 +34,7 @@ use self::{
 };
 use crate::{
     core::{Inbound, RsmCore, Timer},
-    machine::StateMachine,
+    machine::ReplicatedMachine,
     messages::{Outcome, Status},
     replica::{Restored, check_level},
 };
@@ -45,7 +45,7 @@ const SAVE_AGAIN: Duration = Duration::from_secs(10);
 type Rules<M> = RsmCore<M, Client<M>>;
 
 /// The rsm's actor, hosting a machine.
-pub struct RsmActor<M: StateMachine> {
+pub struct RsmActor<M: ReplicatedMachine> {
     driver: Driver<Rules<M>>,
     shell: Shell<M>,
     loader: Loader<M>,
@@ -54,11 +54,17 @@ pub struct RsmActor<M: StateMachine> {
     backlog: Option<Backlog<M>>,
 }
 
-impl<M: StateMachine> RsmActor<M> {
+impl<M: ReplicatedMachine> RsmActor<M> {
     /// Creates an rsm with the machine from `empty`. A checkpoint on disk replaces that machine.
-    pub fn new(config: Config, wiring: Wiring, empty: Empty<M>, ctx: &mut Context<Self>) -> Self {
+    pub fn new(
+        config: Config,
+        wiring: Wiring<M::Outbox>,
+        empty: Empty<M>,
+        ctx: &mut Context<Self>,
+    ) -> Self {
         let epochs = [ctx.rng().number(), ctx.rng().number()];
         let (me, mailbox) = (ctx.name(), ctx.mailbox().clone());
+        let Wiring { proposals, log, files, snapshots, watcher, outbox } = wiring;
         RsmActor {
             driver: Driver::new(RsmCore::new(
                 config.limits(),
@@ -72,7 +78,10 @@ impl<M: StateMachine> RsmActor<M> {
             backlog: Some(Backlog::new(config.waiting_max)),
             shell: Shell {
                 node: ctx.node().clone(),
-                ports: Ports { me, config, wiring, reply: mailbox.sender() },
+                ports: Ports { me, config, files, snapshots, log, reply: mailbox.sender() },
+                proposals,
+                watcher,
+                outbox,
                 mailbox,
                 checkpoints: Checkpoints::default(),
                 checksums: Checksums::default(),
@@ -304,7 +313,7 @@ impl<M: StateMachine> RsmActor<M> {
     }
 }
 
-impl<M: StateMachine> Actor for RsmActor<M> {
+impl<M: ReplicatedMachine> Actor for RsmActor<M> {
     type Message = Message<M>;
     type Timer = Timer;
 

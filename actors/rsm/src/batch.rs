@@ -10,7 +10,11 @@ use quorate_protocol::{
 };
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::{limits::Limits, machine::StateMachine, messages::Request};
+use crate::{
+    limits::Limits,
+    machine::{Policy, ReplicatedMachine},
+    messages::Request,
+};
 
 /// The payload of a log entry, encoded once for all replicas.
 #[derive(Deserialize)]
@@ -86,24 +90,25 @@ pub(crate) struct OwnBatch<A> {
 }
 
 /// Commands that wait for room in a batch.
-pub(crate) type Queue<M, A> = VecDeque<(Request<<M as StateMachine>::Command>, Waiter<A>)>;
+pub(crate) type Queue<M, A> = VecDeque<(Request<<M as ReplicatedMachine>::Command>, Waiter<A>)>;
 
 /// Commands from the queue, and their waiters.
-pub(crate) type BatchParts<M, A> = (Vec<Request<<M as StateMachine>::Command>>, Vec<Waiter<A>>);
+pub(crate) type BatchParts<M, A> =
+    (Vec<Request<<M as ReplicatedMachine>::Command>>, Vec<Waiter<A>>);
 
 /// A request that waits for a read barrier: a read, or a command whose feature level the group may
 /// not have reached.
-pub(crate) struct Read<M: StateMachine, A> {
+pub(crate) struct Read<M: ReplicatedMachine, A> {
     pub(crate) request: Request<M::Command>,
     pub(crate) waiter: Waiter<A>,
 }
 
 /// The number of queued commands that fit in the next batch. At least one, unless the queue is
 /// empty.
-pub(crate) fn next_batch<M: StateMachine, A>(queue: &Queue<M, A>, limits: &Limits) -> usize {
+pub(crate) fn next_batch<M: ReplicatedMachine, A>(queue: &Queue<M, A>, limits: &Limits) -> usize {
     let mut bytes = 0;
     let fits = |(request, _): &&(Request<M::Command>, Waiter<A>)| {
-        bytes += M::weight(&request.command);
+        bytes += M::Policy::weight(&request.command);
         bytes <= limits.batch_bytes_max || is_planted(Bug::LargeCommandsShareABatch)
     };
     let count = queue.iter().take(limits.batch_commands_max).take_while(fits).count();

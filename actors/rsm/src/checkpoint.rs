@@ -20,17 +20,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_persistence::{CHECKPOINT_FORMAT, Head, Image, Reader, Writer, manifest_head};
+use quorate_persistence::{
+    CHECKPOINT_FORMAT, Consumer, Head, Image, Reader, Writer, manifest_head,
+};
 use quorate_protocol::{
-    FeatureLevel, Name,
+    FeatureLevel, Name, decode,
     log::{Index, Position},
 };
 use quorate_runtime::Sender;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     batch_sources::Origins,
-    machine::{Restore, StateMachine},
+    machine::{self, Decoder, ReplicatedMachine, RestoreError},
     replica::Restored,
     sessions::{Scopes, Session, Sessions},
 };
@@ -38,7 +40,16 @@ use crate::{
 /// The older format without images, which is still readable.
 const FORMAT_OF_ONE_FILE: u32 = 4;
 
-impl<M: StateMachine> Restored<M> {
+/// Why a checkpoint's own sections cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum CheckpointError {
+    #[error("format {0}, this version reads {FORMAT_OF_ONE_FILE} to {CHECKPOINT_FORMAT}")]
+    Format(u32),
+    #[error("it is cut short")]
+    Truncated,
+}
+
+impl<M: ReplicatedMachine> Restored<M> {
     /// Returns a reader that decodes a checkpoint and sends the state to `to`.
     pub fn reader(to: Sender<Restored<M>>) -> Box<dyn Reader> {
         Box::new(CheckpointReader::<M>::new(to))
@@ -48,11 +59,12 @@ impl<M: StateMachine> Restored<M> {
     pub fn writer(&self) -> Writer {
         let Restored { machine, scopes, origins, time_ms, position, level, .. } = self;
         let (origins, scopes) = (origins.clone(), scopes.clone());
-        let (position, marks) = (position.clone(), machine.marks());
+        // The marks do not depend on the size of the parts.
+        let (position, marks) = (position.clone(), machine.layout(u32::MAX.into()).marks);
         let (time_ms, level) = (*time_ms, *level);
         let metadata = Metadata { position, time_ms, origins, scopes, marks, level };
         let head = std::iter::once(manifest_head(&[]));
-        Writer::new(head.chain(writer(metadata, machine.snapshot())))
+        Writer::new(head.chain(writer(metadata, machine.snapshot(machine::Section::Whole))))
     }
 }
 
@@ -116,19 +128,19 @@ enum Section {
 }
 
 /// Decodes a checkpoint and sends the state to `to`.
-pub(crate) struct CheckpointReader<M: StateMachine> {
+pub(crate) struct CheckpointReader<M: ReplicatedMachine> {
     section: Section,
     /// Buffered bytes of an incomplete item.
     partial: Vec<u8>,
     scopes: BTreeMap<u16, Sessions<M::Reply>>,
-    machine: Restore<M>,
+    machine: Box<dyn Decoder<M>>,
     /// The images listed in the manifest, and the number requested so far.
     images: Vec<Image>,
     asked: usize,
     to: Sender<Restored<M>>,
 }
 
-impl<M: StateMachine> CheckpointReader<M> {
+impl<M: ReplicatedMachine> CheckpointReader<M> {
     pub(crate) fn new(to: Sender<Restored<M>>) -> Self {
         let (section, partial, scopes) = (Section::Format, vec![], BTreeMap::new());
         let (machine, images) = (M::restore(), vec![]);
@@ -136,21 +148,16 @@ impl<M: StateMachine> CheckpointReader<M> {
     }
 
     /// Parses one item from `bytes`. Returns false if it is incomplete.
-    fn piece(&mut self, bytes: &mut &[u8]) -> Result<bool, String> {
+    fn piece(&mut self, bytes: &mut &[u8]) -> Result<bool, RestoreError> {
         if let Section::Format = self.section {
-            let used = match Head::read(bytes)? {
+            let used = match Head::parse(bytes)? {
                 Head::Short => return Ok(false),
                 Head::Manifest(images, used) => {
                     self.images = images;
                     used
                 }
                 Head::Other(FORMAT_OF_ONE_FILE) => 4,
-                Head::Other(found) => {
-                    return Err(format!(
-                        "format {found}, this version reads {FORMAT_OF_ONE_FILE} to \
-                         {CHECKPOINT_FORMAT}"
-                    ));
-                }
+                Head::Other(found) => return Err(CheckpointError::Format(found).into()),
             };
             (*bytes, self.section) = (&bytes[used..], Section::Heading);
             return Ok(true);
@@ -164,8 +171,8 @@ impl<M: StateMachine> CheckpointReader<M> {
             Section::Heading => {
                 let heading: Heading = decode(frame)?;
                 match &heading.marks {
-                    Some(marks) => self.machine.marked(Index(0), marks),
-                    None => self.machine.marked(heading.position.index, &[]),
+                    Some(marks) => self.machine.set_marks(Index(0), marks),
+                    None => self.machine.set_marks(heading.position.index, &[]),
                 }
                 for (scope, swept_ms, _) in &heading.scopes {
                     let sessions = Sessions { clients: BTreeMap::new(), swept_ms: *swept_ms };
@@ -200,12 +207,8 @@ impl<M: StateMachine> CheckpointReader<M> {
     }
 }
 
-fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, String> {
-    quorate_protocol::decode(frame).map_err(|error| error.to_string())
-}
-
-impl<M: StateMachine> Reader for CheckpointReader<M> {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+impl<M: ReplicatedMachine> Consumer for CheckpointReader<M> {
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         if let Section::Machine(_) = self.section {
             return self.machine.feed(bytes);
         }
@@ -224,21 +227,23 @@ impl<M: StateMachine> Reader for CheckpointReader<M> {
         }
     }
 
-    fn next_image(&mut self) -> Result<Option<Image>, String> {
+    fn end_file(&mut self) -> Result<Option<Image>, RestoreError> {
         if !matches!(self.section, Section::Machine(_)) {
-            return Err("it is cut short".into());
+            return Err(CheckpointError::Truncated.into());
         }
         let next = self.images.get(self.asked).copied();
         if let Some(image) = next {
             self.asked += 1;
-            self.machine.image(image.part)?;
+            self.machine.begin_part(image.part)?;
         }
         Ok(next)
     }
 
-    fn finish(self: Box<Self>, me: Name) -> Result<(), String> {
+    fn end(self: Box<Self>, me: Name) -> Result<(), RestoreError> {
         let CheckpointReader { section, scopes, machine, images, to, .. } = *self;
-        let Section::Machine(heading) = section else { return Err("it is cut short".into()) };
+        let Section::Machine(heading) = section else {
+            return Err(CheckpointError::Truncated.into());
+        };
         let Heading { position, time_ms, origins, level, .. } = heading;
         let machine = machine.finish()?;
         let scopes = Scopes(scopes);
@@ -282,7 +287,7 @@ mod tests {
         Restored { machine, scopes, origins, time_ms: 60, position, images, level }
     }
 
-    fn read(pieces: impl Iterator<Item = Vec<u8>>) -> Result<Restored<Text>, String> {
+    fn read(pieces: impl Iterator<Item = Vec<u8>>) -> Result<Restored<Text>, RestoreError> {
         let found = Arc::new(Mutex::new(None));
         let place = found.clone();
         let to = Sender::from_fn(move |_, restored| *place.lock().unwrap() = Some(restored));
@@ -312,11 +317,11 @@ mod tests {
         let written = bytes(&state());
         let machine = written.len() - "some text of the machine".len();
         for len in [0, 3, 4, 7, 8, 20, machine - 1] {
-            let error = read([written[..len].to_vec()].into_iter()).err().unwrap();
+            let error = read([written[..len].to_vec()].into_iter()).err().unwrap().to_string();
             assert_eq!(error, "it is cut short", "{len} bytes");
         }
         let old = [&2_u32.to_le_bytes(), &written[4..]].concat();
-        let error = read([old].into_iter()).err().unwrap();
+        let error = read([old].into_iter()).err().unwrap().to_string();
         assert_eq!(error, "format 2, this version reads 4 to 5");
     }
 

@@ -15,7 +15,10 @@ use crate::{
     batch::{OwnBatch, Read, RequestId, Waiter},
     deferred::Deferred,
     log_time::LogTime,
-    machine::{At, Garbage, StateMachine},
+    machine::{
+        Admission, Answer, At, Effects, Garbage, Input, Policy, ReplicatedMachine, Section,
+        Statistics,
+    },
     messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
     own_batches::OwnBatches,
@@ -63,7 +66,7 @@ struct Counts {
 }
 
 /// An rsm as a pure state machine. `A` is the address of a client.
-pub struct RsmCore<M: StateMachine, A> {
+pub struct RsmCore<M: ReplicatedMachine, A> {
     limits: Limits,
     node: NodeId,
     replica: Replica<M>,
@@ -91,7 +94,7 @@ pub struct RsmCore<M: StateMachine, A> {
     is_full: bool,
 }
 
-impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
+impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// An rsm before the first entry. The two epochs must be random, so that no restart repeats one.
     pub fn new(limits: Limits, node: NodeId, machine: M, epochs: [u64; 2], now: Duration) -> Self {
         RsmCore {
@@ -158,7 +161,10 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Answers a read from the local state, which may be stale.
     pub(crate) fn peek(&self, command: &M::Command, now: Duration) -> M::Reply {
-        self.machine().read(self.at(now), command).unwrap_or_else(|| self.machine().query(command))
+        match M::Policy::read(self.machine(), self.at(now), command) {
+            Answer::Ready(reply) | Answer::Blocked(reply) => reply,
+            Answer::Undecided => self.machine().query(command),
+        }
     }
 
     /// The last applied entry, and this replica's estimate of log time.
@@ -168,7 +174,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// The status, without the fields about checkpoints.
     pub fn status(&self) -> Status {
-        let figures = self.machine().figures().into_iter();
+        let Statistics { size, figures } = self.machine().statistics();
         Status {
             leader: self.leader.map(|node| node.0),
             applied: self.next().0 - 1,
@@ -176,8 +182,8 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             duplicates: self.counts.duplicates,
             waiting: self.waiting() as u64,
             ready: true,
-            size: self.machine().size(),
-            figures: figures.map(|(name, figure)| (name.to_string(), figure)).collect(),
+            size,
+            figures: figures.into_iter().map(|(name, figure)| (name.to_string(), figure)).collect(),
             full: self.is_full,
             feature_level: self.level(),
             ..Status::default()
@@ -208,16 +214,18 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         for (token, request) in requests {
             // A command that the local state refuses would probably be refused when applied. Not
             // proposing it guarantees that it has no effect.
-            let refusal = self.machine().refusal(&request.command);
-            let is_doubtful = refusal.as_ref().is_some_and(M::is_provisional);
-            if let Some(refusal) = refusal.filter(|_| !is_doubtful) {
-                refused.push((token, Outcome::Done(refusal)));
-                continue;
-            }
+            let is_doubtful = match M::Policy::admit(self.machine(), &request.command) {
+                Admission::Accepted { .. } => false,
+                Admission::Provisional(_) => true,
+                Admission::Refused(refusal) => {
+                    refused.push((token, Outcome::Done(refusal)));
+                    continue;
+                }
+            };
             // A rejected write is never proposed, so it has no effect. Proposals from other nodes
             // are accepted while they fit.
-            let needs_room = !M::is_read(&request.command) && !M::frees_room(&request.command);
-            if self.is_full && needs_room {
+            let is_read = M::is_read(&request.command);
+            if self.is_full && !is_read && !M::Policy::frees_room(&request.command) {
                 refused.push((token, Outcome::Full));
                 continue;
             }
@@ -226,7 +234,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 // This replica may lag. It must pass a read barrier before it can refuse the
                 // command.
                 self.reads.push(Read { request, waiter });
-            } else if M::is_read(&request.command) && !self.limits.reads_in_log {
+            } else if is_read && !self.limits.reads_in_log {
                 let read = Read { request, waiter };
                 match is_planted(Bug::ReadServedLocally) {
                     true => self.reads.push_at_index(self.next(), read),
@@ -256,7 +264,9 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         if self.level() >= FeatureLevel::NEWEST {
             return None;
         }
-        M::needs(command).filter(|(level, _)| *level > self.level()).map(|(_, refusal)| refusal)
+        M::Policy::needs(command)
+            .filter(|(level, _)| *level > self.level())
+            .map(|(_, refusal)| refusal)
     }
 
     /// Proposes queued commands, and requests a barrier for new reads.
@@ -309,7 +319,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
     fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {
         batch.time_ms = self.time.now_ms(now);
         for request in &mut batch.requests {
-            M::enter_log(&mut request.command, self.level());
+            M::Policy::enter_log(&mut request.command, self.level());
         }
         quorate_protocol::encode(&batch)
     }
@@ -375,6 +385,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     fn on_chosen(&mut self, entries: Vec<Chosen>, position: Position, out: &mut Out<Self>) {
         let (mut bytes, mut has_missed) = (0, false);
+        let effects = &mut Effects::default();
         for Chosen { index, proposal } in entries {
             // RSM-1. Later entries belong to the subscription before a restart. They will come again.
             if index != self.next() && !(index > self.next() && is_planted(Bug::GapApplied)) {
@@ -383,11 +394,11 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             bytes +=
                 ENTRY_BYTES + proposal.as_ref().map_or(0, |proposal| proposal.command.len() as u64);
             match proposal {
-                Some(proposal) => self.apply(index, &proposal, out),
+                Some(proposal) => self.apply(index, &proposal, effects, out),
                 None => self.replica.pass(index),
             }
             if self.tracks_changes && self.live_from.is_none_or(|from| index < from) {
-                has_missed |= self.replica.machine_mut().take_changes().is_some();
+                has_missed |= self.take_changes(effects).is_some();
             }
         }
         out.send(Outbound::LogBytes(bytes));
@@ -398,21 +409,27 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out.send(Outbound::Changes(Changed(None)));
         }
         if self.tracks_changes
-            && let Some(changes) = self.replica.machine_mut().take_changes()
+            && let Some(changes) = self.take_changes(effects)
         {
             out.send(Outbound::Changes(Changed(Some(changes))));
         }
-        if self.machine().change_count() != self.counts.changes {
+        if self.machine().signals().changes != self.counts.changes {
             self.notify_watcher(out);
         }
-        self.send_outbox(out);
+        self.send_outbox(effects, out);
         self.keep_time(out);
         self.answer_reads(false, out);
-        self.take_initiative(out);
+        self.take_initiative(effects, out);
     }
 
-    fn send_outbox(&mut self, out: &mut Out<Self>) {
-        if let messages @ Some(_) = self.replica.machine_mut().take_outbox() {
+    fn take_changes(&mut self, effects: &mut Effects<M>) -> Option<M::Changes> {
+        self.replica.notify(Input::Report, effects);
+        effects.changes.take()
+    }
+
+    fn send_outbox(&mut self, effects: &mut Effects<M>, out: &mut Out<Self>) {
+        self.replica.notify(Input::Flush, effects);
+        if let messages @ Some(_) = effects.outbox.take() {
             out.send(Outbound::Outbox(Outbox {
                 messages,
                 is_leader: self.leader == Some(self.node),
@@ -420,18 +437,27 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
     }
 
-    fn apply(&mut self, index: Index, proposal: &Proposal, out: &mut Out<Self>) {
+    fn apply(
+        &mut self,
+        index: Index,
+        proposal: &Proposal,
+        effects: &mut Effects<M>,
+        out: &mut Out<Self>,
+    ) {
         let (id, level, time_ms) = (proposal.id, self.level(), self.replica.time_ms());
         let is_offered = self.offers.is_offered(id);
         let ownership =
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
-        let result = self.replica.apply(index, proposal, ownership);
+        let result = self.replica.apply_with(index, proposal, ownership, effects);
         // Below this level no replica can correct the log, so each follows the leader.
         let follows = level < FeatureLevel::ONE_STORE && self.replica.time_ms() > time_ms;
         let restarts = !level.is_first() && (follows || self.replica.last_requests() == index);
         self.time.learn(self.replica.time_ms(), restarts, out.now);
         match result {
-            Ok(Some(result)) => self.on_applied(index, id, result, out),
+            Ok(Some(result)) => {
+                out.sends.extend(effects.garbage.take().map(Outbound::Garbage));
+                self.on_applied(index, id, result, out);
+            }
             // The batch was chosen after its successor, so it will never be applied.
             Ok(None) if is_offered => self.give_up_offer(id, &Outcome::NotPlaced, out),
             // The batch was chosen before its predecessor.
@@ -450,9 +476,8 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
     ) {
         self.counts.commands += result.writes;
         self.counts.duplicates += result.duplicates;
-        out.sends.extend(self.replica.machine_mut().take_garbage().map(Outbound::Garbage));
         if result.wants_checksum {
-            out.send(Outbound::Checksum(index, self.machine().snapshot()));
+            out.send(Outbound::Checksum(index, self.machine().snapshot(Section::Whole)));
         }
         let (requests, waiters) = match self.own.take(id) {
             Some(own) => {
@@ -476,29 +501,31 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
             true => Index(u64::MAX),
             false => self.next(),
         };
-        let awaiting = self.reads.take_awaiting(machine.fulfilled(), all);
+        let awaiting = self.reads.take_awaiting(machine.signals().fulfilled, all);
         let mut reads = self.reads.take_passed(reached);
         reads.extend(awaiting);
-        machine.prefetch(reads.iter().map(|read| &read.request.command));
+        M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
         let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
         for Read { request, waiter } in reads {
-            let is_read = M::is_read(&request.command);
-            let reply = is_read.then(|| machine.read(at, &request.command)).flatten();
-            if let Some(reply) = reply {
-                let waits = out.now.saturating_sub(waiter.since) < AWAITED_FOR;
-                match waits && M::is_awaited(&request.command, &reply) {
-                    true => self.reads.keep(Read { request, waiter }),
-                    false => answered.push((waiter, Outcome::Done(reply))),
+            let answer = match M::is_read(&request.command) {
+                true => M::Policy::read(machine, at, &request.command),
+                false => Answer::Undecided,
+            };
+            let reply = match answer {
+                Answer::Blocked(_) if out.now.saturating_sub(waiter.since) < AWAITED_FOR => {
+                    self.reads.keep(Read { request, waiter });
+                    continue;
                 }
-            } else if let Some(refusal) =
-                machine.refusal(&request.command).filter(M::is_provisional)
-            {
-                answered.push((waiter, Outcome::Done(refusal)));
-            } else if let Some(refusal) = self.lacks_level(&request.command) {
-                answered.push((waiter, Outcome::Done(refusal)));
-            } else {
-                undecided.push((request, waiter));
+                Answer::Ready(reply) | Answer::Blocked(reply) => Some(reply),
+                Answer::Undecided => match M::Policy::admit(machine, &request.command) {
+                    Admission::Provisional(refusal) => Some(refusal),
+                    _ => self.lacks_level(&request.command),
+                },
+            };
+            match reply {
+                Some(reply) => answered.push((waiter, Outcome::Done(reply))),
+                None => undecided.push((request, waiter)),
             }
         }
         if self.reads.is_awaiting() {
@@ -509,14 +536,15 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     /// Proposes the machine's own commands, one at a time, if this node is the leader.
-    fn take_initiative(&mut self, out: &Out<Self>) {
+    fn take_initiative(&mut self, effects: &mut Effects<M>, out: &Out<Self>) {
         let leads = self.leader == Some(self.node) && !self.level().is_first();
         if !leads || self.own_request.is_some_and(|own_request| self.own.is_open(own_request)) {
             return;
         }
         // The epoch is random.
         let chance = self.own.in_flight().epoch() ^ self.next().0;
-        let Some(command) = self.machine().initiative(chance) else {
+        self.replica.notify(Input::Initiative { chance }, effects);
+        let Some(command) = effects.proposal.take() else {
             return;
         };
         // Use a separate client id, and discard the reply.
@@ -538,7 +566,9 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 self.time.update_engine(self.replica.time_ms(), out.now).map(Outbound::Engine),
             );
         }
-        let Some(deadline) = self.machine().due() else { return out.cancel_timer(Timer::Due) };
+        let Some(deadline) = self.machine().signals().due else {
+            return out.cancel_timer(Timer::Due);
+        };
         let corrects = self.level() >= FeatureLevel::ONE_STORE
             && self.own.under_way() == 0
             && self.time.is_ahead_of(self.replica.time_ms(), out.now);
@@ -553,8 +583,9 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         assert!(state.position.index.next() >= self.next(), "RSM-6: the state goes back");
         self.position = state.position.clone();
         self.time.learn(state.time_ms, !state.level.is_first(), out.now);
-        let former =
-            std::mem::replace(&mut self.replica, Replica::restore(state, self.limits.supports));
+        let effects = &mut Effects::default();
+        let restored = Replica::restore(state, self.limits.supports, effects);
+        let former = std::mem::replace(&mut self.replica, restored);
         out.send(Outbound::Garbage(Garbage { what: Box::new(former), bytes: 0 }));
         if std::mem::take(&mut self.tracks_changes) {
             self.track_changes(true, out);
@@ -563,7 +594,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
         // The snapshot may have completed their commands. Their clients ask again, and the sessions answer.
         drop(self.deferred.release());
         self.answer_installed(out);
-        self.send_outbox(out);
+        self.send_outbox(effects, out);
         if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
             // The snapshot may cover entries in which these batches were chosen but skipped.
             // Nothing else would propose them again.
@@ -590,7 +621,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// A new listener first learns that it has missed earlier changes.
     fn track_changes(&mut self, is_wanted: bool, out: &mut Out<Self>) {
-        self.replica.machine_mut().note_changes(is_wanted);
+        self.replica.notify(Input::Listener(is_wanted), &mut Effects::default());
         if !std::mem::replace(&mut self.tracks_changes, is_wanted) && is_wanted {
             out.send(Outbound::Changes(Changed(None)));
         }
@@ -610,7 +641,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Tells the watcher to look at the state.
     pub fn notify_watcher(&mut self, out: &mut Out<Self>) {
-        self.counts.changes = self.machine().change_count();
+        self.counts.changes = self.machine().signals().changes;
         out.send(Outbound::Watcher(StateChanged { leader: self.leader }));
     }
 
@@ -649,7 +680,7 @@ impl<M: StateMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 }
 
-impl<M: StateMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
+impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
     type Inbound = Inbound<M, A>;
     type Outbound = Outbound<M, A>;
     type Timer = Timer;
@@ -665,7 +696,7 @@ impl<M: StateMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
             Inbound::Room(room) => {
                 self.is_full = room == Room::Full;
                 if self.is_full {
-                    Self::answer_all(self.own.withdraw(M::frees_room), &Outcome::Full, out);
+                    Self::answer_all(self.own.withdraw(M::Policy::frees_room), &Outcome::Full, out);
                 }
             }
             Inbound::Raise(level) if level <= self.level() || self.is_full => {}

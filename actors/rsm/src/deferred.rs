@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     batch::{RequestId, Waiter},
-    machine::{Caller, StateMachine},
+    machine::{Caller, Policy, ReplicatedMachine},
     messages::Outcome,
 };
 
@@ -23,7 +23,7 @@ impl<A> Deferred<A> {
     }
 
     /// Holds back the outcomes of a batch that are deferred, and passes on the others.
-    pub(crate) fn sift<M: StateMachine>(
+    pub(crate) fn sift<M: ReplicatedMachine>(
         &mut self,
         requests: Vec<RequestId>,
         answers: impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)>,
@@ -31,11 +31,11 @@ impl<A> Deferred<A> {
         // A batch that is placed once has no ids. Its client learns that the outcome is unknown.
         let mut requests = requests.into_iter();
         answers.filter_map(move |(waiter, outcome)| match (requests.next(), outcome) {
-            (Some(request), Outcome::Done(reply)) if M::is_deferred(&reply) => {
+            (Some(request), Outcome::Done(reply)) if M::Policy::is_deferred(&reply) => {
                 self.0.insert(request, waiter);
                 None
             }
-            (None, Outcome::Done(reply)) if M::is_deferred(&reply) => {
+            (None, Outcome::Done(reply)) if M::Policy::is_deferred(&reply) => {
                 Some((waiter, Outcome::Displaced))
             }
             (_, outcome) => Some((waiter, outcome)),

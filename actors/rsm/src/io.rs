@@ -10,13 +10,13 @@ use quorate_protocol::{
 };
 
 use crate::{
-    machine::{Garbage, StateMachine},
+    machine::{Garbage, ReplicatedMachine},
     messages::{Answers, Changed, Outbox, Placing, Request, StateChanged},
     replica::{ApplyError, Restored},
 };
 
 /// An input of the core.
-pub enum Inbound<M: StateMachine, A> {
+pub enum Inbound<M: ReplicatedMachine, A> {
     /// Execute these requests.
     Submit {
         /// Each has a token, which comes back with its outcome.
@@ -43,15 +43,15 @@ pub enum Inbound<M: StateMachine, A> {
 }
 
 /// An output of the core.
-pub enum Outbound<M: StateMachine, A> {
+pub enum Outbound<M: ReplicatedMachine, A> {
     /// A request to the engine.
     Engine(ToEngine),
     /// Outcomes for a client.
     Answers(A, Answers<M::Reply>),
     /// Changes for the listener.
-    Changes(Changed),
+    Changes(Changed<M::Changes>),
     /// The machine's messages for other groups.
-    Outbox(Outbox),
+    Outbox(Outbox<M::Outbox>),
     /// A notice for the watcher.
     Watcher(StateChanged),
     /// The applied log has grown by this many bytes.

@@ -1,7 +1,7 @@
 //! The replicated state machine: orders a service's commands, applies each once, and replies.
 //!
-//! Any [`StateMachine`] can be hosted, on any engine that offers the log interface of
-//! [`quorate_protocol::log`]. A complete example is at the end of this page.
+//! Any [`ReplicatedMachine`](machine::ReplicatedMachine) can be hosted, on any engine that offers
+//! the log interface of [`quorate_protocol::log`]. A complete example is at the end of this page.
 //!
 //! ```text
 //!   service        rsm                          engine            files     snapshots
@@ -35,9 +35,9 @@
 //!     a replica never writes or fetches an image twice. An installed checkpoint is ahead of the
 //!     applied state, which never goes back.
 //! RSM-7. A command that depends on an earlier command of its client is never applied before it.
-//!     A machine that defers the earlier one ([`StateMachine::is_deferred`]) must defer both.
+//!     A machine that defers the earlier one ([`machine::Policy::is_deferred`]) must defer both.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group
-//!     has ([`StateMachine::needs`]). A batch raises the level, and it never decreases.
+//!     has ([`machine::Policy::needs`]). A batch raises the level, and it never decreases.
 //! RSM-9. Log time since a request never exceeds the real time since it was sent. A replica counts
 //!     from the last entry with requests that it has applied. Its count enters the log only if no
 //!     other entry has come between.
@@ -73,10 +73,11 @@ mod batch_sources;
 mod checkpoint;
 pub mod core;
 mod deferred;
+mod deprecated;
 mod io;
 mod limits;
 mod log_time;
-mod machine;
+pub mod machine;
 mod messages;
 mod offers;
 mod own_batches;
@@ -84,6 +85,7 @@ mod reads;
 mod replay;
 mod replica;
 mod sessions;
+mod state_machine;
 #[cfg(test)]
 mod text_machine;
 
@@ -95,12 +97,14 @@ pub use actor::{
     mailbox::{Message, Submit},
     stages::Stages,
 };
-pub use machine::{At, Caller, Garbage, Part, Restore, Restoring, StateMachine};
+// The trait is not exported here: next to `StateMachine`, a glob import would make calls ambiguous.
+pub use machine::{At, Caller, Garbage, Part};
 pub use messages::*;
 pub use quorate_persistence::Writer;
 pub use replay::Replay;
 pub use replica::Restored;
 pub use sessions::{EXPIRY_MS, REPLIES_MAX, STALE_MS, Scopes, SessionImage, Sessions, Verdict};
+pub use state_machine::{Restore, Restoring, StateMachine};
 
 /// The former name of [`StateChanged`].
 pub type Stirred = StateChanged;

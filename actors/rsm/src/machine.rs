@@ -1,15 +1,78 @@
-//! The trait that a replicated service implements.
+//! The interface between the rsm and the service that it replicates.
+//!
+//! A service implements [`ReplicatedMachine`]: it applies a write, answers a read, and saves and
+//! restores its state. That is all that a simple machine needs. A larger one also takes [`Input`]s,
+//! has [`Effects`], and gives the rsm a [`Policy`] for its commands.
 
-use std::{any::Any, fmt};
+mod effects;
+mod policy;
+mod snapshot;
 
-use bytes::Bytes;
-use quorate_persistence::Writer;
+use std::fmt;
+
+pub use quorate_persistence::Writer;
+use quorate_protocol::log::Index;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use quorate_protocol::log::Part;
-use quorate_protocol::{FeatureLevel, log::Index};
+pub(crate) use self::snapshot::NoParts;
+pub use self::{
+    effects::{Context, Effects, Garbage, Input},
+    policy::{Admission, Answer, Policy},
+    snapshot::{Decoder, Layout, Part, RestoreError, Section, decode_whole},
+};
 
-use crate::sessions::Scopes;
+/// A deterministic service. The same commands in the same order must produce the same replies and
+/// state on every replica and in every process. Do not read clocks, use randomness or iterate over
+/// unordered maps. The only time source is [`At::time_ms`].
+pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
+    /// A read or write request.
+    type Command: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Unpin + 'static;
+    /// The result of a command.
+    type Reply: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + Unpin + 'static;
+    /// Messages for other groups ([`Effects::outbox`]), or `()`.
+    type Outbox: Send + Unpin + 'static;
+    /// A report of changes ([`Effects::changes`]), or `()`.
+    type Changes: Send + Unpin + 'static;
+    /// How the rsm treats the commands. `()` accepts them all, and answers each at once.
+    type Policy: Policy<Self>;
+
+    /// Whether a command is read-only. Such a command needs no log entry.
+    fn is_read(command: &Self::Command) -> bool;
+
+    /// Executes a write. Called once per command, in log order.
+    fn apply(&mut self, command: Self::Command, context: Context<'_, Self>) -> Self::Reply;
+
+    /// Executes a read.
+    fn query(&self, command: &Self::Command) -> Self::Reply;
+
+    /// Returns a writer that encodes the current state later, on another thread. This must be
+    /// cheap, because commands wait for it. Equal states must encode to equal bytes. A machine
+    /// without a [`Layout`] is only asked for [`Section::Whole`].
+    fn snapshot(&self, section: Section) -> Writer;
+
+    /// Returns a decoder that rebuilds the machine from its snapshot, on another thread.
+    fn restore() -> Box<dyn Decoder<Self>>;
+
+    /// Handles what happens between commands.
+    fn on_input(&mut self, _input: Input, _effects: &mut Effects<Self>) {}
+
+    /// What the rsm watches for. It asks after all new entries, so this must be cheap.
+    fn signals(&self) -> Signals {
+        Signals::default()
+    }
+
+    /// The figures for a status query.
+    fn statistics(&self) -> Statistics {
+        Statistics::default()
+    }
+
+    /// Splits a large state into parts of at most about `bytes_max` bytes, where possible. A
+    /// checkpoint then rewrites only the parts that changed. The layout must depend only on the
+    /// state and `bytes_max`.
+    fn layout(&self, _bytes_max: u64) -> Layout {
+        Layout::default()
+    }
+}
 
 /// Where and when a command is applied: the same on every replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +87,7 @@ pub struct At {
 /// The request that a command came in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// See [`StateMachine::scope`].
+    /// See [`Admission::Accepted`].
     pub scope: u16,
     /// The client's id.
     pub client_id: u64,
@@ -34,325 +97,39 @@ pub struct Caller {
     pub after: u64,
 }
 
-/// A deterministic service. The same commands in the same order must produce the same replies and
-/// state on every replica and in every process. Do not read clocks, use randomness or iterate over
-/// unordered maps. The only time source is [`At::time_ms`].
-pub trait StateMachine: Sized + Send + Unpin + 'static {
-    /// A read or write request.
-    type Command: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Unpin + 'static;
-    /// The result of a command.
-    type Reply: Clone + fmt::Debug + Serialize + DeserializeOwned + Send + Sync + Unpin + 'static;
-
-    /// Whether a command is read-only. [`StateMachine::query`] answers such commands linearizably,
-    /// without a log entry.
-    fn is_read(command: &Self::Command) -> bool;
-
-    /// Approximate size of a command in the log. Large commands do not share a batch. Override this
-    /// if estimating is faster than encoding.
-    fn weight(command: &Self::Command) -> usize {
-        quorate_protocol::encode(command).len()
-    }
-
-    /// Whether this reply means that a blocking read has no data yet. The rsm then holds the read
-    /// until data arrives or it times out.
-    fn is_awaited(_read: &Self::Command, _answer: &Self::Reply) -> bool {
-        false
-    }
-
-    /// Counts the changes that may unblock a blocking read.
-    fn fulfilled(&self) -> u64 {
-        0
-    }
-
-    /// Whether a command only deletes data. Such commands are accepted while the log has any space
-    /// left, so that clients can free space.
-    fn frees_room(_command: &Self::Command) -> bool {
-        false
-    }
-
-    /// The part of the state that a command accesses. The client's cached replies are stored with
-    /// that part and move with it. Returns 0 if there is only one part.
-    fn scope(&self, _command: &Self::Command) -> u16 {
-        0
-    }
-
-    /// Returns a refusal if this machine does not currently serve the command. A refused command
-    /// has no effect and does not consume its serial, because another machine may have to execute
-    /// it.
-    fn refusal(&self, _command: &Self::Command) -> Option<Self::Reply> {
-        None
-    }
-
-    /// Whether a refusal may only mean that this replica lags. The rsm then passes a read barrier,
-    /// and asks again.
-    fn is_provisional(_refusal: &Self::Reply) -> bool {
-        false
-    }
-
-    /// Returns the minimum feature level at which a command may enter the log, and the reply to
-    /// send below that level. `None` allows any level. Older versions of the machine must be able
-    /// to decode and apply every entry.
-    fn needs(_command: &Self::Command) -> Option<(FeatureLevel, Self::Reply)> {
-        None
-    }
-
-    /// Called before a command is written to the log. The machine may convert it to a form that the
-    /// group's feature level supports.
-    fn enter_log(_command: &mut Self::Command, _level: FeatureLevel) {}
-
-    /// Sets the group's feature level. Called when the level rises and after a restore.
-    fn on_feature_level(&mut self, _level: FeatureLevel) {}
-
-    /// Advances log time. Called for each entry, before its commands.
-    fn on_time(&mut self, _at: At) {}
-
-    /// The log time of the machine's next deadline. The rsm ensures an entry at that time, and
-    /// one each second until then, even without client requests.
-    fn due(&self) -> Option<u64> {
-        None
-    }
-
-    /// Returns a command that the machine wants to propose by itself. Called on the leader after
-    /// each change, with a different `chance` each time, but not while the previous such command is
-    /// pending.
-    fn initiative(&self, _chance: u64) -> Option<Self::Command> {
-        None
-    }
-
-    /// Announces the commands or reads that are executed next, so that the machine can load their
-    /// data into the processor's cache together. This must have no other effect.
-    fn prefetch<'a>(&self, _commands: impl ExactSizeIterator<Item = &'a Self::Command>) {}
-
-    /// Executes a command. Called once per command, in log order.
-    fn apply(&mut self, at: At, command: Self::Command) -> Self::Reply;
-
-    /// Executes a command with access to the client sessions, for machines whose parts migrate
-    /// along with their sessions. Called instead of [`StateMachine::apply`].
-    fn apply_among(
-        &mut self,
-        at: At,
-        command: Self::Command,
-        _scopes: &mut Scopes<Self::Reply>,
-    ) -> Self::Reply {
-        self.apply(at, command)
-    }
-
-    /// Executes a command, or defers it ([`StateMachine::is_deferred`]). Called instead of
-    /// [`StateMachine::apply_among`].
-    fn apply_for(
-        &mut self,
-        at: At,
-        _caller: Caller,
-        command: Self::Command,
-        scopes: &mut Scopes<Self::Reply>,
-    ) -> Self::Reply {
-        self.apply_among(at, command, scopes)
-    }
-
-    /// Whether this reply means that a later entry completes the command. The rsm holds the answer
-    /// back. The machine then calls [`Scopes::complete`], and reports the reply in
-    /// [`StateMachine::take_completed`].
-    fn is_deferred(_reply: &Self::Reply) -> bool {
-        false
-    }
-
-    /// Whether a read has to be deferred. The rsm then applies it like a write.
-    fn must_defer(&self, _read: &Self::Command) -> bool {
-        false
-    }
-
-    /// Takes the deferred commands that were completed since the last call, with their replies.
-    fn take_completed(&mut self) -> Vec<(Caller, Self::Reply)> {
-        vec![]
-    }
-
-    /// Takes what the machine wants to send to other groups, for [`crate::Wiring::outbox`]. It is
-    /// not part of the state.
-    fn take_outbox(&mut self) -> Option<Box<dyn Any + Send>> {
-        None
-    }
-
-    /// Counts the changes that matter to the watcher ([`crate::Wiring::watcher`]).
-    fn change_count(&self) -> u64 {
-        self.stirred()
-    }
-
-    /// The former name of [`StateMachine::change_count`]. A machine may implement either.
-    fn stirred(&self) -> u64 {
-        0
-    }
-
-    /// Enables or disables change tracking for the listener.
-    fn note_changes(&mut self, _wanted: bool) {}
-
-    /// The changes since the last call, for the listener ([`crate::Message::Listen`]). They are not
-    /// part of the state.
-    fn take_changes(&mut self) -> Option<Box<dyn Any + Send>> {
-        None
-    }
-
-    /// Takes data that the last command discarded and that is slow to free. Another thread frees
-    /// it.
-    fn take_garbage(&mut self) -> Option<Garbage> {
-        None
-    }
-
-    /// Executes a read-only command.
-    fn query(&self, command: &Self::Command) -> Self::Reply;
-
-    /// Executes a read whose reply includes the log index. All earlier entries are applied, and the
-    /// given one at least in part. Called instead of [`StateMachine::query`] after a read barrier.
-    fn query_at(&self, _index: Index, command: &Self::Command) -> Self::Reply {
-        self.query(command)
-    }
-
-    /// Executes a read that may depend on the time. `at` is this replica's estimate of the current
-    /// time. Returns `None` if replicas could disagree on the reply; the read then goes through the
-    /// log. Called instead of [`StateMachine::query_at`].
-    fn read(&self, at: At, command: &Self::Command) -> Option<Self::Reply> {
-        Some(self.query_at(at.index, command))
-    }
-
-    /// Called before executing a read that went through the log. The machine may resolve anything
-    /// that replicas could disagree on.
-    fn before_logged_read(&mut self, _command: &Self::Command) {}
-
-    /// The number of stored items, such as keys, and their bytes. For status queries.
-    fn size(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    /// More statistics, by name.
-    fn figures(&self) -> Vec<(&'static str, u64)> {
-        vec![]
-    }
-
-    /// Returns a writer that encodes the current state later, on another thread. This must be
-    /// cheap, because the machine keeps serving and changing in the meantime.
-    fn snapshot(&self) -> Writer;
-
-    /// Splits the state into parts of at most about `bytes_max` bytes, where possible. Returns no
-    /// parts if the machine is small or does not track changes by entry. A checkpoint rewrites only
-    /// the parts that changed since the previous one. The split and [`Part::changed`] must depend
-    /// only on the state and `bytes_max`.
-    fn parts(&self, _bytes_max: u64) -> Vec<Part> {
-        vec![]
-    }
-
-    /// Returns a writer for one part's current content. Must be as cheap as
-    /// [`StateMachine::snapshot`].
-    fn image(&self, _part: u32) -> Writer {
-        Writer::of(Bytes::new())
-    }
-
-    /// Returns a writer for the state outside all parts. The head and all images, in order, form
-    /// the whole state.
-    fn head(&self) -> Writer {
-        self.snapshot()
-    }
-
-    /// The index of the last change to each unit of the state, from which [`Part::changed`] is
-    /// derived. A restored machine must return the same marks.
-    fn marks(&self) -> Vec<(u32, Index)> {
-        vec![]
-    }
-
-    /// Returns a decoder that rebuilds the machine on another thread, from its snapshot or from its
-    /// head and images. Equal states must encode to equal bytes.
-    fn restore() -> Restore<Self>;
+/// The values of a machine that make the rsm act.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Signals {
+    /// The log time of the machine's next deadline. The rsm ensures an entry at that time, and one
+    /// each second until then, even without client requests.
+    pub due: Option<u64>,
+    /// Counts the changes that matter to the watcher ([`crate::StateChanged`]).
+    pub changes: u64,
+    /// Counts the changes that may unblock a read ([`Answer::Blocked`]).
+    pub fulfilled: u64,
 }
 
-/// Data that a machine has discarded.
-pub struct Garbage {
-    /// The value to drop.
-    pub what: Box<dyn Send>,
-    /// Its approximate size in a checkpoint. Enough garbage triggers a new checkpoint.
-    pub bytes: u64,
+/// A machine's part of the [`Status`](crate::Status).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Statistics {
+    /// The number of stored items, such as keys, and their bytes.
+    pub size: (u64, u64),
+    /// More figures, by name.
+    pub figures: Vec<(&'static str, u64)>,
 }
 
-/// Rebuilds a machine incrementally from snapshot bytes, which may be split at any point.
-pub trait Restoring<M>: Send {
-    /// Consumes the next bytes.
-    ///
-    /// # Errors
-    /// The bytes are invalid.
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String>;
-
-    /// Called first, with the marks of the saved machine. A non-empty unit without a mark was last
-    /// changed at `otherwise`.
-    fn marked(&mut self, _otherwise: Index, _marks: &[(u32, Index)]) {}
-
-    /// Ends the current section and starts the image of `part`.
-    ///
-    /// # Errors
-    /// The previous section is invalid, or the part does not exist.
-    fn image(&mut self, part: u32) -> Result<(), String> {
-        Err(format!("found an image of part {part}, but the machine has no parts"))
-    }
-
-    /// Ends the input and returns the machine.
-    ///
-    /// # Errors
-    /// The input is incomplete.
-    fn finish(self: Box<Self>) -> Result<M, String>;
-}
-
-/// A machine that is being restored.
-pub struct Restore<M>(Box<dyn Restoring<M>>);
-
-impl<M: 'static> Restore<M> {
-    /// Restores a large machine incrementally.
-    pub fn streamed(restoring: impl Restoring<M> + 'static) -> Self {
-        Restore(Box::new(restoring))
-    }
-
-    /// Restores a small machine from all of its bytes at once.
-    pub fn whole(make: impl FnOnce(&[u8]) -> Result<M, String> + Send + 'static) -> Self {
-        Restore::streamed(Whole { bytes: vec![], make })
-    }
-
-    /// See [`Restoring::marked`].
-    pub fn marked(&mut self, otherwise: Index, marks: &[(u32, Index)]) {
-        self.0.marked(otherwise, marks);
-    }
-
-    /// See [`Restoring::image`].
-    ///
-    /// # Errors
-    /// Those of [`Restoring::image`].
-    pub fn image(&mut self, part: u32) -> Result<(), String> {
-        self.0.image(part)
-    }
-
-    /// Consumes the next bytes.
-    ///
-    /// # Errors
-    /// The bytes are invalid.
-    pub fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.0.feed(bytes)
-    }
-
-    /// Ends the input and returns the machine.
-    ///
-    /// # Errors
-    /// The input is incomplete.
-    pub fn finish(self) -> Result<M, String> {
-        self.0.finish()
+impl Signals {
+    /// Creates signals from their fields.
+    pub fn new(due: Option<u64>, changes: u64, fulfilled: u64) -> Self {
+        Signals { due, changes, fulfilled }
     }
 }
 
-struct Whole<F> {
-    bytes: Vec<u8>,
-    make: F,
-}
-
-impl<M, F: FnOnce(&[u8]) -> Result<M, String> + Send> Restoring<M> for Whole<F> {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.bytes.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>) -> Result<M, String> {
-        (self.make)(&self.bytes)
+impl Statistics {
+    /// Creates statistics from their fields.
+    pub fn new(size: (u64, u64), figures: Vec<(&'static str, u64)>) -> Self {
+        Statistics { size, figures }
     }
 }

@@ -1,9 +1,11 @@
 //! The rsm's messages and replies. Plain data.
 
-use std::{any::Any, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use quorate_protocol::{FeatureLevel, NodeId, log::Index};
 use serde::{Deserialize, Serialize};
+
+use crate::state_machine::Untyped;
 
 /// A client's command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,21 +70,21 @@ pub struct Checksum {
     pub crc: u32,
 }
 
-/// To the listener: the result of [`take_changes`](crate::StateMachine::take_changes). `None`
+/// To the listener: the machine's [`changes`](crate::machine::Effects::changes). `None`
 /// means that anything may have changed: tracking has just started, or a snapshot was installed.
-pub struct Changed(pub Option<Box<dyn Any + Send>>);
+pub struct Changed<C = Untyped>(pub Option<C>);
 
-/// The result of [`take_outbox`](crate::StateMachine::take_outbox). It has no messages if only the
+/// The machine's [`outbox`](crate::machine::Effects::outbox). It has no messages if only the
 /// leader has changed.
 #[derive(Debug)]
-pub struct Outbox {
+pub struct Outbox<O = Untyped> {
     /// The messages.
-    pub messages: Option<Box<dyn Any + Send>>,
+    pub messages: Option<O>,
     /// Whether this node leads the group.
     pub is_leader: bool,
 }
 
-/// To the watcher: the machine ([`change_count`](crate::StateMachine::change_count)) or the leader
+/// To the watcher: the machine ([`changes`](crate::machine::Signals::changes)) or the leader
 /// has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateChanged {

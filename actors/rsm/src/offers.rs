@@ -25,12 +25,12 @@ use crate::{
     batch::{BatchParts, OwnBatch, Queue, Waiter, next_batch},
     batch_sources::Origins,
     limits::Limits,
-    machine::StateMachine,
+    machine::ReplicatedMachine,
     messages::Request,
 };
 
 /// The commands of one epoch that are placed once.
-pub(crate) struct Offers<M: StateMachine, A> {
+pub(crate) struct Offers<M: ReplicatedMachine, A> {
     node: NodeId,
     /// Random, and distinct from the epoch of the retried batches.
     epoch: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Offers<M: StateMachine, A> {
     offered: Option<(u64, OwnBatch<A>)>,
 }
 
-impl<M: StateMachine, A> Offers<M, A> {
+impl<M: ReplicatedMachine, A> Offers<M, A> {
     pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
         Offers { node, epoch, last_seq: 0, queue: Queue::<M, A>::new(), offered: None }
     }

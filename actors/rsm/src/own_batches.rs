@@ -7,7 +7,7 @@ use quorate_protocol::{NodeId, log::ProposalId};
 use crate::{
     batch::{BatchParts, OwnBatch, Queue, RequestId, Waiter, next_batch},
     limits::Limits,
-    machine::StateMachine,
+    machine::ReplicatedMachine,
     messages::Request,
     replica::{InFlight, Ownership},
 };
@@ -18,14 +18,14 @@ const FEW: usize = 4;
 
 /// Local requests that are not yet applied. A retried request is stored only once, however long it
 /// is pending, and gets the same reply.
-pub(crate) struct OwnBatches<M: StateMachine, A> {
+pub(crate) struct OwnBatches<M: ReplicatedMachine, A> {
     queue: Queue<M, A>,
     proposed: InFlight<OwnBatch<A>>,
     /// All requests that are queued or in flight.
     open: BTreeSet<RequestId>,
 }
 
-impl<M: StateMachine, A> OwnBatches<M, A> {
+impl<M: ReplicatedMachine, A> OwnBatches<M, A> {
     pub(crate) fn new(node: NodeId, epoch: u64) -> Self {
         OwnBatches {
             queue: Queue::<M, A>::new(),

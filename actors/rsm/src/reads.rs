@@ -4,7 +4,7 @@
 //!   push -> fresh -- next_barrier --> asked -- on_barrier --> barred -- take_passed --> answered
 //!                                                                            `-> awaiting -'
 //! ```
-//! Blocking reads that have no data yet are parked for a while: [`StateMachine::is_awaited`].
+//! Blocking reads that have no data yet are parked for a while: [`crate::machine::Answer::Blocked`].
 
 use std::collections::BTreeMap;
 
@@ -15,14 +15,14 @@ use quorate_protocol::{
 
 use crate::{
     batch::{Read, Waiter},
-    machine::StateMachine,
+    machine::ReplicatedMachine,
 };
 
 /// Maximum number of barriers in flight. Further reads share the next barrier.
 const BARRIERS_MAX: usize = 2;
 
 /// An rsm's pending reads.
-pub(crate) struct WaitingReads<M: StateMachine, A> {
+pub(crate) struct WaitingReads<M: ReplicatedMachine, A> {
     /// Reads that arrived after the last barrier request.
     fresh: Vec<Read<M, A>>,
     /// Reads by the barrier that they wait for.
@@ -35,7 +35,7 @@ pub(crate) struct WaitingReads<M: StateMachine, A> {
     fulfilled: u64,
 }
 
-impl<M: StateMachine, A> Default for WaitingReads<M, A> {
+impl<M: ReplicatedMachine, A> Default for WaitingReads<M, A> {
     fn default() -> Self {
         let (by_barrier, by_index) = (BTreeMap::new(), BTreeMap::new());
         WaitingReads {
@@ -49,7 +49,7 @@ impl<M: StateMachine, A> Default for WaitingReads<M, A> {
     }
 }
 
-impl<M: StateMachine, A> WaitingReads<M, A> {
+impl<M: ReplicatedMachine, A> WaitingReads<M, A> {
     pub(crate) fn len(&self) -> usize {
         let later = self.by_barrier.values().chain(self.by_index.values());
         self.fresh.len() + later.map(Vec::len).sum::<usize>()

@@ -6,17 +6,17 @@ use quorate_protocol::{
 };
 
 use crate::{
-    machine::StateMachine,
-    replica::{Ownership, Replica, Restored},
+    machine::{Effects, ReplicatedMachine},
+    replica::{ApplyError, Ownership, Replica, Restored},
 };
 
 /// A replica that is built from a checkpoint and the entries that were found after it.
-pub struct Replay<M: StateMachine> {
+pub struct Replay<M: ReplicatedMachine> {
     replica: Replica<M>,
     commands: u64,
 }
 
-impl<M: StateMachine> Replay<M> {
+impl<M: ReplicatedMachine> Replay<M> {
     /// Starts before the first entry.
     pub fn new(machine: M) -> Self {
         Replay { replica: Replica::new(machine, FeatureLevel::NEWEST), commands: 0 }
@@ -24,7 +24,8 @@ impl<M: StateMachine> Replay<M> {
 
     /// Starts after a checkpoint.
     pub fn of(restored: Restored<M>) -> Self {
-        Replay { replica: Replica::restore(restored, FeatureLevel::NEWEST), commands: 0 }
+        let replica = Replica::restore(restored, FeatureLevel::NEWEST, &mut Effects::default());
+        Replay { replica, commands: 0 }
     }
 
     /// The index of the next entry.
@@ -51,15 +52,17 @@ impl<M: StateMachine> Replay<M> {
     ///
     /// # Errors
     /// The entry needs another version.
-    pub fn apply(&mut self, index: Index, proposal: Option<&Proposal>) -> Result<(), String> {
+    pub fn apply_entry(
+        &mut self,
+        index: Index,
+        proposal: Option<&Proposal>,
+    ) -> Result<(), ApplyError> {
         match proposal {
             _ if index < self.next() => {}
             None => self.replica.pass(index),
             Some(proposal) => {
-                let result = self.replica.apply(index, proposal, Ownership::Foreign);
-                let result = result.map_err(|error| error.to_string())?;
+                let result = self.replica.apply(index, proposal, Ownership::Foreign)?;
                 self.commands += result.map_or(0, |result| result.writes);
-                self.replica.machine_mut().take_garbage();
             }
         }
         Ok(())
@@ -86,7 +89,7 @@ mod tests {
     fn offline_replay_of_a_complete_log_follows_the_replica_rules() {
         let mut replay = Replay::new(Text::default());
         let mut apply = |index: u64, proposal: Option<Proposal>| {
-            replay.apply(Index(index), proposal.as_ref()).unwrap();
+            replay.apply_entry(Index(index), proposal.as_ref()).unwrap();
             (replay.machine().0.clone(), replay.next(), replay.holes())
         };
         assert_eq!(apply(1, Some(batch(1, 1, 0, "a"))), ("a".into(), Index(2), 0));
@@ -110,7 +113,7 @@ mod tests {
             (6, batch(5, 1, 0, "a")),
             (7, batch(6, 5, 4, "e")),
         ] {
-            replay.apply(Index(index), Some(&proposal)).unwrap();
+            replay.apply_entry(Index(index), Some(&proposal)).unwrap();
         }
         assert_eq!((replay.machine().0.as_str(), replay.holes()), ("ade", 2));
         assert_eq!((replay.next(), replay.commands()), (Index(8), 3));
@@ -120,7 +123,7 @@ mod tests {
     fn replay_reports_the_index_of_an_undecodable_command() {
         let mut replay = Replay::new(Text::default());
         let proposal = Proposal { command: vec![0xc1].into(), ..batch(1, 1, 0, "a") };
-        let error = replay.apply(Index(1), Some(&proposal)).unwrap_err();
+        let error = replay.apply_entry(Index(1), Some(&proposal)).unwrap_err().to_string();
         assert!(error.contains("at index 1"), "{error}");
     }
 }

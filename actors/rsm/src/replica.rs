@@ -14,14 +14,14 @@ use quorate_protocol::{
 use crate::{
     batch::Batch,
     batch_sources::Origins,
-    machine::{At, Caller, StateMachine},
+    machine::{Admission, At, Caller, Context, Effects, Input, Policy, ReplicatedMachine},
     messages::{Outcome, Request},
     sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
 };
 
 /// The replicated state: a function of the log below [`Replica::next`].
 #[derive(Clone, Debug)]
-pub struct Replica<M: StateMachine> {
+pub struct Replica<M: ReplicatedMachine> {
     machine: M,
     scopes: Scopes<M::Reply>,
     /// Shared with a checkpoint that is being written.
@@ -40,7 +40,7 @@ pub struct Replica<M: StateMachine> {
 }
 
 /// A replica's complete state at one log position.
-pub struct Restored<M: StateMachine> {
+pub struct Restored<M: ReplicatedMachine> {
     pub(crate) machine: M,
     pub(crate) scopes: Scopes<M::Reply>,
     pub(crate) origins: Arc<Origins>,
@@ -128,7 +128,7 @@ pub(crate) fn check_level(level: FeatureLevel, level_max: FeatureLevel) -> Resul
     if level > level_max { Err(ApplyError::LevelTooHigh { level, level_max }) } else { Ok(()) }
 }
 
-impl<M: StateMachine> Replica<M> {
+impl<M: ReplicatedMachine> Replica<M> {
     /// The state before the first entry.
     pub fn new(machine: M, level_max: FeatureLevel) -> Self {
         let (scopes, origins, level) = (Scopes::default(), Arc::default(), FeatureLevel::FIRST);
@@ -148,9 +148,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The state of a checkpoint.
-    pub(crate) fn restore(restored: Restored<M>, level_max: FeatureLevel) -> Self {
+    pub(crate) fn restore(
+        restored: Restored<M>,
+        level_max: FeatureLevel,
+        effects: &mut Effects<M>,
+    ) -> Self {
         let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
-        machine.on_feature_level(level);
+        machine.on_input(Input::Level(level), effects);
         let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
         let (next, last_requests) = (position.index.next(), Index(0));
         Replica {
@@ -172,9 +176,9 @@ impl<M: StateMachine> Replica<M> {
         &self.machine
     }
 
-    /// Gives access to the machine's unreplicated state: garbage, and changes for listeners.
-    pub(crate) fn machine_mut(&mut self) -> &mut M {
-        &mut self.machine
+    /// Gives the machine an input that does not come from the log, and so leaves its state alone.
+    pub(crate) fn notify(&mut self, input: Input, effects: &mut Effects<M>) {
+        self.machine.on_input(input, effects);
     }
 
     /// The sessions of all clients.
@@ -232,6 +236,17 @@ impl<M: StateMachine> Replica<M> {
         proposal: &Proposal,
         ownership: Ownership,
     ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
+        self.apply_with(index, proposal, ownership, &mut Effects::default())
+    }
+
+    /// Like [`Replica::apply`], but keeps the machine's effects.
+    pub(crate) fn apply_with(
+        &mut self,
+        index: Index,
+        proposal: &Proposal,
+        ownership: Ownership,
+        effects: &mut Effects<M>,
+    ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
         self.pass(index);
         let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
             .map_err(|error| ApplyError::Unreadable { index, cause: error.to_string() })?;
@@ -239,7 +254,7 @@ impl<M: StateMachine> Replica<M> {
         let counted_ms = if batch.sets_time_at == Some(index) { batch.time_ms } else { 0 };
         self.time_ms = self.time_ms.max(entry_ms).max(counted_ms);
         let at = At { index, time_ms: self.time_ms };
-        self.machine.on_time(at);
+        self.machine.on_input(Input::Time(at), effects);
         let may_skip = batch.once || self.holes > 0;
         if !Arc::make_mut(&mut self.origins).admit(proposal.id, may_skip, at.time_ms) {
             return Ok(None);
@@ -247,7 +262,7 @@ impl<M: StateMachine> Replica<M> {
         if batch.level > self.level {
             check_level(batch.level, self.level_max)?;
             self.level = batch.level;
-            self.machine.on_feature_level(batch.level);
+            self.machine.on_input(Input::Level(batch.level), effects);
         }
         if !batch.requests.is_empty() {
             self.last_requests = index;
@@ -263,14 +278,15 @@ impl<M: StateMachine> Replica<M> {
         };
         // The sessions of its clients may have expired.
         let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
-        self.machine.prefetch(batch.requests.iter().map(|request| &request.command));
+        M::Policy::prefetch(&self.machine, batch.requests.iter().map(|request| &request.command));
         for request in batch.requests {
-            let outcome = self.execute(at, request, is_stale, ownership, &mut result);
+            let outcome = self.execute(at, request, is_stale, ownership, &mut result, effects);
             if is_own {
                 result.outcomes.push(outcome);
             }
         }
-        result.completed = self.machine.take_completed();
+        self.machine.on_input(Input::BatchApplied, effects);
+        result.completed = std::mem::take(&mut effects.completed);
         Ok(Some(result))
     }
 
@@ -282,21 +298,22 @@ impl<M: StateMachine> Replica<M> {
         is_stale: bool,
         ownership: Ownership,
         result: &mut BatchResult<M::Reply>,
+        effects: &mut Effects<M>,
     ) -> Outcome<M::Reply> {
         let Request { client_id, serial, acked_below, after, command } = request;
         let Replica { machine, scopes, level, recent, .. } = self;
-        if M::is_read(&command) && !machine.must_defer(&command) {
-            machine.before_logged_read(&command);
-            let reply = machine.read(at, &command);
-            return Outcome::Done(reply.unwrap_or_else(|| machine.query_at(at.index, &command)));
+        if M::is_read(&command) && !M::Policy::must_defer(machine, &command) {
+            return Outcome::Done(M::Policy::read_in_log(machine, at, &command));
         }
-        if let Some(refusal) = machine.refusal(&command) {
-            return ownership.refuse(Outcome::Done(refusal));
-        }
+        let scope = match M::Policy::admit(machine, &command) {
+            Admission::Accepted { scope } => scope,
+            Admission::Refused(refusal) | Admission::Provisional(refusal) => {
+                return ownership.refuse(Outcome::Done(refusal));
+            }
+        };
         if is_stale {
             return Outcome::Forgotten;
         }
-        let scope = machine.scope(&command);
         let session = scopes.get(scope).and_then(|sessions| sessions.of(client_id));
         let verdict = match session {
             Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
@@ -305,7 +322,7 @@ impl<M: StateMachine> Replica<M> {
         // The predecessor may belong to another scope. It must be complete then.
         let is_done_elsewhere = || {
             let mut replies = scopes.replies_to(client_id, after, recent.guess(client_id, after));
-            *level >= FeatureLevel::GROWTH && replies.any(|reply| !M::is_deferred(reply))
+            *level >= FeatureLevel::GROWTH && replies.any(|reply| !M::Policy::is_deferred(reply))
         };
         let is_early = after > 0
             && self.holes == 0
@@ -316,12 +333,8 @@ impl<M: StateMachine> Replica<M> {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
             Verdict::Apply if is_early => ownership.refuse(Outcome::Early),
             Verdict::Apply => {
-                let reply = machine.apply_for(
-                    at,
-                    Caller { scope, client_id, serial, after },
-                    command,
-                    scopes,
-                );
+                let caller = Caller { scope, client_id, serial, after };
+                let reply = machine.apply(command, Context::new(at, caller, scopes, effects));
                 scopes.get_mut(scope).applied(
                     client_id,
                     serial,
@@ -349,16 +362,16 @@ impl<M: StateMachine> Replica<M> {
         let is_recorded = !batch.once && age_ms < EXPIRY_MS;
         let outcome = |Request { client_id, serial, command, .. }| {
             if M::is_read(&command) {
-                return match self.machine.must_defer(&command) {
+                return match M::Policy::must_defer(&self.machine, &command) {
                     true => Outcome::Early,
                     false => Outcome::Done(self.machine.query(&command)),
                 };
             }
             // The shard has moved away with its sessions, possibly after the write.
-            if self.machine.refusal(&command).is_some() {
+            let Admission::Accepted { scope } = M::Policy::admit(&self.machine, &command) else {
                 return Outcome::Displaced;
-            }
-            let sessions = self.scopes.get(self.machine.scope(&command));
+            };
+            let sessions = self.scopes.get(scope);
             match sessions.map(|sessions| sessions.check(client_id, serial)) {
                 Some(Verdict::Replay(reply)) => Outcome::Done(reply),
                 // The write was refused at its index, because the shard was elsewhere. The shard

@@ -1,26 +1,22 @@
 //! A test machine whose commands append to a string.
 
-use crate::{
-    Restore, Writer,
-    machine::{At, StateMachine},
-};
+use crate::machine::{Context, Decoder, Policy, ReplicatedMachine, Section, Writer, decode_whole};
 
 #[derive(Default)]
 pub(crate) struct Text(pub(crate) String);
 
-impl StateMachine for Text {
+impl ReplicatedMachine for Text {
     type Command = String;
     type Reply = String;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = Self;
 
     fn is_read(command: &String) -> bool {
         command.is_empty()
     }
 
-    fn weight(command: &String) -> usize {
-        command.len()
-    }
-
-    fn apply(&mut self, _: At, command: String) -> String {
+    fn apply(&mut self, command: String, _: Context<'_, Self>) -> String {
         self.0.push_str(&command);
         self.0.clone()
     }
@@ -29,14 +25,17 @@ impl StateMachine for Text {
         self.0.clone()
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(self.0.clone().into_bytes())
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            let text = String::from_utf8(bytes.to_vec()).map_err(|error| error.to_string())?;
-            Ok(Text(text))
-        })
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| Ok(Text(String::from_utf8(bytes.to_vec())?)))
+    }
+}
+
+impl Policy<Text> for Text {
+    fn weight(command: &String) -> usize {
+        command.len()
     }
 }

@@ -311,7 +311,7 @@ impl World {
     /// Asserts that the node has the checkpoint with exactly these images.
     fn has_parts(&self, node: NodeId, index: u64, parts: &Parts) {
         let content = self.content(node, index).expect("its manifest");
-        let Ok(Head::Manifest(images, used)) = Head::read(&content) else { panic!("no manifest") };
+        let Ok(Head::Manifest(images, used)) = Head::parse(&content) else { panic!("no manifest") };
         assert_eq!(&content[used..], REST);
         assert_eq!(images.iter().map(|image| (image.part, image.index)).collect::<Parts>(), *parts);
         for (part, changed) in parts {

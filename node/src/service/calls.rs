@@ -3,7 +3,9 @@
 use std::{cell::RefCell, collections::BTreeSet, rc::Rc, time::Duration};
 
 use quorate_protocol::Name;
-use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, StateMachine, Submit};
+use quorate_rsm::{
+    Answers, Message as ToRsm, Outcome, Placing, Request, Submit, machine::ReplicatedMachine,
+};
 use quorate_runtime::Mailbox;
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot},
@@ -18,7 +20,7 @@ use crate::ask::answer;
 const UNDER_WAY_MAX: usize = 8192;
 
 /// A request from a handle to its node.
-pub(super) enum Order<M: StateMachine> {
+pub(super) enum Order<M: ReplicatedMachine> {
     /// Execute a command.
     Call {
         /// The command.
@@ -31,7 +33,7 @@ pub(super) enum Order<M: StateMachine> {
 }
 
 /// Submits all calls to the replica under one client session.
-pub(super) struct Calls<M: StateMachine> {
+pub(super) struct Calls<M: ReplicatedMachine> {
     pub(super) me: Name,
     pub(super) rsm: Mailbox<ToRsm<M>>,
     /// Chosen at random on each start of the node.
@@ -39,7 +41,7 @@ pub(super) struct Calls<M: StateMachine> {
     pub(super) deadline: Duration,
 }
 
-impl<M: StateMachine> Calls<M> {
+impl<M: ReplicatedMachine> Calls<M> {
     /// Forwards calls until the node is to stop. Returns the waiter for the stop, unless all handles are gone.
     pub(super) async fn serve(
         self,

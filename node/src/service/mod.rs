@@ -1,4 +1,4 @@
-//! A replicated service of your own: a [`StateMachine`] on real nodes.
+//! A replicated service of your own: a [`ReplicatedMachine`] on real nodes.
 //!
 //! Each machine runs one node of the service, within any program. The nodes agree on every command by the same actors as
 //! those of the key/value store, keep it on disk, and apply it to a state machine on each of them.
@@ -22,7 +22,8 @@ use std::{
 };
 
 pub use config::Config;
-pub use quorate_rsm::{At, Restore, Restoring, StateMachine, Writer};
+use quorate_rsm::machine::ReplicatedMachine;
+pub use quorate_rsm::{At, Restore, Restoring, StateMachine, Writer, machine};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{
     mpsc::{UnboundedSender, unbounded_channel},
@@ -51,19 +52,19 @@ pub enum Error {
 
 /// A handle to a running service node. Clones share the node, which stops when the last clone is
 /// dropped.
-pub struct Service<M: StateMachine> {
+pub struct Service<M: ReplicatedMachine> {
     orders: UnboundedSender<Order<M>>,
     /// Why the node stopped.
     ended: Arc<OnceLock<String>>,
 }
 
-impl<M: StateMachine> Clone for Service<M> {
+impl<M: ReplicatedMachine> Clone for Service<M> {
     fn clone(&self) -> Self {
         Service { orders: self.orders.clone(), ended: self.ended.clone() }
     }
 }
 
-impl<M: StateMachine> Service<M> {
+impl<M: ReplicatedMachine> Service<M> {
     /// Starts a node on its own threads, and waits until it has recovered its state from disk. The
     /// other nodes need not be running, unless this node has lost its disk and needs their state.
     /// `empty` creates a state machine in its initial state.
@@ -106,7 +107,7 @@ impl<M: StateMachine> Service<M> {
         }
     }
 
-    /// Executes a read-only command ([`StateMachine::is_read`]). The read sees every command that
+    /// Executes a read-only command ([`ReplicatedMachine::is_read`]). The read sees every command that
     /// completed on any node before this call.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use std::{
 use actix_rt::System;
 use quorate_cluster::Inboxes;
 use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_rsm::{Empty, Message as ToRsm, StateMachine, Status};
+use quorate_rsm::{Empty, Message as ToRsm, Status, machine::ReplicatedMachine};
 use quorate_runtime::{Fatal, Gate, Mailbox, Sender, Transport};
 use tokio::sync::{
     mpsc::{UnboundedReceiver, unbounded_channel},
@@ -41,7 +41,7 @@ type Replica<M> = Arc<OnceLock<Group<M>>>;
 
 /// Runs a node until it is stopped, all handles are dropped, or it fails. Stores the reason in
 /// `ended`.
-pub(super) fn run<M: StateMachine>(
+pub(super) fn run<M: ReplicatedMachine>(
     config: &Config,
     empty: Empty<M>,
     mut orders: UnboundedReceiver<Order<M>>,
@@ -68,7 +68,7 @@ pub(super) fn run<M: StateMachine>(
 ///
 /// # Errors
 /// The node could not start or continue.
-async fn serve<M: StateMachine>(
+async fn serve<M: ReplicatedMachine>(
     config: &Config,
     empty: Empty<M>,
     orders: &mut UnboundedReceiver<Order<M>>,
@@ -113,7 +113,7 @@ async fn serve<M: StateMachine>(
 }
 
 /// Starts the actors of the service, and the links to the other nodes.
-fn begin<M: StateMachine>(
+fn begin<M: ReplicatedMachine>(
     resources: &Resources,
     host: &Host,
     empty: Empty<M>,
@@ -164,7 +164,7 @@ fn begin<M: StateMachine>(
 }
 
 /// Waits until the state has been recovered; `None` if no handle is left meanwhile.
-async fn ready<M: StateMachine>(
+async fn ready<M: ReplicatedMachine>(
     replica: &OnceLock<Group<M>>,
     me: Name,
     orders: &UnboundedReceiver<Order<M>>,

@@ -7,7 +7,8 @@ use std::{
 };
 
 use quorate_persistence::{
-    Disk, FileEvent, FilesMessage, Reader, SimDisk, read_atomic, remove_leftovers, write_atomic,
+    Consumer, ContentError, Disk, FileEvent, FilesMessage, SimDisk, read_atomic, remove_leftovers,
+    write_atomic,
 };
 use quorate_protocol::Name;
 use quorate_runtime::CrashMode;
@@ -66,8 +67,8 @@ fn request_lost_in_an_actor_crash_is_reported_as_not_in_progress() {
 /// A reader that sums its input and publishes the result.
 struct Sum(u64, Arc<Mutex<Option<u64>>>);
 
-impl Reader for Sum {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+impl Consumer for Sum {
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         if bytes.contains(&255) {
             return Err("255 is no number".into());
         }
@@ -75,7 +76,7 @@ impl Reader for Sum {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, _: Name) -> Result<(), String> {
+    fn end(self: Box<Self>, _: Name) -> Result<(), ContentError> {
         *self.1.lock().unwrap() = Some(self.0);
         Ok(())
     }

@@ -10,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use quorate_persistence::{
-    Damage, Disk, FileEvent, FilesActor, FilesMessage, Head, Image, Numbered, Reader, Scrub,
-    SimDisk, Writer, inspect, read_atomic, remove_leftovers,
+    Consumer, ContentError, Damage, Disk, FileEvent, FilesActor, FilesMessage, Head, Image,
+    Numbered, Scrub, SimDisk, Writer, inspect, read_atomic, remove_leftovers,
 };
 use quorate_protocol::Name;
 use quorate_runtime::Sender;
@@ -95,28 +95,28 @@ async fn remove(harness: &Harness, indices: impl Iterator<Item = u64>) {
 /// A reader that collects all its input.
 struct Keep(Vec<u8>, Vec<Image>, Arc<Mutex<Option<Vec<u8>>>>);
 
-impl Reader for Keep {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+impl Consumer for Keep {
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         self.0.extend_from_slice(bytes);
         Ok(())
     }
 
-    fn next_image(&mut self) -> Result<Option<Image>, String> {
-        if let Head::Manifest(images, used) = Head::read(&self.0)? {
+    fn end_file(&mut self) -> Result<Option<Image>, ContentError> {
+        if let Head::Manifest(images, used) = Head::parse(&self.0)? {
             (self.1, self.0) = (images, self.0.split_off(used));
             self.1.reverse();
         }
         Ok(self.1.pop())
     }
 
-    fn finish(self: Box<Self>, _: Name) -> Result<(), String> {
+    fn end(self: Box<Self>, _: Name) -> Result<(), ContentError> {
         *self.2.lock().unwrap() = Some(self.0);
         Ok(())
     }
 }
 
-/// Reads a checkpoint. Returns its content or the fatal error.
-fn read(disk: &SimDisk, index: u64) -> Result<Vec<u8>, String> {
+/// Reads a checkpoint. Returns its content or the fatal errors.
+fn read(disk: &SimDisk, index: u64) -> Result<Vec<u8>, Vec<String>> {
     Harness::with_steps(disk, STEP, async |harness| {
         let found = Arc::new(Mutex::new(None));
         let reader = Box::new(Keep(vec![], vec![], found.clone()));
@@ -124,7 +124,7 @@ fn read(disk: &SimDisk, index: u64) -> Result<Vec<u8>, String> {
         harness.send(FilesMessage::Read { path, id: 1, reader, reply });
         harness.sleep().await;
         let found = found.lock().unwrap().take();
-        found.ok_or_else(|| harness.fatals.lock().unwrap().join(""))
+        found.ok_or_else(|| harness.fatals.lock().unwrap().clone())
     })
 }
 
@@ -135,7 +135,7 @@ fn names(disk: &SimDisk) -> Vec<Numbered> {
 
 fn named(disk: &SimDisk, index: u64) -> Vec<Image> {
     let content = read_atomic(disk, &manifest(index)).unwrap().unwrap();
-    match Head::read(&content).unwrap() {
+    match Head::parse(&content).unwrap() {
         Head::Manifest(images, _) => images,
         head => panic!("{head:?}"),
     }
@@ -387,7 +387,7 @@ fn corrupt_missing_or_swapped_image_fails_the_read_with_its_name() {
     let image = named(&whole, 40)[3].file();
     let path = image.path(dir());
     let ends = |disk: &SimDisk, what: &str| {
-        let error = read(disk, 40).unwrap_err();
+        let error = read(disk, 40).unwrap_err().concat();
         assert!(error.contains(&image.to_string()) && error.contains("at offset"), "{error}");
         assert!(error.contains(what), "{error}");
         let found: Arc<Mutex<Vec<Damage>>> = Arc::default();
@@ -477,12 +477,12 @@ fn unrelated_files_do_not_count_as_corruption() {
 fn manifest_head_round_trips_and_invalid_heads_are_rejected() {
     let images = named(&with(&[40]), 40);
     let head = quorate_persistence::manifest_head(&images);
-    assert_eq!(Head::read(&head), Ok(Head::Manifest(images.clone(), head.len())));
+    assert_eq!(Head::parse(&head).unwrap(), Head::Manifest(images.clone(), head.len()));
     for len in 0..head.len() {
-        assert_eq!(Head::read(&head[..len]), Ok(Head::Short), "{len} bytes");
+        assert_eq!(Head::parse(&head[..len]).unwrap(), Head::Short, "{len} bytes");
     }
-    assert_eq!(Head::read(&[9, 0, 0, 0, 1]), Ok(Head::Other(9)));
-    assert!(Head::read(&[5, 0, 0, 0, 255, 255, 255, 255]).is_err(), "gigabytes of table");
+    assert_eq!(Head::parse(&[9, 0, 0, 0, 1]).unwrap(), Head::Other(9));
+    assert!(Head::parse(&[5, 0, 0, 0, 255, 255, 255, 255]).is_err(), "gigabytes of table");
     let twice: Vec<Image> = images.iter().chain(&images).copied().collect();
-    assert!(Head::read(&quorate_persistence::manifest_head(&twice)).is_err());
+    assert!(Head::parse(&quorate_persistence::manifest_head(&twice)).is_err());
 }

@@ -14,7 +14,9 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duratio
 use quorate_node::{Group, replicated};
 use quorate_persistence::JournalSubscribers;
 use quorate_protocol::{Name, NodeId, Role};
-use quorate_rsm::{Answers, Message, Outcome, Placing, Request, StateMachine, Status, Submit};
+use quorate_rsm::{
+    Answers, Message, Outcome, Placing, Request, Status, Submit, machine::ReplicatedMachine,
+};
 use quorate_runtime::{CrashMode, Node, Sender, Transport};
 use tokio::{
     task::AbortHandle,
@@ -38,7 +40,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 ///
 /// # Panics
 /// Like [`run`]: if the test panics, or an actor has a panic that was not injected.
-pub fn run_machine<M: StateMachine, T>(
+pub fn run_machine<M: ReplicatedMachine, T>(
     seed: u64,
     servers: u32,
     empty: fn() -> M,
@@ -51,7 +53,7 @@ pub fn run_machine<M: StateMachine, T>(
 ///
 /// # Panics
 /// As [`run`].
-pub fn run_machine_with<M: StateMachine, T>(
+pub fn run_machine_with<M: ReplicatedMachine, T>(
     seed: u64,
     options: Options,
     empty: fn() -> M,
@@ -66,27 +68,27 @@ pub fn run_machine_with<M: StateMachine, T>(
     })
 }
 
-struct Replica<M: StateMachine> {
+struct Replica<M: ReplicatedMachine> {
     ctx: Node,
     group: Group<M>,
     aborts: Vec<AbortHandle>,
 }
 
 /// A running cluster of replicas of one machine. All clones are the same cluster.
-pub struct Replicas<M: StateMachine> {
+pub struct Replicas<M: ReplicatedMachine> {
     world: World,
     empty: fn() -> M,
     running: Rc<RefCell<BTreeMap<NodeId, Replica<M>>>>,
 }
 
-impl<M: StateMachine> Clone for Replicas<M> {
+impl<M: ReplicatedMachine> Clone for Replicas<M> {
     fn clone(&self) -> Self {
         let (world, running) = (self.world.clone(), self.running.clone());
         Replicas { world, empty: self.empty, running }
     }
 }
 
-impl<M: StateMachine> Replicas<M> {
+impl<M: ReplicatedMachine> Replicas<M> {
     /// The simulated world, with its network, disks and time.
     pub fn world(&self) -> &World {
         &self.world

@@ -388,7 +388,7 @@ impl World {
         let disk = self.disk(node);
         let mut all = disk.peek(&path)?;
         let content = read_atomic(&disk, &path).ok().flatten().unwrap_or_default();
-        if let Ok(Head::Manifest(images, _)) = Head::read(&content) {
+        if let Ok(Head::Manifest(images, _)) = Head::parse(&content) {
             for image in images {
                 let file = image.file().path(&checkpoints(group));
                 let image = disk.peek(&file);

@@ -28,7 +28,7 @@ impl Machine {
         chunk: &[u8],
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
-        let Ok(chunk) = Chunk::decode(chunk) else { return Reply::Count(0) };
+        let Ok(chunk) = Chunk::parse(chunk) else { return Reply::Count(0) };
         if (chunk.shard, chunk.number) != (shard, number) || !self.expects(&chunk) {
             return Reply::Count(0);
         }

@@ -24,7 +24,7 @@ use quorate_redis::{
     Dirty, Restore as StoreRestore, Totals,
     snapshot_parts::{self, UNITS, Unit},
 };
-use quorate_rsm::{Restoring, Writer};
+use quorate_rsm::machine::{Decoder, RestoreError, Writer};
 use quorate_shardmaster::ShardId;
 
 use super::{
@@ -102,6 +102,23 @@ impl Machine {
     }
 }
 
+/// Why a machine cannot be restored, apart from the errors of its store and of decoding.
+#[derive(Debug, thiserror::Error)]
+enum Invalid {
+    #[error("it is cut short")]
+    Truncated,
+    #[error("invalid part number {0}")]
+    Part(u32),
+    #[error("part {0} overlaps an earlier part")]
+    Overlap(u32),
+    #[error("unknown eviction policy")]
+    EvictionPolicy,
+    #[error("the shard table has an invalid shard count")]
+    ShardCount,
+    #[error("a mark names unit {0}, but only {UNITS} exist")]
+    Mark(u32),
+}
+
 /// A machine that is being restored.
 pub(super) struct MachineRestore {
     /// The table bytes received so far.
@@ -124,8 +141,8 @@ pub(super) struct MachineRestore {
 }
 
 impl MachineRestore {
-    pub(super) fn new() -> MachineRestore {
-        MachineRestore {
+    pub(super) fn decoder() -> Box<dyn Decoder<Machine>> {
+        Box::new(MachineRestore {
             head: vec![],
             unix: 0,
             limit: MemoryLimit::default(),
@@ -138,32 +155,31 @@ impl MachineRestore {
             otherwise: Index(0),
             marks: vec![],
             here: [false; UNITS],
-        }
+        })
     }
 }
 
-impl Restoring<Machine> for MachineRestore {
-    fn marked(&mut self, otherwise: Index, marks: &[(u32, Index)]) {
+impl Decoder<Machine> for MachineRestore {
+    fn set_marks(&mut self, otherwise: Index, marks: &[(u32, Index)]) {
         (self.otherwise, self.marks) = (otherwise, marks.to_vec());
     }
 
-    fn image(&mut self, part: u32) -> Result<(), String> {
+    fn begin_part(&mut self, part: u32) -> Result<(), RestoreError> {
         if self.table.is_none() {
-            return Err("it is cut short".into());
+            return Err(Invalid::Truncated.into());
         }
-        let units =
-            snapshot_parts::units_of(part).ok_or_else(|| format!("invalid part number {part}"))?;
+        let units = snapshot_parts::units_of(part).ok_or(Invalid::Part(part))?;
         let here = &mut self.here[units.clone()];
         if here.contains(&true) {
-            return Err(format!("part {part} overlaps an earlier part"));
+            return Err(Invalid::Overlap(part).into());
         }
         here.fill(true);
-        self.store.next_part(snapshot_parts::slots_of(units)).map_err(|error| error.to_string())
+        Ok(self.store.next_part(snapshot_parts::slots_of(units))?)
     }
 
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
         if self.table.is_some() {
-            return self.store.feed(bytes).map_err(|error| error.to_string());
+            return Ok(self.store.feed(bytes)?);
         }
         self.head.extend_from_slice(bytes);
         let Some((len, mut rest)) = self.head.split_first_chunk::<4>() else { return Ok(()) };
@@ -174,7 +190,7 @@ impl Restoring<Machine> for MachineRestore {
         }
         if len & HAS_LIMIT != 0 {
             let Some((limit, behind)) = rest.split_first_chunk::<9>() else { return Ok(()) };
-            self.limit = MemoryLimit::from_bytes(limit).ok_or("unknown eviction policy")?;
+            self.limit = MemoryLimit::from_bytes(limit).ok_or(Invalid::EvictionPolicy)?;
             rest = behind;
         }
         if len & HAS_FUNCTIONS != 0 {
@@ -182,7 +198,7 @@ impl Restoring<Machine> for MachineRestore {
             let length = u32::from_le_bytes(*length) as usize;
             let Some((functions, behind)) = behind.split_at_checked(length) else { return Ok(()) };
             let functions = quorate_protocol::decode(functions);
-            (self.functions, rest) = (functions.map_err(|error| error.to_string())?, behind);
+            (self.functions, rest) = (functions?, behind);
         }
         if len & HAS_USERS != 0 {
             let Some((length, behind)) = rest.split_first_chunk::<4>() else { return Ok(()) };
@@ -194,8 +210,7 @@ impl Restoring<Machine> for MachineRestore {
             let Some((length, behind)) = rest.split_first_chunk::<4>() else { return Ok(()) };
             let length = u32::from_le_bytes(*length) as usize;
             let Some((loans, behind)) = behind.split_at_checked(length) else { return Ok(()) };
-            (self.loans, rest) =
-                (quorate_protocol::decode(loans).map_err(|error| error.to_string())?, behind);
+            (self.loans, rest) = (quorate_protocol::decode(loans)?, behind);
         }
         let (mut length, mut rounds_length) = (len & HAS_SIZES, 0);
         if length == HAS_SIZES {
@@ -211,32 +226,30 @@ impl Restoring<Machine> for MachineRestore {
             return Ok(());
         };
         if !rounds.is_empty() {
-            self.rounds = quorate_protocol::decode(rounds).map_err(|error| error.to_string())?;
+            self.rounds = quorate_protocol::decode(rounds)?;
         }
         self.table = Some(match table {
             [] => None,
             table => {
-                let table: Table =
-                    quorate_protocol::decode(table).map_err(|error| error.to_string())?;
-                Some(table.checked()?)
+                let table: Table = quorate_protocol::decode(table)?;
+                Some(Some(table).filter(Table::is_valid).ok_or(Invalid::ShardCount)?)
             }
         });
         let rest = rest.to_vec();
         self.head = vec![];
-        self.store.feed(&rest).map_err(|error| error.to_string())
+        Ok(self.store.feed(&rest)?)
     }
 
-    fn finish(self: Box<Self>) -> Result<Machine, String> {
+    fn finish(self: Box<Self>) -> Result<Machine, RestoreError> {
         let MachineRestore { table, unix, limit, store, otherwise, marks, .. } = *self;
-        let table = table.ok_or("it is cut short")?;
-        let mut store = store.finish().map(Store).map_err(|error| error.to_string())?;
+        let table = table.ok_or(Invalid::Truncated)?;
+        let mut store = store.finish().map(Store)?;
         let is_empty = |unit: &Unit| unit.totals == Totals::default();
         let changed = |unit: Unit| if is_empty(&unit) { Index(0) } else { otherwise };
         let mut changed: Vec<Index> = store.units().into_iter().map(changed).collect();
         for (unit, index) in marks {
             let mark = changed.get_mut(unit as usize);
-            *mark.ok_or_else(|| format!("a mark names unit {unit}, but only {UNITS} exist"))? =
-                index;
+            *mark.ok_or(Invalid::Mark(unit))? = index;
         }
         store.set_changed(changed);
         store.set_unix(unix);

@@ -270,18 +270,33 @@ impl ChunkExtras {
     }
 }
 
+/// Why bytes are not a chunk.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChunkError {
+    /// They cannot be decoded.
+    #[error(transparent)]
+    Unreadable(#[from] quorate_protocol::Unreadable),
+    /// A key or its value is too long, or has no version.
+    #[error("the key {0} does not fit a chunk")]
+    Key(LargeKey),
+    /// The cursor does not advance, or has the wrong form.
+    #[error("invalid shard chunk")]
+    Cursor,
+}
+
 impl Chunk {
     /// Decodes a chunk.
     ///
     /// # Errors
     /// Fails if the bytes are not a valid chunk.
-    pub fn decode(bytes: &[u8]) -> Result<Chunk, String> {
+    pub fn parse(bytes: &[u8]) -> Result<Chunk, ChunkError> {
         let chunk = match bytes.first() {
             Some(&PAIR_MARKER) => quorate_protocol::decode(bytes)
                 .map(|(chunk, round)| Chunk { round: Some(round), ..chunk }),
             _ => quorate_protocol::decode(bytes),
         };
-        let chunk: Chunk = chunk.map_err(|error| error.to_string())?;
+        let chunk: Chunk = chunk?;
         let has_form =
             |next: &Cursor| matches!(next, Cursor::Round { .. }) == chunk.round.is_some();
         let grows = chunk.next.as_ref().is_none_or(|next| *next != chunk.after);
@@ -294,14 +309,11 @@ impl Chunk {
         };
         if let Some(Pair { key, value, extras, .. }) = chunk.pairs.iter().find(|pair| !fits(pair)) {
             let (database, key, bytes) = (extras.database, key.clone(), value.len() as u64);
-            return Err(format!(
-                "the key {} does not fit a chunk",
-                LargeKey { database, key, bytes }
-            ));
+            return Err(ChunkError::Key(LargeKey { database, key, bytes }));
         }
         match grows && chunk.next.iter().all(has_form) {
             true => Ok(chunk),
-            false => Err("invalid shard chunk".into()),
+            false => Err(ChunkError::Cursor),
         }
     }
 

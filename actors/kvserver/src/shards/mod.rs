@@ -32,7 +32,8 @@ pub use self::chunk_builder::KEY_COST;
 pub use self::divide::Holdings;
 pub use self::memory::MemoryUse;
 pub use self::messages::{
-    Chunk, ChunkExtras, ChunkRound, Command, Cursor, LargeKey, Load, Moving, Phase, View,
+    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, LargeKey, Load, Moving, Phase,
+    View,
 };
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
 pub(crate) use self::table::Table;
@@ -449,6 +450,6 @@ impl StateMachine for Machine {
     }
 
     fn restore() -> Restore<Self> {
-        Restore::streamed(MachineRestore::new())
+        MachineRestore::decoder().into()
     }
 }

@@ -126,16 +126,10 @@ impl Table {
         Table { group, configuration: Arc::default(), states: vec![], changes: 0, neighbours: None }
     }
 
-    /// Validates a decoded table.
-    ///
-    /// # Errors
-    /// Fails if the shard count is inconsistent or too large.
-    pub(crate) fn checked(self) -> Result<Table, String> {
+    /// Whether a decoded table has a consistent shard count that is not too large.
+    pub(crate) fn is_valid(&self) -> bool {
         let shards = self.configuration.owners.len();
-        match self.states.len() == shards && shards <= usize::from(SHARDS_MAX) {
-            true => Ok(self),
-            false => Err("the shard table has an invalid shard count".into()),
-        }
+        self.states.len() == shards && shards <= usize::from(SHARDS_MAX)
     }
 
     /// Returns the shard count; 0 before the first configuration.

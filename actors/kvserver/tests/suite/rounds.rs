@@ -58,7 +58,7 @@ fn moving(group: &Group) -> Option<Moving> {
 fn chunk_of(group: &Group, after: &Cursor, bytes_max: u32) -> Option<Chunk> {
     let command = Command::Piece { shard: SHARD, number: NUMBER, after: after.clone(), bytes_max };
     let Reply::Piece(chunk) = group.machine.query(&command) else { panic!("no chunk") };
-    chunk.map(|chunk| Chunk::decode(&chunk).unwrap())
+    chunk.map(|chunk| Chunk::parse(&chunk).unwrap())
 }
 
 /// The sessions' replies. A session's time is that of its group.

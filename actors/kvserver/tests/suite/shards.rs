@@ -114,7 +114,7 @@ impl Replica {
     fn chunk(&self, shard: ShardId, number: u64, after: &Cursor, bytes_max: u32) -> Option<Chunk> {
         let command = Command::Piece { shard, number, after: after.clone(), bytes_max };
         match self.machine.query(&command) {
-            Reply::Piece(chunk) => chunk.map(|chunk| Chunk::decode(&chunk).expect("our own")),
+            Reply::Piece(chunk) => chunk.map(|chunk| Chunk::parse(&chunk).expect("our own")),
             reply => panic!("{reply:?}"),
         }
     }
@@ -587,7 +587,7 @@ fn corrupt_chunks_never_crash_a_replica() {
             damaged[at] = rng.random();
         }
         damaged.truncate(rng.random_range(1..=damaged.len() * 4).min(damaged.len()));
-        refused += usize::from(Chunk::decode(&damaged).is_err());
+        refused += usize::from(Chunk::parse(&damaged).is_err());
         // Checksums keep corrupt chunks out of the log. Even so, they must not crash a replica.
         let mut to = b.clone();
         to.apply(Command::Receive { shard: S2, number: 2, piece: damaged.into() });

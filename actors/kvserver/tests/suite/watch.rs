@@ -125,7 +125,7 @@ fn deletion_records_migrate_with_their_shard() {
             let Reply::Piece(Some(chunk)) = store.groups.group(2).machine.query(&chunk) else {
                 panic!("no chunk")
             };
-            after = quorate_kvserver::Chunk::decode(&chunk).unwrap().next;
+            after = quorate_kvserver::Chunk::parse(&chunk).unwrap().next;
             let receive = Command::Receive { shard, number, piece: chunk };
             assert_eq!(store.groups.run(3, (0, 0, 0), receive), Reply::Count(1));
         }

@@ -3,16 +3,16 @@
 use quorate_protocol::Name;
 
 use super::mailbox::Message;
-use crate::{machine::StateMachine, messages::Outcome};
+use crate::{machine::ReplicatedMachine, messages::Outcome};
 
 /// The messages that wait for the replica, with their senders.
-pub(crate) struct Backlog<M: StateMachine> {
+pub(crate) struct Backlog<M: ReplicatedMachine> {
     messages: Vec<(Name, Message<M>)>,
     requests: usize,
     requests_max: usize,
 }
 
-impl<M: StateMachine> Backlog<M> {
+impl<M: ReplicatedMachine> Backlog<M> {
     pub(crate) fn new(requests_max: usize) -> Self {
         Backlog { messages: vec![], requests: 0, requests_max }
     }

@@ -12,7 +12,7 @@ use quorate_snapshots::Message as ToSnapshots;
 use super::ports::Ports;
 use crate::{
     checkpoint::{self, Metadata},
-    machine::{Part, StateMachine},
+    machine::{Layout, Part, ReplicatedMachine, Section},
     messages::Status,
     replica::Replica,
     sessions::Scopes,
@@ -131,7 +131,7 @@ impl Checkpoints {
     }
 
     /// Starts a checkpoint, unless one is running, nothing has changed, or the position lags.
-    pub(crate) fn save<M: StateMachine>(
+    pub(crate) fn save<M: ReplicatedMachine>(
         &mut self,
         replica: &Replica<M>,
         position: &Position,
@@ -154,13 +154,14 @@ impl Checkpoints {
         ports.files(self.request(replica, position, ports));
     }
 
-    fn request<M: StateMachine>(
+    fn request<M: ReplicatedMachine>(
         &self,
         replica: &Replica<M>,
         position: &Position,
         ports: &Ports,
     ) -> FilesMessage {
         let machine = replica.machine();
+        let Layout { parts, marks } = machine.layout(ports.config.image_bytes_max);
         let metadata = Metadata {
             position: position.clone(),
             time_ms: replica.time_ms(),
@@ -169,10 +170,9 @@ impl Checkpoints {
                 true => Scopes::default(),
                 false => replica.scopes().clone(),
             },
-            marks: machine.marks(),
+            marks,
             level: replica.level(),
         };
-        let parts = machine.parts(ports.config.image_bytes_max);
         let has_images =
             parts.iter().map(|part| part.bytes).sum::<u64>() > ports.config.inline_bytes_max;
         let (mut kept, mut fresh) = (vec![], vec![]);
@@ -182,13 +182,11 @@ impl Checkpoints {
             let place = self.images.binary_search_by_key(&number, |image| image.part).ok();
             match place.map(|place| self.images[place]).filter(|image| image.index == changed.0) {
                 Some(image) => kept.push(image),
-                None => fresh.push((number, changed.0, machine.image(number))),
+                None => fresh.push((number, changed.0, machine.snapshot(Section::Part(number)))),
             }
         }
-        let writer = checkpoint::writer(
-            metadata,
-            if has_images { machine.head() } else { machine.snapshot() },
-        );
+        let section = if has_images { Section::Head } else { Section::Whole };
+        let writer = checkpoint::writer(metadata, machine.snapshot(section));
         let (path, id) = (ports.path(position.index), position.index.0);
         FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply: ports.reply.clone() }
     }

@@ -11,6 +11,7 @@ use super::stages::Stages;
 use crate::{
     limits::Limits,
     messages::{Outbox, StateChanged},
+    state_machine::Untyped,
 };
 
 /// The rsm's settings.
@@ -37,7 +38,7 @@ pub struct Config {
     pub gather_for: Duration,
     /// Maximum number of commands per batch.
     pub batch_commands_max: usize,
-    /// Maximum bytes per batch ([`StateMachine::weight`](crate::StateMachine::weight)). A single
+    /// Maximum bytes per batch ([`weight`](crate::machine::Policy::weight)). A single
     /// command may exceed it.
     pub batch_bytes_max: usize,
     /// Maximum number of pending commands. Further commands are rejected.
@@ -98,9 +99,8 @@ impl Config {
     }
 }
 
-/// The actors that the rsm sends to.
-#[derive(Clone)]
-pub struct Wiring {
+/// The actors that the rsm sends to. `O` is the type of the machine's messages for other groups.
+pub struct Wiring<O = Untyped> {
     /// The engine actor that accepts proposals.
     pub proposals: Sender<ToEngine>,
     /// The engine actor that delivers chosen entries.
@@ -109,10 +109,24 @@ pub struct Wiring {
     pub files: Sender<FilesMessage>,
     /// The snapshot transfer of its group and node.
     pub snapshots: Sender<ToSnapshots>,
-    /// Notified when the machine ([`StateMachine::change_count`](crate::StateMachine::change_count)) or the leader changes.
+    /// Notified when the machine ([`changes`](crate::machine::Signals::changes)) or the leader changes.
     pub watcher: Option<Sender<StateChanged>>,
     /// Gets the machine's messages for other groups.
-    pub outbox: Option<Sender<Outbox>>,
+    pub outbox: Option<Sender<Outbox<O>>>,
+}
+
+// A derived `Clone` would require it of `O`.
+impl<O> Clone for Wiring<O> {
+    fn clone(&self) -> Self {
+        Wiring {
+            proposals: self.proposals.clone(),
+            log: self.log.clone(),
+            files: self.files.clone(),
+            snapshots: self.snapshots.clone(),
+            watcher: self.watcher.clone(),
+            outbox: self.outbox.clone(),
+        }
+    }
 }
 
 /// Creates a state machine in its initial state.

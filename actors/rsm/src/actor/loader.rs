@@ -20,7 +20,7 @@ use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::ports::Ports;
-use crate::{machine::StateMachine, messages::Status, replica::Restored};
+use crate::{machine::ReplicatedMachine, messages::Status, replica::Restored};
 
 /// The pending read request to the files actor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ enum Reading {
 }
 
 /// State for loading checkpoints: the local one at startup, and fetched ones later.
-pub(crate) struct Loader<M: StateMachine> {
+pub(crate) struct Loader<M: ReplicatedMachine> {
     /// The rsm's own mailbox.
     receiver: Sender<Restored<M>>,
     /// The pending read request to the files actor.
@@ -48,7 +48,7 @@ pub(crate) struct Loader<M: StateMachine> {
     count: u64,
 }
 
-impl<M: StateMachine> Loader<M> {
+impl<M: ReplicatedMachine> Loader<M> {
     pub(crate) fn new(receiver: Sender<Restored<M>>) -> Self {
         Loader { receiver, reading: Reading::Nothing, behind: None, fetch_progress: None, count: 0 }
     }

@@ -11,13 +11,13 @@ use quorate_runtime::Sender;
 use quorate_snapshots::Event as SnapshotsEvent;
 
 use crate::{
-    machine::StateMachine,
+    machine::ReplicatedMachine,
     messages::{Answers, Changed, Checksum, Placing, Request, Status},
     replica::Restored,
 };
 
 /// Commands submitted together. They are answered one by one.
-pub struct Submit<M: StateMachine> {
+pub struct Submit<M: ReplicatedMachine> {
     /// The requests, each with a token that is echoed in its reply.
     pub requests: Vec<(u64, Request<M::Command>)>,
     /// The retry policy.
@@ -27,7 +27,7 @@ pub struct Submit<M: StateMachine> {
 }
 
 /// A message to the rsm.
-pub enum Message<M: StateMachine> {
+pub enum Message<M: ReplicatedMachine> {
     /// From a service: execute these commands.
     Submit(Submit<M>),
     /// From a service: answer these reads immediately from local state, which may be stale.
@@ -59,7 +59,7 @@ pub enum Message<M: StateMachine> {
     },
     /// From the node: sets or removes the change listener. The node must resend it periodically,
     /// because a replica loses it on restart. A replica reports no changes while it replays its log.
-    Listen(Option<Sender<Changed>>),
+    Listen(Option<Sender<Changed<M::Changes>>>),
     /// From the node: it is stopping, so answer all waiters.
     Stop,
     /// A status query.
@@ -94,7 +94,7 @@ const KINDS: [&str; 14] = [
     "Checksum",
 ];
 
-impl<M: StateMachine> quorate_runtime::Message for Message<M> {
+impl<M: ReplicatedMachine> quorate_runtime::Message for Message<M> {
     const KINDS: &'static [&'static str] = &{
         let mut kinds = KINDS;
         kinds[5] = "Courier";
@@ -122,37 +122,37 @@ impl<M: StateMachine> quorate_runtime::Message for Message<M> {
     }
 }
 
-impl<M: StateMachine> From<Event> for Message<M> {
+impl<M: ReplicatedMachine> From<Event> for Message<M> {
     fn from(event: Event) -> Self {
         Message::Engine(event)
     }
 }
 
-impl<M: StateMachine> From<FileEvent> for Message<M> {
+impl<M: ReplicatedMachine> From<FileEvent> for Message<M> {
     fn from(event: FileEvent) -> Self {
         Message::File(event)
     }
 }
 
-impl<M: StateMachine> From<Room> for Message<M> {
+impl<M: ReplicatedMachine> From<Room> for Message<M> {
     fn from(room: Room) -> Self {
         Message::Room(room)
     }
 }
 
-impl<M: StateMachine> From<Restored<M>> for Message<M> {
+impl<M: ReplicatedMachine> From<Restored<M>> for Message<M> {
     fn from(restored: Restored<M>) -> Self {
         Message::Restored(Box::new(restored))
     }
 }
 
-impl<M: StateMachine> From<SnapshotsEvent> for Message<M> {
+impl<M: ReplicatedMachine> From<SnapshotsEvent> for Message<M> {
     fn from(event: SnapshotsEvent) -> Self {
         Message::Snapshots(event)
     }
 }
 
-impl<M: StateMachine> fmt::Display for Message<M> {
+impl<M: ReplicatedMachine> fmt::Display for Message<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Message::Submit(submit) => {

@@ -10,13 +10,15 @@ use quorate_protocol::{
 use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
-use super::config::{Config, Wiring};
+use super::config::Config;
 
 /// The settings and addresses that all parts of the actor use. They never change.
 pub(crate) struct Ports {
     pub(crate) me: Name,
     pub(crate) config: Config,
-    pub(crate) wiring: Wiring,
+    pub(crate) files: Sender<FilesMessage>,
+    pub(crate) snapshots: Sender<ToSnapshots>,
+    pub(crate) log: Sender<ToEngine>,
     /// The rsm's own mailbox, for the files actor's replies.
     pub(crate) reply: Sender<FileEvent>,
 }
@@ -27,15 +29,15 @@ impl Ports {
     }
 
     pub(crate) fn files(&self, message: FilesMessage) {
-        self.wiring.files.send(self.me, message);
+        self.files.send(self.me, message);
     }
 
     pub(crate) fn snapshots(&self, message: ToSnapshots) {
-        self.wiring.snapshots.send(self.me, message);
+        self.snapshots.send(self.me, message);
     }
 
     pub(crate) fn log(&self, request: ToEngine) {
-        self.wiring.log.send(self.me, request);
+        self.log.send(self.me, request);
     }
 
     /// Asks whether the work on a checkpoint is still running. A crash of the files actor loses it.

@@ -1,36 +1,39 @@
 //! Performs the outputs of the rsm's core.
 
 use quorate_persistence::FilesMessage;
-use quorate_protocol::Name;
+use quorate_protocol::{Name, log::Request as ToEngine};
 use quorate_runtime::{Effects, Mailbox, Node, Sender};
 
 use super::{checkpoints::Checkpoints, checksums::Checksums, mailbox::Message, ports::Ports};
 use crate::{
     core::{Outbound, RsmCore},
-    machine::StateMachine,
-    messages::{Answers, Changed, Checksum},
+    machine::ReplicatedMachine,
+    messages::{Answers, Changed, Checksum, Outbox, StateChanged},
 };
 
 /// The address of a client.
-pub(crate) type Client<M> = Sender<Answers<<M as StateMachine>::Reply>>;
+pub(crate) type Client<M> = Sender<Answers<<M as ReplicatedMachine>::Reply>>;
 
 /// The parts of the actor that receive the core's outputs.
-pub(crate) struct Shell<M: StateMachine> {
+pub(crate) struct Shell<M: ReplicatedMachine> {
     pub(crate) node: Node,
     pub(crate) mailbox: Mailbox<Message<M>>,
     pub(crate) ports: Ports,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) checksums: Checksums,
-    pub(crate) listener: Option<Sender<Changed>>,
+    pub(crate) proposals: Sender<ToEngine>,
+    pub(crate) watcher: Option<Sender<StateChanged>>,
+    pub(crate) outbox: Option<Sender<Outbox<M::Outbox>>>,
+    pub(crate) listener: Option<Sender<Changed<M::Changes>>>,
     /// Whether the last step has notified the watcher.
     pub(crate) has_notified: bool,
 }
 
-impl<M: StateMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
+impl<M: ReplicatedMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
     fn perform(&mut self, me: Name, outbound: Outbound<M, Client<M>>) {
-        let Ports { config, wiring, .. } = &self.ports;
+        let config = &self.ports.config;
         match outbound {
-            Outbound::Engine(request) => wiring.proposals.send(me, request),
+            Outbound::Engine(request) => self.proposals.send(me, request),
             Outbound::Answers(client, answers) => client.send(me, answers),
             Outbound::Changes(changes) => {
                 if let Some(listener) = &self.listener {
@@ -38,13 +41,13 @@ impl<M: StateMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
                 }
             }
             Outbound::Outbox(outbox) => {
-                if let Some(relay) = &wiring.outbox {
+                if let Some(relay) = &self.outbox {
                     relay.send(me, outbox);
                 }
             }
             Outbound::Watcher(notice) => {
                 self.has_notified = true;
-                if let Some(watcher) = &wiring.watcher {
+                if let Some(watcher) = &self.watcher {
                     watcher.send(me, notice);
                 }
             }

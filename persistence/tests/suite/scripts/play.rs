@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_persistence::{
-    FileEvent, FilesMessage, Journal, JournalError, JournalOptions, Reader, SimDisk, Writer,
+    Consumer, ContentError, FileEvent, FilesMessage, Journal, JournalError, JournalOptions,
+    SimDisk, Writer,
 };
 use quorate_protocol::Name;
 use rand::{Rng, SeedableRng};
@@ -180,14 +181,14 @@ impl From<JournalError> for Ended {
 /// A reader that accepts only the expected content.
 struct Compare(Vec<u8>, usize);
 
-impl Reader for Compare {
-    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+impl Consumer for Compare {
+    fn consume(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let rest = &self.0[self.1..];
         self.1 += bytes.len();
         rest.starts_with(bytes).then_some(()).ok_or_else(|| "another content".into())
     }
 
-    fn finish(self: Box<Self>, _: Name) -> Result<(), String> {
+    fn end(self: Box<Self>, _: Name) -> Result<(), ContentError> {
         (self.1 == self.0.len()).then_some(()).ok_or_else(|| "less content".into())
     }
 }

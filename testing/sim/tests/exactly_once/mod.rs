@@ -20,8 +20,9 @@ use quorate_protocol::{
     planted_bugs::{Bug, plant},
 };
 use quorate_rsm::{
-    At, Outcome as Answer, Request, Restore, StateMachine, Writer,
+    Outcome as Answer, Request,
     core::{Batch, InFlight, Ownership, Replica},
+    machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole},
 };
 use quorate_shardmaster::ShardId;
 
@@ -35,19 +36,18 @@ const EPOCHS_MAX: u64 = 1;
 #[derive(Clone, Debug, Default)]
 struct Effects(Vec<u64>);
 
-impl StateMachine for Effects {
+impl ReplicatedMachine for Effects {
     type Command = u64;
     type Reply = Reply;
+    type Outbox = ();
+    type Changes = ();
+    type Policy = ();
 
     fn is_read(_: &u64) -> bool {
         false
     }
 
-    fn weight(_: &u64) -> usize {
-        8
-    }
-
-    fn apply(&mut self, _: At, serial: u64) -> Reply {
+    fn apply(&mut self, serial: u64, _: Context<'_, Self>) -> Reply {
         self.0.push(serial);
         self.query(&serial)
     }
@@ -56,14 +56,12 @@ impl StateMachine for Effects {
         Reply::Count(self.0.len() as u64)
     }
 
-    fn snapshot(&self) -> Writer {
+    fn snapshot(&self, _: Section) -> Writer {
         Writer::of(encode(&self.0))
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            quorate_protocol::decode(bytes).map(Effects).map_err(|error| error.to_string())
-        })
+    fn restore() -> Box<dyn Decoder<Self>> {
+        decode_whole(|bytes| Ok(Effects(quorate_protocol::decode(bytes)?)))
     }
 }
 

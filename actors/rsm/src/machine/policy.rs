@@ -1,0 +1,98 @@
+//! How the rsm treats a machine's commands on their way to the log.
+
+use quorate_protocol::FeatureLevel;
+
+use super::{At, ReplicatedMachine};
+
+/// The rules for the commands of a machine that is sharded, blocks reads, or changes its formats
+/// during rolling upgrades. Every rule has a default, and `()` has only those.
+pub trait Policy<M: ReplicatedMachine> {
+    /// Approximate size of a command in the log. Large commands do not share a batch. Override this
+    /// if estimating is faster than encoding.
+    fn weight(command: &M::Command) -> usize {
+        quorate_protocol::encode(command).len()
+    }
+
+    /// Whether a command only deletes data. Such commands are accepted while the log has any space
+    /// left, so that clients can free space.
+    fn frees_room(_command: &M::Command) -> bool {
+        false
+    }
+
+    /// Returns the minimum feature level at which a command may enter the log, and the reply to
+    /// send below that level. Older versions of the machine must be able to apply every entry.
+    fn needs(_command: &M::Command) -> Option<(FeatureLevel, M::Reply)> {
+        None
+    }
+
+    /// Converts a command to the form that the log takes at the group's feature level.
+    fn enter_log(_command: &mut M::Command, _level: FeatureLevel) {}
+
+    /// Whether the machine serves a command now. The rsm asks before it proposes a command, and
+    /// again before it applies it.
+    fn admit(_machine: &M, _command: &M::Command) -> Admission<M::Reply> {
+        Admission::Accepted { scope: 0 }
+    }
+
+    /// Announces the commands that are executed next, so that the machine can load their data into
+    /// the processor's cache together.
+    fn prefetch<'a>(_machine: &M, _commands: impl ExactSizeIterator<Item = &'a M::Command>) {}
+
+    /// Executes a read outside the log. `at` has the last applied entry, and this replica's
+    /// estimate of the time.
+    fn read(machine: &M, _at: At, command: &M::Command) -> Answer<M::Reply> {
+        Answer::Ready(machine.query(command))
+    }
+
+    /// Executes a read that went through the log. The machine may first resolve what replicas could
+    /// disagree on.
+    fn read_in_log(machine: &mut M, _at: At, command: &M::Command) -> M::Reply {
+        machine.query(command)
+    }
+
+    /// Whether a read in the log has to wait for a later entry. The rsm then applies it like a
+    /// write.
+    fn must_defer(_machine: &M, _read: &M::Command) -> bool {
+        false
+    }
+
+    /// Whether this reply means that a later entry completes the command. The rsm holds the answer
+    /// back. The machine then calls [`Scopes::complete`](crate::Scopes::complete), and adds the
+    /// reply to [`Effects::completed`](super::Effects::completed).
+    fn is_deferred(_reply: &M::Reply) -> bool {
+        false
+    }
+}
+
+impl<M: ReplicatedMachine> Policy<M> for () {}
+
+/// Whether a machine serves a command. A command that is not accepted has no effect and does not
+/// consume its serial, because another machine may have to execute it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Admission<R> {
+    /// The machine serves it.
+    Accepted {
+        /// The part of the state that the command accesses, or 0 if there is only one. The client's
+        /// cached replies are stored with that part and move with it.
+        scope: u16,
+    },
+    /// The machine refuses it with this reply.
+    Refused(R),
+    /// The machine refuses it, but this replica may only lag. The rsm asks again after a read
+    /// barrier.
+    Provisional(R),
+}
+
+/// The result of a read outside the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Answer<R> {
+    /// The reply.
+    Ready(R),
+    /// A blocking read has no data yet. The rsm repeats it when data may have arrived, and sends
+    /// this reply on a timeout.
+    Blocked(R),
+    /// Replicas could disagree on the reply, so the read goes through the log.
+    Undecided,
+}

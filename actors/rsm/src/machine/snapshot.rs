@@ -1,0 +1,93 @@
+//! How a machine's state is split, saved and rebuilt.
+
+use std::error::Error;
+
+use quorate_protocol::log::Index;
+pub use quorate_protocol::log::Part;
+
+/// What a snapshot covers. The head and all parts, in order, form the whole state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Section {
+    /// The whole state.
+    Whole,
+    /// The state outside all parts.
+    Head,
+    /// The part with this number.
+    Part(u32),
+}
+
+/// The parts of a large state.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Layout {
+    /// The parts, in the order of their numbers.
+    pub parts: Vec<Part>,
+    /// The index of the last change to each unit of the state, from which [`Part::changed`] is
+    /// derived. A restored machine must have the same marks.
+    pub marks: Vec<(u32, Index)>,
+}
+
+impl Layout {
+    /// Creates a layout from its fields.
+    pub fn new(parts: Vec<Part>, marks: Vec<(u32, Index)>) -> Self {
+        Layout { parts, marks }
+    }
+}
+
+/// Why a snapshot is invalid. Each machine has its own error types.
+pub type RestoreError = Box<dyn Error + Send + Sync>;
+
+/// Rebuilds a machine incrementally from snapshot bytes, which may be split at any point.
+pub trait Decoder<M>: Send {
+    /// Called first, with the marks of the saved machine. A non-empty unit without a mark was last
+    /// changed at `otherwise`.
+    fn set_marks(&mut self, _otherwise: Index, _marks: &[(u32, Index)]) {}
+
+    /// Consumes the next bytes.
+    ///
+    /// # Errors
+    /// The bytes are invalid.
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreError>;
+
+    /// Ends the current section and starts a part.
+    ///
+    /// # Errors
+    /// The previous section is invalid, or the part does not exist.
+    fn begin_part(&mut self, part: u32) -> Result<(), RestoreError> {
+        Err(NoParts(part).into())
+    }
+
+    /// Ends the input and returns the machine.
+    ///
+    /// # Errors
+    /// The input is incomplete.
+    fn finish(self: Box<Self>) -> Result<M, RestoreError>;
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("found an image of part {0}, but the machine has no parts")]
+pub(crate) struct NoParts(pub(crate) u32);
+
+/// Returns a decoder that makes a small machine from all of its bytes at once.
+pub fn decode_whole<M>(
+    make: impl FnOnce(&[u8]) -> Result<M, RestoreError> + Send + 'static,
+) -> Box<dyn Decoder<M>> {
+    Box::new(Whole { bytes: vec![], make })
+}
+
+struct Whole<F> {
+    bytes: Vec<u8>,
+    make: F,
+}
+
+impl<M, F: FnOnce(&[u8]) -> Result<M, RestoreError> + Send> Decoder<M> for Whole<F> {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>) -> Result<M, RestoreError> {
+        (self.make)(&self.bytes)
+    }
+}
