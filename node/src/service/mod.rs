@@ -10,6 +10,53 @@
 //!                                   your machine
 //! ```
 //!
+//! This service has one node, and counts:
+//!
+//! ```
+//! use quorate_node::service::{At, Config, Restore, Service, StateMachine, Writer};
+//!
+//! #[derive(Default)]
+//! struct Counter(u64);
+//!
+//! impl StateMachine for Counter {
+//!     /// Adds a number. Adding zero is a read.
+//!     type Command = u64;
+//!     type Reply = u64;
+//!
+//!     fn is_read(number: &u64) -> bool {
+//!         *number == 0
+//!     }
+//!     fn apply(&mut self, _: At, number: u64) -> u64 {
+//!         self.0 += number;
+//!         self.0
+//!     }
+//!     fn query(&self, _: &u64) -> u64 {
+//!         self.0
+//!     }
+//!     fn snapshot(&self) -> Writer {
+//!         Writer::of(self.0.to_le_bytes().to_vec())
+//!     }
+//!     fn restore() -> Restore<Self> {
+//!         Restore::whole(|bytes| {
+//!             Ok(Counter(u64::from_le_bytes(bytes.try_into().map_err(|_| "not 8 bytes")?)))
+//!         })
+//!     }
+//! }
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let dir = tempfile::tempdir()?;
+//! # let address = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+//! let mut config = Config::new("counter", 1, &[(1, address)], dir.path());
+//! config.bootstrap = true;
+//! let counter = Service::start(config, Counter::default).await?;
+//! counter.submit(2).await?;
+//! assert_eq!(counter.read(0).await?, 2);
+//! counter.stop().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! `docs/use/own-service.md` is the manual, and `node/examples/service.rs` a whole service.
 
 mod calls;

@@ -4,6 +4,19 @@
 //! A [`Store`] holds the keys. [`commands`] executes a [`RedisCall`] on it, and returns a [`Value`], which [`resp`] encodes.
 //! The same calls in the same order give the same state: there is no clock, no randomness, and only ordered iteration.
 //!
+//! An [`OfflineStore`] executes commands on a store of its own:
+//!
+//! ```
+//! use quorate_redis::{Database, OfflineStore, Value};
+//!
+//! let mut store = OfflineStore::new(0);
+//! let mut execute = |line: &'static str| {
+//!     store.execute(Database::default(), line.split(' ').map(Into::into).collect())
+//! };
+//! assert_eq!(execute("RPUSH queue a b"), Value::Integer(2));
+//! assert_eq!(execute("LPOP queue"), Value::Bulk("a".into()));
+//! ```
+//!
 //! # Invariants
 //! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no value longer than [`VALUE_BYTES_MAX`].
 //! STORE-2. A snapshot never changes, whatever is applied after it was taken.
