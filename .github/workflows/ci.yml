@@ -15,7 +15,8 @@ jobs:
     timeout-minutes: 90
     # The tests compare with Debian's redis-server, and make network namespaces of their own.
     container:
-      image: rust:bookworm
+      # The version that .ci/conventions pins for the lints.
+      image: rust:1.95.0-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
@@ -23,9 +24,25 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
+  minimum-rust:
+    runs-on: ubuntu-latest
+    container: rust:bookworm
+    steps:
+      - uses: actions/checkout@v4
+      - run: .ci/conventions minimum
+
+  advisories:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+          arguments: --workspace
+
   package:
     if: github.ref_type == 'tag'
-    needs: check
+    needs: [check, minimum-rust]
     runs-on: ubuntu-latest
     container: rust:bookworm
     steps:
