@@ -13,33 +13,35 @@
 //! This service has one node, and counts:
 //!
 //! ```
-//! use quorate_node::service::{At, Config, Restore, Service, StateMachine, Writer};
+//! use quorate_node::service::machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole};
+//! use quorate_node::service::{Config, Service};
 //!
 //! #[derive(Default)]
 //! struct Counter(u64);
 //!
-//! impl StateMachine for Counter {
+//! impl ReplicatedMachine for Counter {
 //!     /// Adds a number. Adding zero is a read.
 //!     type Command = u64;
 //!     type Reply = u64;
+//!     type Outbox = ();
+//!     type Changes = ();
+//!     type Policy = ();
 //!
 //!     fn is_read(number: &u64) -> bool {
 //!         *number == 0
 //!     }
-//!     fn apply(&mut self, _: At, number: u64) -> u64 {
+//!     fn apply(&mut self, number: u64, _: Context<'_, Self>) -> u64 {
 //!         self.0 += number;
 //!         self.0
 //!     }
 //!     fn query(&self, _: &u64) -> u64 {
 //!         self.0
 //!     }
-//!     fn snapshot(&self) -> Writer {
+//!     fn snapshot(&self, _: Section) -> Writer {
 //!         Writer::of(self.0.to_le_bytes().to_vec())
 //!     }
-//!     fn restore() -> Restore<Self> {
-//!         Restore::whole(|bytes| {
-//!             Ok(Counter(u64::from_le_bytes(bytes.try_into().map_err(|_| "not 8 bytes")?)))
-//!         })
+//!     fn restore() -> Box<dyn Decoder<Self>> {
+//!         decode_whole(|bytes| Ok(Counter(u64::from_le_bytes(bytes.try_into()?))))
 //!     }
 //! }
 //!
