@@ -5,6 +5,7 @@
 
 use crate::common::{World, member};
 use quorate_protocol::{Change, NodeId};
+use quorate_test_support::world::Simulation;
 
 const SECONDS: u64 = 6;
 const MACHINES_MAX: u32 = 6;
@@ -19,9 +20,9 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Run {
         let mut world = World::new(seed, 3);
-        world.loss_permille = world.below(150);
-        world.duplicates_permille = world.below(100);
-        world.delay_us = (0, 1000 + world.below(15_000));
+        world.rules.loss_permille = world.below(150);
+        world.rules.duplicates_permille = world.below(100);
+        world.rules.delay_us = (0, 1000 + world.below(15_000));
         world.sync_us_max = world.below(10_000);
         world.save_every = 20 + world.below(500);
         Run { world, seq: 0, incarnation: 100, led_to_the_end: 0 }
@@ -69,10 +70,10 @@ impl Run {
             }
             6 => {
                 if let Some(other) = self.anybody() {
-                    self.world.cut.insert((id.machine(), other.machine()));
+                    self.world.rules.cut.insert((id.home(), other.home()));
                 }
             }
-            _ => self.world.cut.clear(),
+            _ => self.world.rules.cut.clear(),
         }
     }
 
@@ -127,8 +128,8 @@ impl Run {
     }
 
     fn converge(&mut self) {
-        self.world.cut.clear();
-        self.world.loss_permille = 0;
+        self.world.rules.cut.clear();
+        self.world.rules.loss_permille = 0;
         for id in self.world.members().members() {
             if self.is_down(id) {
                 self.world.start(id);
@@ -187,7 +188,7 @@ fn each_slot_gets_one_value_while_the_members_change() {
             std::panic::resume_unwind(panic)
         });
         changes += run.world.changes_made;
-        reads += run.world.barriers_answered;
+        reads += run.world.nodes.values().map(|on| on.reads.answered).sum::<u64>();
         chosen += run.world.chosen.values().flatten().count();
         leaders += run.led_to_the_end;
     }
@@ -207,8 +208,8 @@ fn each_slot_gets_one_value_while_the_members_change() {
 fn paxos_survives_losing_each_disk_in_turn() {
     for seed in seeds(20) {
         let mut world = World::new(seed, 3);
-        world.loss_permille = 100;
-        world.delay_us = (0, 27_000);
+        world.rules.loss_permille = 100;
+        world.rules.delay_us = (0, 27_000);
         world.sync_us_max = 5000;
         let mut seq = 0;
         for round in 0..30_u64 {

@@ -6,6 +6,7 @@ use quorate_protocol::{
     log::{Event, Index},
 };
 use quorate_raft::{LogIndex, Message};
+use quorate_test_support::world::Simulation;
 
 fn requests(world: &World) -> u64 {
     let requests = ["RequestVote", "AppendEntries", "InstallSnapshot", "TimeoutNow", "Forward"];
@@ -457,12 +458,10 @@ fn any_peer_serves_reads_without_appending_an_entry() {
     let leader = world.leader().unwrap();
     let last = world.peer(leader).log().last();
     for number in [1, 2, 3].repeat(10) {
-        let before = world.nodes[&node(number)].barriers_answered;
+        let before = world.nodes[&node(number)].reads.answered;
         world.read(number);
         let began = world.now_us;
-        world.run_until(100, "a read", |world| {
-            world.nodes[&node(number)].barriers_answered > before
-        });
+        world.run_until(100, "a read", |world| world.nodes[&node(number)].reads.answered > before);
         assert!(world.now_us - began < ms(10).as_micros() as u64);
     }
     assert_eq!(world.peer(leader).log().last(), last);

@@ -7,6 +7,7 @@ use crate::common::{Solo, World, append, appended, entry, node, proposal, reques
 use quorate_protocol::log::{Index, ProposalId, Request};
 use quorate_raft::{Appeal, LogIndex, Match, Message, Payload, Term, Timer};
 use quorate_runtime::{Class, WireMessage as _};
+use quorate_test_support::world::Simulation;
 
 /// A group of three with a leader that all follow, and its followers.
 fn group(seed: u64) -> (World, u32, [u32; 2]) {
@@ -31,7 +32,7 @@ fn distinct(world: &World) -> usize {
 }
 
 fn answered(world: &World, number: u32) -> u64 {
-    world.nodes[&node(number)].barriers_answered
+    world.nodes[&node(number)].reads.answered
 }
 
 /// Runs one write and one read on node `number`, each within `within_ms`.

@@ -1,5 +1,4 @@
-//! Simulates a small group without actors: three roles per node, in virtual time. The network
-//! drops, duplicates and reorders messages. Disks lose unsynced writes. Machines lose their disks
+//! The three roles of Paxos in the world that both engines share. Disks lose unsynced writes. Machines lose their disks
 //! and rejoin in a new generation.
 //!
 //! An oracle derives the chosen values from the durable votes and each slot's configuration. Every
@@ -9,6 +8,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::{Deref, DerefMut},
     time::Duration,
 };
 
@@ -26,11 +26,9 @@ use quorate_proposer::{
 };
 use quorate_protocol::{
     Change, Configuration, Core, GroupId, Incarnation, Member, Name, NodeId, Out, Role,
-    TimerRequest,
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request},
 };
-use rand::{Rng, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use quorate_test_support::world::{Environment, Input, Packet, Reads, Rules, Simulation};
 
 mod operator;
 
@@ -84,12 +82,11 @@ pub enum Timer {
     Learner(LearnerTimer),
 }
 
-enum Task {
-    Deliver { from: NodeId, to: NodeId, wire: Wire, epoch: Option<u64> },
-    Timer { node: NodeId, version: u64, timer: Timer },
-    Sync { node: NodeId, epoch: u64 },
-    Drain { node: NodeId, epoch: u64 },
-    Fetch { node: NodeId, epoch: u64, ask: NodeId, index: Index },
+impl Packet for Wire {
+    /// A cut separates machines, in all their generations.
+    fn is_stopped(&self, rules: &Rules, from: NodeId, to: NodeId) -> bool {
+        rules.cut.contains(&(from.home(), to.home()))
+    }
 }
 
 struct Roles {
@@ -105,19 +102,15 @@ pub struct Node {
     told: Configuration,
     /// The number of process starts.
     epoch: u64,
-    timers: BTreeMap<Timer, u64>,
     disk: Vec<Record>,
     unsynced: VecDeque<(Vec<Record>, Vec<AcceptorSays>)>,
-    syncing: bool,
-    draining: bool,
     /// The rsm's pending proposals. Its applied and saved positions follow.
     pub wanted: BTreeMap<ProposalId, Proposal>,
     pub applied: u64,
     position: Position,
     pub saved: Position,
     pub configured: Option<Configuration>,
-    barriers: BTreeMap<u64, u64>,
-    asked: u64,
+    pub reads: Reads,
 }
 
 /// The acceptor of a node, from its disk.
@@ -141,26 +134,16 @@ type Votes = BTreeMap<Ballot, (Value, BTreeSet<NodeId>)>;
 
 /// A group.
 pub struct World {
-    pub now_us: u64,
-    queue: BTreeMap<(u64, u64), Task>,
-    seq: u64,
-    pub rng: ChaCha8Rng,
+    env: Environment<Wire, Timer>,
     pub nodes: BTreeMap<NodeId, Node>,
-    pub loss_permille: u64,
-    pub duplicates_permille: u64,
-    pub delay_us: (u64, u64),
-    pub sync_us_max: u64,
     pub save_every: u64,
-    pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Members that lost their disks and never return under the same id.
     pub lost: BTreeSet<NodeId>,
-    pub alarms: Vec<String>,
     votes: BTreeMap<Slot, Votes>,
     pub chosen: BTreeMap<Slot, Value>,
     oracle: Membership,
     /// The highest index that any node has applied.
     applied: u64,
-    pub barriers_answered: u64,
     /// The operator's requested change, until it completes.
     pub change: Option<Change>,
     pub changes_made: u64,
@@ -170,24 +153,14 @@ impl World {
     pub fn new(seed: u64, machines: u32) -> World {
         let formation = Configuration::of((1..=machines).map(NodeId));
         let mut world = World {
-            now_us: 0,
-            queue: BTreeMap::new(),
-            seq: 0,
-            rng: ChaCha8Rng::seed_from_u64(seed),
+            env: Environment::new(seed, 1000),
             nodes: BTreeMap::new(),
-            loss_permille: 0,
-            duplicates_permille: 0,
-            delay_us: (100, 1000),
-            sync_us_max: 1000,
             save_every: u64::MAX,
-            cut: BTreeSet::new(),
             lost: BTreeSet::new(),
-            alarms: vec![],
             votes: BTreeMap::new(),
             chosen: BTreeMap::new(),
             oracle: Membership::formed(formation.clone()),
             applied: 0,
-            barriers_answered: 0,
             change: None,
             changes_made: 0,
         };
@@ -204,34 +177,17 @@ impl World {
             incarnation,
             told,
             epoch: 0,
-            timers: BTreeMap::new(),
             disk: vec![],
             unsynced: VecDeque::new(),
-            syncing: false,
-            draining: false,
             wanted: BTreeMap::new(),
             applied: 0,
             position: Position::default(),
             saved: Position::default(),
             configured: None,
-            barriers: BTreeMap::new(),
-            asked: 0,
+            reads: Reads::default(),
         };
         self.nodes.insert(node, new);
         self.start(node);
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.rng.random_range(0..bound)
-    }
-
-    fn permille(&mut self, permille: u64) -> bool {
-        self.below(1000) < permille
-    }
-
-    fn push(&mut self, at: u64, due: Task) {
-        self.seq += 1;
-        self.queue.insert((at, self.seq), due);
     }
 
     fn new_proposer(&self, id: NodeId) -> Proposer {
@@ -249,10 +205,6 @@ impl World {
         Learner::new(id, self.nodes[&id].told.clone(), Mode::Log, learner_timing())
     }
 
-    pub fn runs(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|on| on.roles.is_some())
-    }
-
     pub fn proposer(&self, id: NodeId) -> &Proposer {
         self.nodes[&id].proposer().expect("it runs")
     }
@@ -265,6 +217,7 @@ impl World {
         let acceptor = recovered(id, &on.disk);
         on.roles = Some(Roles { acceptor, proposer, learner });
         on.epoch += 1;
+        self.env.spawn(id);
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
         self.learner_step(id, Learner::start);
@@ -273,17 +226,13 @@ impl World {
 
     /// Kills a node. A random prefix of its unsynced records survives.
     pub fn kill(&mut self, id: NodeId) {
-        let unsynced = self.nodes[&id].unsynced.len() as u64;
-        let survive = self.below(unsynced + 1) as usize;
         let on = self.nodes.get_mut(&id).unwrap();
-        on.unsynced.truncate(survive);
+        on.unsynced.truncate(self.env.crash(id, on.unsynced.len()));
         let survives: Vec<Record> =
             on.unsynced.drain(..).flat_map(|(records, _)| records).collect();
         on.disk.extend(survives.iter().cloned());
         on.roles = None;
-        on.timers.clear();
-        on.barriers.clear();
-        (on.syncing, on.draining) = (false, false);
+        on.reads.abandon();
         self.durable(id, survives);
     }
 
@@ -303,12 +252,12 @@ impl World {
             }
             1 => {
                 roles.proposer = proposer;
-                on.timers.retain(|timer, _| !matches!(timer, Timer::Proposer(_)));
+                self.cancel_timers(id, |timer| matches!(timer, Timer::Proposer(_)));
                 self.proposer_step(id, Proposer::start);
             }
             _ => {
                 roles.learner = learner;
-                on.timers.retain(|timer, _| !matches!(timer, Timer::Learner(_)));
+                self.cancel_timers(id, |timer| matches!(timer, Timer::Learner(_)));
                 self.learner_step(id, Learner::start);
             }
         }
@@ -326,9 +275,7 @@ impl World {
     pub fn read(&mut self, id: NodeId) {
         let applied = self.applied;
         let on = self.nodes.get_mut(&id).unwrap();
-        on.asked += 1;
-        let (epoch, seq) = (on.epoch + 1000, on.asked);
-        on.barriers.insert(seq, applied + 1);
+        let (epoch, seq) = (on.epoch + 1000, on.reads.ask(applied));
         self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
     }
 
@@ -340,39 +287,21 @@ impl World {
                 }
                 request => Wire::Proposer(ToProposer::Log(request)),
             };
-            self.post_own(id, message);
+            self.post(id, id, message);
         }
-    }
-
-    fn post_own(&mut self, id: NodeId, wire: Wire) {
-        let (now, epoch) = (self.now_us, self.nodes[&id].epoch);
-        self.push(now, Task::Deliver { from: id, to: id, wire, epoch: Some(epoch) });
     }
 
     fn take<C: Core>(&mut self, id: NodeId, out: Out<C>, of: fn(C::Timer) -> Option<Timer>) {
         for (timer, request) in out.timers {
-            let Some(timer) = of(timer) else { continue };
-            self.seq += 1;
-            let version = self.seq;
-            let on = self.nodes.get_mut(&id).unwrap();
-            match request {
-                TimerRequest::Cancel => drop(on.timers.remove(&timer)),
-                TimerRequest::Within { at_least, at_most } => {
-                    on.timers.insert(timer, version);
-                    let range = at_least.as_micros() as u64..=at_most.as_micros() as u64;
-                    let at = self.now_us + self.rng.random_range(range);
-                    self.push(at, Task::Timer { node: id, version, timer });
-                }
+            if let Some(timer) = of(timer) {
+                self.set_timer(id, timer, request);
             }
         }
         for alarm in out.alarms {
             self.alarms.push(format!("{id}: {alarm}"));
         }
-        if out.drain && !self.nodes[&id].draining {
-            let epoch = self.nodes[&id].epoch;
-            self.nodes.get_mut(&id).unwrap().draining = true;
-            let now = self.now_us;
-            self.push(now, Task::Drain { node: id, epoch });
+        if out.drain {
+            self.want_drain(id);
         }
     }
 
@@ -439,17 +368,9 @@ impl World {
         if !at_once {
             on.unsynced.push_back((records, said.clone()));
         }
-        let syncs = !at_once && !std::mem::replace(&mut on.syncing, true);
-        let epoch = on.epoch;
         self.acceptor_says(id, std::mem::take(&mut out.sends_at_once));
         self.take(id, out, |_| None);
-        if syncs {
-            let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, Task::Sync { node: id, epoch });
-        }
-        if at_once {
-            self.acceptor_says(id, said);
-        }
+        if at_once { self.acceptor_says(id, said) } else { self.want_sync(id) }
     }
 
     fn acceptor_says(&mut self, id: NodeId, said: Vec<AcceptorSays>) {
@@ -527,77 +448,15 @@ impl World {
     }
 
     fn post(&mut self, from: NodeId, to: NodeId, wire: Wire) {
-        if from == to {
-            return self.post_own(from, wire);
-        }
-        if self.cut.contains(&(from.machine(), to.machine())) || self.permille(self.loss_permille) {
-            return;
-        }
         // Learn is addressed to a machine, so deliver it to the latest generation.
         let to = match &wire {
-            Wire::Learner(ToLearner::Learn { .. }) => {
-                let generations = self.nodes.keys().filter(|node| node.machine() == to.machine());
-                generations.max().copied().unwrap_or(to)
+            Wire::Learner(ToLearner::Learn { .. }) if from != to => {
+                let lives = self.nodes.keys().filter(|node| node.home() == to.home());
+                lives.max().copied().unwrap_or(to)
             }
             _ => to,
         };
-        let copies = 1 + u64::from(self.permille(self.duplicates_permille));
-        for _ in 0..copies {
-            let at = self.now_us + self.rng.random_range(self.delay_us.0..=self.delay_us.1);
-            self.push(at, Task::Deliver { from, to, wire: wire.clone(), epoch: None });
-        }
-    }
-
-    /// Processes one event. Returns `false` if none is left.
-    pub fn advance(&mut self) -> bool {
-        let Some(((at, _), due)) = self.queue.pop_first() else { return false };
-        self.now_us = self.now_us.max(at);
-        match due {
-            Task::Deliver { from, to, wire, epoch } => {
-                let is_there = self.runs(to)
-                    && epoch.is_none_or(|epoch| epoch == self.nodes[&to].epoch)
-                    && (from == to || !self.cut.contains(&(from.machine(), to.machine())));
-                if is_there {
-                    self.deliver(to, from, wire);
-                }
-            }
-            Task::Timer { node, version, timer } => {
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.timers.get(&timer) == Some(&version) {
-                    on.timers.remove(&timer);
-                    match timer {
-                        Timer::Proposer(timer) => {
-                            self.proposer_step(node, |core, out| core.on_timer(timer, out));
-                        }
-                        Timer::Learner(timer) => {
-                            self.learner_step(node, |core, out| core.on_timer(timer, out));
-                        }
-                    }
-                }
-            }
-            Task::Sync { node, epoch } => {
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.epoch == epoch && on.syncing {
-                    on.syncing = false;
-                    let blocks: Vec<_> = on.unsynced.drain(..).collect();
-                    for (records, said) in blocks {
-                        let on = self.nodes.get_mut(&node).unwrap();
-                        on.disk.extend(records.iter().cloned());
-                        self.durable(node, records);
-                        self.acceptor_says(node, said);
-                    }
-                }
-            }
-            Task::Drain { node, epoch } => {
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.epoch == epoch && on.draining {
-                    on.draining = false;
-                    self.proposer_step(node, |core, out| core.on_drained(out));
-                }
-            }
-            Task::Fetch { node, epoch, ask, index } => self.fetch(node, epoch, ask, index),
-        }
-        true
+        self.env.post(from, to, wire);
     }
 
     /// Delivers a message directly, without network faults.
@@ -614,11 +473,11 @@ impl World {
     }
 
     /// Installs another node's checkpoint, if it reaches `index`.
-    fn fetch(&mut self, id: NodeId, epoch: u64, ask: NodeId, index: Index) {
+    fn fetch(&mut self, id: NodeId, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
         let Some(theirs) = theirs.filter(|saved| saved.index >= index) else { return };
-        if on.epoch != epoch || on.roles.is_none() || theirs.index.0 <= on.applied {
+        if theirs.index.0 <= on.applied {
             return;
         }
         on.applied = theirs.index.0;
@@ -676,13 +535,8 @@ impl World {
                 }
             }
             Event::Barrier { id: read, from } => {
-                let epoch = on.epoch + 1000;
-                if read.life == epoch {
-                    let later = on.barriers.split_off(&(read.seq + 1));
-                    for above in std::mem::replace(&mut on.barriers, later).into_values() {
-                        assert!(from.0 >= above, "{id} reads from {from}, and {above} was applied");
-                        self.barriers_answered += 1;
-                    }
+                if read.life == on.epoch + 1000 {
+                    on.reads.answer(id, read.seq, from);
                 }
             }
             Event::Configured { configuration } => {
@@ -693,10 +547,7 @@ impl World {
                     self.save(id);
                 }
             }
-            Event::Behind { ask, index } => {
-                let (epoch, at) = (on.epoch, self.now_us + 5000);
-                self.push(at, Task::Fetch { node: id, epoch, ask, index });
-            }
+            Event::Behind { ask, index } => self.schedule(5000, id, Input::Fetched(ask, index)),
             Event::SubscribeAgain => self.subscribe(id),
             Event::ProposeAgain => {
                 let open: Vec<Proposal> = on.wanted.values().cloned().collect();
@@ -704,12 +555,9 @@ impl World {
                     self.ask(id, Request::Propose(proposal));
                 }
                 let on = &self.nodes[&id];
-                if let Some(seq) = on.barriers.last_key_value().map(|(seq, _)| *seq) {
+                if let Some(seq) = on.reads.newest() {
                     let epoch = on.epoch + 1000;
-                    self.ask(
-                        id,
-                        Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } },
-                    );
+                    self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
                 }
             }
             Event::Role { .. }
@@ -728,23 +576,6 @@ impl World {
         self.ask(id, Request::Forget { saved, below });
     }
 
-    pub fn run_ms(&mut self, ms: u64) {
-        let until = self.now_us + ms * 1000;
-        while self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= until) {
-            self.advance();
-        }
-        self.now_us = until;
-    }
-
-    /// Runs until `done` holds, for at most `ms` milliseconds.
-    pub fn run_until(&mut self, ms: u64, what: &str, mut done: impl FnMut(&World) -> bool) {
-        let until = self.now_us + ms * 1000;
-        while !done(self) {
-            assert!(self.now_us < until, "not within {ms} ms: {what}\n{}", self.describe());
-            assert!(self.advance(), "nothing happens any more: {what}\n{}", self.describe());
-        }
-    }
-
     /// Returns the newest chosen configuration.
     pub fn members(&self) -> Configuration {
         self.oracle.newest().configuration
@@ -754,8 +585,50 @@ impl World {
     pub fn live(&self) -> Vec<NodeId> {
         self.members().members().into_iter().filter(|id| self.runs(*id)).collect()
     }
+}
 
-    pub fn describe(&self) -> String {
+impl Deref for World {
+    type Target = Environment<Wire, Timer>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.env
+    }
+}
+
+impl DerefMut for World {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.env
+    }
+}
+
+impl Simulation for World {
+    type Message = Wire;
+    type Timer = Timer;
+
+    fn handle(&mut self, node: NodeId, input: Input<Wire, Timer>) {
+        match input {
+            Input::Message(from, wire) => self.deliver(node, from, wire),
+            Input::Timer(Timer::Proposer(timer)) => {
+                self.proposer_step(node, |core, out| core.on_timer(timer, out));
+            }
+            Input::Timer(Timer::Learner(timer)) => {
+                self.learner_step(node, |core, out| core.on_timer(timer, out));
+            }
+            Input::Synced => {
+                for (records, said) in
+                    std::mem::take(&mut self.nodes.get_mut(&node).unwrap().unsynced)
+                {
+                    self.nodes.get_mut(&node).unwrap().disk.extend(records.iter().cloned());
+                    self.durable(node, records);
+                    self.acceptor_says(node, said);
+                }
+            }
+            Input::Drained => self.proposer_step(node, |core, out| core.on_drained(out)),
+            Input::Fetched(ask, index) => self.fetch(node, ask, index),
+        }
+    }
+
+    fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|(id, on)| match &on.roles {
             None => format!("{id} down"),
             Some(Roles { acceptor, proposer, learner }) => format!(

@@ -1,19 +1,20 @@
-//! A small group of peers without actors, in virtual time. The network drops, duplicates and
-//! reorders messages. Journals lose unsynced records. Every step checks the four multi-peer
-//! properties of Figure 3 and the guarantees of reads and offers.
+//! Raft's peers in the world that both engines share. Journals lose unsynced records. Every step checks the four
+//! multi-peer properties of Figure 3 and the guarantees of reads and offers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::{Deref, DerefMut},
+};
 
 use quorate_protocol::{
-    Change, Configuration, Core, Incarnation, Member, NodeId, Out, TimerRequest,
+    Change, Configuration, Core, Incarnation, Member, NodeId, Out,
     log::{Chosen, Event, Index, Position, ProposalId, Request},
 };
 use quorate_raft::{
     Config, Entry, Limits, LogIndex, Message, Outbound, Payload, Peer, Record, Status, Term, Timer,
 };
 use quorate_runtime::{Class, DurableCore, WireMessage as _};
-use rand::{Rng, SeedableRng};
-use rand_chacha::ChaCha8Rng;
+use quorate_test_support::world::{Environment, Input, Packet, Reads, Rules, Simulation};
 
 use super::{name, proposal, set, timing};
 
@@ -55,12 +56,15 @@ impl Journal {
     }
 }
 
-enum ScheduledEvent {
-    Deliver { from: NodeId, to: NodeId, message: Message },
-    Timer { node: NodeId, version: u64, timer: Timer },
-    Sync { node: NodeId, epoch: u64 },
-    Drain { node: NodeId, epoch: u64 },
-    Fetch { node: NodeId, epoch: u64, ask: NodeId, index: Index },
+/// A message on the network.
+#[derive(Clone)]
+pub struct Wire(Message);
+
+impl Packet for Wire {
+    fn is_stopped(&self, rules: &Rules, from: NodeId, to: NodeId) -> bool {
+        let is_deaf = rules.deaf.contains(&to) && self.0.class() == Class::Request;
+        is_deaf || rules.cut.contains(&(from, to))
+    }
 }
 
 /// One peer of a world, with its disk and its rsm.
@@ -68,10 +72,7 @@ pub struct Node {
     pub peer: Option<Peer>,
     formation: Configuration,
     epoch: u64,
-    timers: BTreeMap<Timer, u64>,
     journal: Journal,
-    syncing: bool,
-    draining: bool,
     fetching: bool,
     /// The rsm's applied index, position and saved position.
     pub applied: u64,
@@ -79,44 +80,15 @@ pub struct Node {
     pub saved: Position,
     /// All events delivered to the rsm since the node started.
     pub events: Vec<Event>,
-    /// Pending barriers by number, each with the minimum valid `from` index.
-    barriers: BTreeMap<u64, u64>,
-    pub barriers_answered: u64,
-    asked: u64,
-}
-
-/// Network faults.
-pub struct Rules {
-    pub loss_permille: u64,
-    pub duplicates_permille: u64,
-    pub delay_us: (u64, u64),
-    /// Messages per thousand that are delayed by up to two seconds.
-    pub late_permille: u64,
-    pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// Nodes that receive only replies.
-    pub deaf: BTreeSet<NodeId>,
-}
-
-impl Rules {
-    fn stops(&self, from: NodeId, to: NodeId, message: &Message) -> bool {
-        let is_deaf = self.deaf.contains(&to) && message.class() == Class::Request;
-        from != to && (is_deaf || self.cut.contains(&(from, to)))
-    }
+    pub reads: Reads,
 }
 
 /// A group of peers.
 pub struct World {
-    pub now_us: u64,
-    queue: BTreeMap<(u64, u64), ScheduledEvent>,
-    seq: u64,
-    pub rng: ChaCha8Rng,
+    env: Environment<Wire, Timer>,
     pub nodes: BTreeMap<NodeId, Node>,
-    pub rules: Rules,
-    /// Maximum duration of a journal sync.
-    pub sync_us_max: u64,
     /// Number of commands between checkpoints.
     pub save_every: u64,
-    pub alarms: Vec<String>,
     pub delivered: BTreeMap<&'static str, u64>,
     /// The leader of each term.
     leaders: BTreeMap<Term, NodeId>,
@@ -133,22 +105,9 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, nodes: &[u32]) -> World {
         let mut world = World {
-            now_us: 0,
-            queue: BTreeMap::new(),
-            seq: 0,
-            rng: ChaCha8Rng::seed_from_u64(seed),
+            env: Environment::new(seed, 2000),
             nodes: BTreeMap::new(),
-            rules: Rules {
-                loss_permille: 0,
-                duplicates_permille: 0,
-                delay_us: (100, 1000),
-                late_permille: 0,
-                cut: BTreeSet::new(),
-                deaf: BTreeSet::new(),
-            },
-            sync_us_max: 2000,
             save_every: u64::MAX,
-            alarms: vec![],
             delivered: BTreeMap::new(),
             leaders: BTreeMap::new(),
             written: BTreeMap::new(),
@@ -169,34 +128,16 @@ impl World {
             peer: None,
             formation,
             epoch: 0,
-            timers: BTreeMap::new(),
             journal: Journal::default(),
-            syncing: false,
-            draining: false,
             fetching: false,
             applied: 0,
             position: saved.clone(),
             saved,
             events: vec![],
-            barriers: BTreeMap::new(),
-            barriers_answered: 0,
-            asked: 0,
+            reads: Reads::default(),
         };
         self.nodes.insert(NodeId(number), new);
         self.start(NodeId(number));
-    }
-
-    fn push(&mut self, at: u64, due: ScheduledEvent) {
-        self.seq += 1;
-        self.queue.insert((at, self.seq), due);
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.rng.random_range(0..bound)
-    }
-
-    fn permille(&mut self, permille: u64) -> bool {
-        self.below(1000) < permille
     }
 
     /// Starts a node from its disk.
@@ -215,6 +156,7 @@ impl World {
         let peer = Peer::from_records(config, on.journal.records());
         on.peer = Some(peer.unwrap_or_else(|error| panic!("{id} cannot recover: {error}")));
         on.epoch += 1;
+        self.env.spawn(id);
         on.events.clear();
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
@@ -229,21 +171,13 @@ impl World {
 
     /// Kills a node. A random prefix of its unsynced blocks survives.
     pub fn kill(&mut self, id: NodeId) {
-        let survive = {
-            let unsynced = self.nodes[&id].journal.unsynced.len() as u64;
-            self.below(unsynced + 1) as usize
-        };
         let on = self.nodes.get_mut(&id).unwrap();
+        let survive = self.env.crash(id, on.journal.unsynced.len());
         drop(on.journal.sync(survive, false));
         on.journal.unsynced.clear();
         on.peer = None;
-        on.timers.clear();
-        on.barriers.clear();
-        (on.syncing, on.draining, on.fetching) = (false, false, false);
-    }
-
-    pub fn runs(&self, id: NodeId) -> bool {
-        self.nodes[&id].peer.is_some()
+        on.reads.abandon();
+        on.fetching = false;
     }
 
     pub fn peer(&self, number: u32) -> &Peer {
@@ -272,11 +206,8 @@ impl World {
     pub fn read(&mut self, number: u32) {
         let through = self.chosen.last_key_value().map_or(0, |(index, _)| index.0);
         let id = NodeId(number);
-        let epoch = self.nodes[&id].epoch;
         let on = self.nodes.get_mut(&id).unwrap();
-        on.asked += 1;
-        let seq = on.asked;
-        on.barriers.insert(seq, through + 1);
+        let (epoch, seq) = (on.epoch, on.reads.ask(through));
         self.tell(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
     }
 
@@ -382,41 +313,14 @@ impl World {
                 on.journal.trim(now_kept_from - 1);
             }
         }
-        self.want_sync(id);
-        let on = self.nodes.get_mut(&id).unwrap();
-        let (epoch, drains) = (on.epoch, out.drain && !on.draining);
-        on.draining |= out.drain;
-        if drains {
-            let now = self.now_us;
-            self.push(now, ScheduledEvent::Drain { node: id, epoch });
+        if !on.journal.unsynced.is_empty() {
+            self.want_sync(id);
+        }
+        if out.drain {
+            self.want_drain(id);
         }
         for outbound in released {
             self.perform(id, outbound);
-        }
-    }
-
-    fn want_sync(&mut self, id: NodeId) {
-        let on = self.nodes.get_mut(&id).unwrap();
-        if !on.syncing && !on.journal.unsynced.is_empty() {
-            on.syncing = true;
-            let epoch = on.epoch;
-            let at = self.now_us + self.below(self.sync_us_max + 1);
-            self.push(at, ScheduledEvent::Sync { node: id, epoch });
-        }
-    }
-
-    fn set_timer(&mut self, node: NodeId, timer: Timer, request: TimerRequest) {
-        self.seq += 1;
-        let version = self.seq;
-        let on = self.nodes.get_mut(&node).unwrap();
-        match request {
-            TimerRequest::Cancel => drop(on.timers.remove(&timer)),
-            TimerRequest::Within { at_least, at_most } => {
-                on.timers.insert(timer, version);
-                let range = at_least.as_micros() as u64..=at_most.as_micros() as u64;
-                let at = self.now_us + self.rng.random_range(range);
-                self.push(at, ScheduledEvent::Timer { node, version, timer });
-            }
         }
     }
 
@@ -424,86 +328,17 @@ impl World {
         match outbound {
             Outbound::Peers(nodes, message) => {
                 for to in nodes {
-                    self.post(id, to, message.clone());
+                    self.post(id, to, Wire(message.clone()));
                 }
             }
             Outbound::Log(event) => self.on_event(id, event),
         }
     }
 
-    fn post(&mut self, from: NodeId, to: NodeId, message: Message) {
-        if from == to {
-            let now = self.now_us;
-            return self.push(now, ScheduledEvent::Deliver { from, to, message });
-        }
-        let Rules { loss_permille, duplicates_permille, delay_us, late_permille, .. } = self.rules;
-        if self.rules.stops(from, to, &message) || self.permille(loss_permille) {
-            return;
-        }
-        let copies = 1 + u64::from(self.permille(duplicates_permille));
-        for _ in 0..copies {
-            let late = self.permille(late_permille);
-            let range = if late { 200_000..=2_000_000 } else { delay_us.0..=delay_us.1 };
-            let at = self.now_us + self.rng.random_range(range);
-            let message = message.clone();
-            self.push(at, ScheduledEvent::Deliver { from, to, message });
-        }
-    }
-
-    /// Runs one event. Returns `false` if none is left.
-    fn advance(&mut self) -> bool {
-        let Some(((at, _), due)) = self.queue.pop_first() else { return false };
-        self.now_us = self.now_us.max(at);
-        match due {
-            ScheduledEvent::Deliver { from, to, message } => {
-                if !self.rules.stops(from, to, &message) && self.nodes.contains_key(&to) {
-                    if from != to && self.runs(to) {
-                        let kind = kind_of(&message);
-                        *self.delivered.entry(kind).or_default() += 1;
-                    }
-                    self.receive(to, from, message);
-                }
-            }
-            ScheduledEvent::Timer { node, version, timer } => {
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.timers.get(&timer) == Some(&version) {
-                    on.timers.remove(&timer);
-                    self.step(node, |peer, out| peer.on_timer(timer, out));
-                }
-            }
-            ScheduledEvent::Sync { node, epoch } => {
-                let begin_segment = self.permille(300);
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.epoch == epoch && on.syncing {
-                    on.syncing = false;
-                    let count = on.journal.unsynced.len();
-                    for outbound in on.journal.sync(count, begin_segment) {
-                        self.perform(node, outbound);
-                    }
-                    self.want_sync(node);
-                }
-            }
-            ScheduledEvent::Drain { node, epoch } => {
-                let on = self.nodes.get_mut(&node).unwrap();
-                if on.epoch == epoch && on.draining {
-                    on.draining = false;
-                    self.step(node, |peer, out| peer.on_drained(out));
-                }
-            }
-            ScheduledEvent::Fetch { node, epoch, ask, index } => {
-                self.fetch(node, epoch, ask, index)
-            }
-        }
-        true
-    }
-
     /// Installs another node's snapshot, if it is recent enough.
-    fn fetch(&mut self, id: NodeId, epoch: u64, ask: NodeId, index: Index) {
+    fn fetch(&mut self, id: NodeId, ask: NodeId, index: Index) {
         let theirs = self.nodes.get(&ask).map(|on| on.saved.clone());
         let on = self.nodes.get_mut(&id).unwrap();
-        if on.epoch != epoch || !on.fetching {
-            return;
-        }
         on.fetching = false;
         let Some(theirs) = theirs.filter(|saved| saved.index >= index) else { return };
         if theirs.index.0 <= on.applied {
@@ -516,23 +351,6 @@ impl World {
         self.tell(id, Request::Subscribe { from: theirs.index.next() });
     }
 
-    pub fn run_ms(&mut self, ms: u64) {
-        let until = self.now_us + ms * 1000;
-        while self.queue.first_key_value().is_some_and(|((at, _), _)| *at <= until) {
-            self.advance();
-        }
-        self.now_us = until;
-    }
-
-    /// Runs until `done` holds, for at most `ms`.
-    pub fn run_until(&mut self, ms: u64, what: &str, mut done: impl FnMut(&World) -> bool) {
-        let until = self.now_us + ms * 1000;
-        while !done(self) {
-            assert!(self.now_us < until, "not within {ms} ms: {what}; {}", self.describe());
-            assert!(self.advance(), "nothing happens any more, and not yet: {what}");
-        }
-    }
-
     /// Runs until all members follow one leader.
     pub fn elect(&mut self) -> u32 {
         self.run_until(10_000, "a leader", |world| {
@@ -543,22 +361,6 @@ impl World {
             })
         });
         self.leader().unwrap()
-    }
-
-    pub fn describe(&self) -> String {
-        let nodes = self.nodes.iter().map(|(id, on)| match &on.peer {
-            None => format!("{id} down"),
-            Some(peer) => {
-                let Status { term, role, leader, commit, last, base, configuration, .. } =
-                    peer.status();
-                format!(
-                    "{id} {term} {role} leader={leader:?} base={base} commit={commit} \
-                     last={last} applied={} members={configuration}",
-                    on.applied
-                )
-            }
-        });
-        nodes.collect::<Vec<_>>().join("\n")
     }
 
     /// Delivers an event to a node's rsm.
@@ -592,25 +394,17 @@ impl World {
                     // Sometimes a tail is kept.
                     let kept = self.below(3);
                     let below = Index((saved.index.0 + 1).saturating_sub(kept));
-                    let now = self.now_us;
                     let message = Message::Log(Request::Forget { saved, below });
-                    self.push(now, ScheduledEvent::Deliver { from: id, to: id, message });
+                    self.post(id, id, Wire(message));
                 }
             }
-            Event::Barrier { id: barrier, from } => {
-                let later = on.barriers.split_off(&(barrier.seq + 1));
-                for (_, least) in std::mem::replace(&mut on.barriers, later) {
-                    assert!(from.0 >= least, "a read at {id} misses what was chosen: {from}");
-                    on.barriers_answered += 1;
-                }
-            }
+            Event::Barrier { id: barrier, from } => on.reads.answer(id, barrier.seq, from),
             Event::Configured { .. } | Event::Save | Event::Testified(_) => {}
             Event::Behind { ask, index } => {
                 if !on.fetching {
                     on.fetching = true;
-                    let epoch = on.epoch;
-                    let at = self.now_us + self.below(50_000);
-                    self.push(at, ScheduledEvent::Fetch { node: id, epoch, ask, index });
+                    let after_us = self.below(50_000);
+                    self.schedule(after_us, id, Input::Fetched(ask, index));
                 }
             }
             Event::Offered { id: offer, at: Some(log_index) } => {
@@ -663,6 +457,62 @@ impl World {
                 }
             }
         }
+    }
+}
+
+impl Deref for World {
+    type Target = Environment<Wire, Timer>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.env
+    }
+}
+
+impl DerefMut for World {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.env
+    }
+}
+
+impl Simulation for World {
+    type Message = Wire;
+    type Timer = Timer;
+
+    fn handle(&mut self, node: NodeId, input: Input<Wire, Timer>) {
+        match input {
+            Input::Message(from, Wire(message)) => {
+                if from != node {
+                    *self.delivered.entry(kind_of(&message)).or_default() += 1;
+                }
+                self.receive(node, from, message);
+            }
+            Input::Timer(timer) => self.step(node, |peer, out| peer.on_timer(timer, out)),
+            Input::Synced => {
+                let begin_segment = self.permille(300);
+                let journal = &mut self.nodes.get_mut(&node).unwrap().journal;
+                for outbound in journal.sync(journal.unsynced.len(), begin_segment) {
+                    self.perform(node, outbound);
+                }
+            }
+            Input::Drained => self.step(node, |peer, out| peer.on_drained(out)),
+            Input::Fetched(ask, index) => self.fetch(node, ask, index),
+        }
+    }
+
+    fn describe(&self) -> String {
+        let nodes = self.nodes.iter().map(|(id, on)| match &on.peer {
+            None => format!("{id} down"),
+            Some(peer) => {
+                let Status { term, role, leader, commit, last, base, configuration, .. } =
+                    peer.status();
+                format!(
+                    "{id} {term} {role} leader={leader:?} base={base} commit={commit} \
+                     last={last} applied={} members={configuration}",
+                    on.applied
+                )
+            }
+        });
+        nodes.collect::<Vec<_>>().join("\n")
     }
 }
 
