@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_cluster::lineage::Lineage;
 use quorate_kvserver::{
     Command, Machine, Op, Reply, Restore, Store,
-    backup::{Decoder, Encoder, Heading},
+    backup::{BackupError, Decoder, Encoder, Heading},
 };
 use quorate_node::peer_directory;
 use quorate_persistence::{
@@ -211,7 +211,7 @@ pub(super) fn machines() -> Target {
         match (&whole, &in_pieces) {
             (Ok(whole), Ok(in_pieces)) => assert_eq!(whole, in_pieces),
             (whole, in_pieces) => {
-                assert_eq!(whole.is_ok(), in_pieces.is_ok(), "pieces make a difference");
+                assert_eq!(whole.is_some(), in_pieces.is_some(), "pieces make a difference");
             }
         }
         let Ok(store) = whole else { return false };
@@ -221,15 +221,15 @@ pub(super) fn machines() -> Target {
 }
 
 /// Decodes a checkpoint.
-fn restored(pieces: &[&[u8]]) -> Result<Restored<Machine>, String> {
+fn restored(pieces: &[&[u8]]) -> Option<Restored<Machine>> {
     let found = Arc::new(Mutex::new(None));
     let place = found.clone();
     let to = Sender::from_fn(move |_, restored| *place.lock().unwrap() = Some(restored));
     let mut reader = Restored::<Machine>::reader(to);
-    pieces.iter().try_for_each(|piece| reader.feed(piece))?;
-    reader.finish(Name::of_node(NodeId(1), Role::Files))?;
+    pieces.iter().try_for_each(|piece| reader.feed(piece)).ok()?;
+    reader.finish(Name::of_node(NodeId(1), Role::Files)).ok()?;
     let restored = found.lock().unwrap().take();
-    Ok(restored.expect("whoever wants it has it"))
+    Some(restored.expect("the reader has sent its result"))
 }
 
 /// A group's state machine with shards in every phase of a migration.
@@ -274,11 +274,11 @@ pub(super) fn checkpoints() -> Target {
             |restored: Restored<Machine>| restored.writer().flatten().collect::<Vec<u8>>();
         let whole = restored(&[input]).map(written);
         let in_pieces = restored(&rng.pieces(input)).map(written);
-        assert_eq!(whole.is_ok(), in_pieces.is_ok(), "pieces make a difference");
-        let (Ok(whole), Ok(in_pieces)) = (whole, in_pieces) else { return false };
+        assert_eq!(whole.is_some(), in_pieces.is_some(), "pieces make a difference");
+        let (Some(whole), Some(in_pieces)) = (whole, in_pieces) else { return false };
         assert_eq!(whole, in_pieces);
         let again = restored(&[&whole]).map(written);
-        assert_eq!(again, Ok(whole), "one state, one encoding");
+        assert_eq!(again, Some(whole), "one state, one encoding");
         true
     })
 }
@@ -321,11 +321,11 @@ pub(super) fn images() -> Target {
 }
 
 /// Decodes and re-encodes a whole backup.
-fn backed_up(input: impl std::io::Read) -> Result<(Heading, Vec<u8>, u64), String> {
-    let (mut decoder, heading) = Decoder::begin(input).map_err(|error| error.to_string())?;
+fn backed_up(input: impl std::io::Read) -> Result<(Heading, Vec<u8>, u64), BackupError> {
+    let (mut decoder, heading) = Decoder::begin(input)?;
     let mut encoder = Encoder::default();
     let mut again = encoder.begin(&heading).to_vec();
-    while let Some(block) = decoder.next_block().map_err(|error| error.to_string())? {
+    while let Some(block) = decoder.next_block()? {
         let mut pairs = encoder.pairs(block.group);
         block.pairs.iter().for_each(|pair| pairs.push(&pair.key, &pair.value, pair.version));
         again.extend(pairs.finish());
@@ -356,8 +356,9 @@ pub(super) fn backups() -> Target {
             pieces.into_iter().fold(Box::new(std::io::empty()), |all, piece| {
                 Box::new(std::io::Read::chain(all, piece))
             });
-        let whole = backed_up(input);
-        assert_eq!(whole, backed_up(in_pieces), "pieces make a difference");
+        let whole = backed_up(input).map_err(|error| error.to_string());
+        let in_pieces = backed_up(in_pieces).map_err(|error| error.to_string());
+        assert_eq!(whole, in_pieces, "pieces make a difference");
         let Ok((heading, again, offset)) = whole else { return false };
         assert_eq!(offset, input.len() as u64, "something follows");
         // Re-encoding drops unknown fields of the heading.

@@ -18,6 +18,15 @@ const KEY: &str = "lease";
 /// The maximum expiry delay after all faults are healed.
 const LATE_MAX: Duration = Duration::from_secs(20);
 
+/// A broken rule of expiry. Leases go by their values.
+#[derive(Debug, PartialEq)]
+enum Violation {
+    ExpiredEarly { lease: u64, by: Duration },
+    Stale { seen: u64, held: u64 },
+    Reappeared { lease: Option<u64> },
+    NeverExpired,
+}
+
 /// One write of the key.
 struct Lease {
     value: u64,
@@ -49,18 +58,18 @@ impl LeaseHistory {
         later.clone().all(|lease| lease.sent > look.returned).then_some(held)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), Violation> {
         // When each lease was first observed as expired, with no write in between.
         let mut gone: BTreeMap<u64, Instant> = BTreeMap::new();
         for look in &self.observations {
             let Some(lease) = self.only(look) else { continue };
             match look.seen {
                 None if look.returned < lease.sent + lease.ttl => {
-                    let early = lease.sent + lease.ttl - look.returned;
-                    return Err(format!("{} was gone {early:?} before its time", lease.value));
+                    let by = lease.sent + lease.ttl - look.returned;
+                    return Err(Violation::ExpiredEarly { lease: lease.value, by });
                 }
                 Some(value) if value != lease.value => {
-                    return Err(format!("{value} was seen after {}", lease.value));
+                    return Err(Violation::Stale { seen: value, held: lease.value });
                 }
                 _ => {}
             }
@@ -74,7 +83,7 @@ impl LeaseHistory {
             gone.is_some_and(|at| look.sent >= *at)
         };
         if let Some(back) = self.observations.iter().find(is_back) {
-            return Err(format!("{:?} came back after it was gone", back.seen));
+            return Err(Violation::Reappeared { lease: back.seen });
         }
         Ok(())
     }
@@ -104,7 +113,7 @@ async fn look(client: &Client) -> Observation {
 }
 
 /// Runs one simulation with all kinds of faults and checks the observations.
-async fn leases(world: &World, steps: u64) -> Result<(), String> {
+async fn leases(world: &World, steps: u64) -> Result<(), Violation> {
     for node in world.servers() {
         world.install(node, FeatureLevel::NEWEST);
     }
@@ -164,7 +173,7 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
     let healed = Instant::now();
     while seen.borrow().observations.last().is_some_and(|look| look.seen.is_some()) {
         if healed.elapsed() > LATE_MAX {
-            return Err(format!("the last key is still there after {LATE_MAX:?}"));
+            return Err(Violation::NeverExpired);
         }
         world.sleep_ms(50).await;
     }
@@ -175,7 +184,7 @@ async fn leases(world: &World, steps: u64) -> Result<(), String> {
     seen.check()
 }
 
-fn run_leases(seed: u64, engine: Engine) -> Result<(), String> {
+fn run_leases(seed: u64, engine: Engine) -> Result<(), Violation> {
     let options = Options { engine, keep_trace: true, ..Options::servers(3) };
     run(seed, options, async |world| leases(&world, 25).await)
 }
@@ -184,9 +193,7 @@ fn run_leases(seed: u64, engine: Engine) -> Result<(), String> {
 fn lease_never_expires_early_or_reappears() {
     for_each_seed("leases", 8, |seed| {
         for engine in ENGINES {
-            if let Err(error) = run_leases(seed, engine) {
-                panic!("seed {seed}, {engine}: {error}");
-            }
+            assert_eq!(run_leases(seed, engine), Ok(()), "{engine}");
         }
     });
 }

@@ -19,11 +19,8 @@ use tokio::time::timeout;
 /// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn on(
-    engine: Engine,
-    seed: u64,
-    test: impl AsyncFn(&World, &Client) -> Result<(), String>,
-) -> Result<(), String> {
+/// Runs a test on three servers. Returns `None` if it does not end.
+fn on<T>(engine: Engine, seed: u64, test: impl AsyncFn(&World, &Client) -> T) -> Option<T> {
     run(seed, Options { engine, ..Options::servers(3) }, async |world| {
         for node in world.servers() {
             world.install(node, FeatureLevel::NEWEST);
@@ -37,12 +34,12 @@ fn on(
             }
             test(&world, &client).await
         };
-        timeout(PATIENCE, result).await.unwrap_or_else(|_| Err("it does not come to an end".into()))
+        timeout(PATIENCE, result).await.ok()
     })
 }
 
-/// A reply is lost, the store fills up, and the client retries.
-async fn appends_once(world: &World, other: &Client) -> Result<(), String> {
+/// A reply is lost, the store fills up, and the client retries. Returns the value, or `None` if the retry fails.
+async fn appends_once(world: &World, other: &Client) -> Option<String> {
     let one = Client::new(world, world.servers());
     one.append("k", "a").await;
     let id = one.ctx().id();
@@ -56,30 +53,27 @@ async fn appends_once(world: &World, other: &Client) -> Result<(), String> {
     // The client keeps retrying after the lost reply. Then lift the limit.
     world.sleep_ms(5_000).await;
     other.limit_memory(0).await;
-    appended.await.map_err(|error| error.to_string())?;
-    match &*other.get("k").await {
-        "ab" => Ok(()),
-        other => Err(format!("a and b were appended, and {other} is there")),
-    }
+    appended.await.ok()?;
+    Some(other.get("k").await)
 }
 
 #[test]
 fn retry_of_the_write_that_filled_the_store_is_not_refused() {
     for_each_seed("appends", 5, |seed| {
         for engine in ENGINES {
-            assert_eq!(on(engine, seed, appends_once), Ok(()), "{engine}");
+            assert_eq!(on(engine, seed, appends_once).flatten().as_deref(), Some("ab"), "{engine}");
         }
     });
     for engine in ENGINES {
         plant(Some(Bug::DoneAndRefusedForMemory));
-        let found = on(engine, 1, appends_once);
+        let value = on(engine, 1, appends_once).flatten();
         plant(None);
-        assert!(found.is_err(), "{engine}: the planted error was not found");
+        assert_ne!(value.as_deref(), Some("ab"), "{engine}: the planted error was not found");
     }
 }
 
 /// Writes keys in rounds while others are evicted and leaders crash.
-async fn evicts(world: &World, client: &Client) -> Result<(), String> {
+async fn evicts(world: &World, client: &Client) {
     for parameter in [["maxmemory", "1kb"], ["maxmemory-policy", "allkeys-random"]] {
         let [name, value] = parameter.map(str::as_bytes);
         let answer = client.redis(&[b"config", b"set", name, value], 1).await;
@@ -101,20 +95,19 @@ async fn evicts(world: &World, client: &Client) -> Result<(), String> {
         for (key, value) in &newest {
             match &*client.get(key).await {
                 "" => gone += 1,
-                found if found == value => {}
-                found => return Err(format!("{key} is {found}, and was {value}")),
+                found => assert_eq!(found, value, "{key}"),
             }
         }
     }
     // Each key takes 170 bytes, so four or five remain.
-    if (80..=160).contains(&gone) { Ok(()) } else { Err(format!("{gone} of 200 are gone")) }
+    assert!((80..=160).contains(&gone), "{gone} of 200 are gone");
 }
 
 #[test]
 fn evicted_key_never_shows_an_older_value() {
     for_each_seed("evicts", 5, |seed| {
         for engine in ENGINES {
-            assert_eq!(on(engine, seed, evicts), Ok(()), "{engine}");
+            assert_eq!(on(engine, seed, evicts), Some(()), "{engine}");
         }
     });
 }

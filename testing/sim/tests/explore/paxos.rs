@@ -610,7 +610,7 @@ impl Engine for Paxos {
         }
     }
 
-    fn learn(&self, judge: &mut Judge, node: NodeId, news: News) -> Result<(), String> {
+    fn learn(&self, judge: &mut Judge, node: NodeId, news: News) {
         match news {
             News::Durable(Record::Promised(ballot)) => {
                 let promised = judge.promised.entry(node).or_default();
@@ -625,54 +625,50 @@ impl Engine for Paxos {
             }
             News::Durable(Record::Voted { ballot, entries, .. }) => {
                 let promised = judge.promised.entry(node).or_default();
-                if ballot < *promised {
-                    return Err(format!("{node} votes in {ballot} and has promised {promised}"));
-                }
+                assert!(
+                    ballot >= *promised,
+                    "{node} votes in {ballot} and has promised {promised}"
+                );
                 *promised = ballot;
                 for (slot, value) in entries {
-                    self.vote(judge, node, ballot, slot, id_of(&value))?;
+                    self.vote(judge, node, ballot, slot, id_of(&value));
                 }
             }
             News::Applied(index, id) => {
                 // The rsm does not see the engine's internal entries.
                 let chosen = judge.chosen.get(&Slot(index.0));
-                if chosen.map(|id| id.filter(|id| !is_own(*id))) != Some(id) {
-                    return Err(format!("{node} applies {id:?} at {index}, which is not chosen"));
-                }
+                assert!(
+                    chosen.map(|id| id.filter(|id| !is_own(*id))) == Some(id),
+                    "{node} applies {id:?} at {index}, which is not chosen"
+                );
                 judge.applied = judge.applied.max(Slot(index.0).next());
             }
             News::Answered(id, from) => {
                 let above = judge.reads.get(&id).copied().unwrap_or_default();
-                if from < above {
-                    return Err(format!(
-                        "a read from {from} misses what was applied below {above}"
-                    ));
-                }
+                assert!(from >= above, "a read from {from} misses what was applied below {above}");
                 judge.has_read |= above > Slot(0);
             }
         }
-        Ok(())
     }
 
-    fn judge(&self, judge: &Judge, node: NodeId, now: &Node) -> Result<(), String> {
+    fn judge(&self, judge: &Judge, node: NodeId, now: &Node) {
         let promised = now.acceptor.core.promised();
         // A node that has lost its disk has no promise and no vote.
         let durable = judge.promised.get(&node).filter(|_| now.me == node);
         let durable = durable.copied().unwrap_or_default();
-        if promised < durable {
-            return Err(format!(
-                "ACCEPTOR-1: {node} has promised {durable} and goes back to {promised}"
-            ));
-        }
+        assert!(
+            promised >= durable,
+            "ACCEPTOR-1: {node} has promised {durable} and goes back to {promised}"
+        );
         for (slot, value) in now.learner.core.chosen() {
-            if judge.chosen.get(slot) != Some(&id_of(value)) {
-                return Err(format!("{node} learns what is not chosen in slot {slot}"));
-            }
+            assert!(
+                judge.chosen.get(slot) == Some(&id_of(value)),
+                "{node} learns what is not chosen in slot {slot}"
+            );
         }
         let alarms = [&now.acceptor.alarms, &now.proposer.alarms, &now.learner.alarms];
-        match alarms.into_iter().flatten().next() {
-            Some(alarm) => Err(format!("{node} raises an alarm: {alarm}")),
-            None => Ok(()),
+        if let Some(alarm) = alarms.into_iter().flatten().next() {
+            panic!("{node} raises an alarm: {alarm}");
         }
     }
 
@@ -721,24 +717,24 @@ impl Paxos {
         ballot: Ballot,
         slot: Slot,
         value: Option<ProposalId>,
-    ) -> Result<(), String> {
-        if value.is_some_and(|id| !judge.asked.contains(&id) && !is_own(id)) {
-            return Err(format!("slot {slot}: {value:?} was never proposed"));
-        }
+    ) {
+        assert!(
+            value.is_none_or(|id| judge.asked.contains(&id) || is_own(id)),
+            "slot {slot}: {value:?} was never proposed"
+        );
         let votes = judge.votes.entry(slot).or_default();
         let (known, voters) = votes.entry(ballot).or_insert((value, BTreeSet::new()));
-        if *known != value {
-            return Err(format!("slot {slot}: two values in ballot {ballot}"));
-        }
+        assert!(*known == value, "slot {slot}: two values in ballot {ballot}");
         voters.insert(node);
         let chosen = votes.iter().find(|(_, (_, voters))| voters.len() >= self.quorum());
-        let Some((first, (chosen, _))) = chosen else { return Ok(()) };
-        if votes.range(first..).any(|(_, (value, _))| value != chosen) {
-            return Err(format!("P2: slot {slot} is chosen in {first}, and another value after"));
-        }
-        if judge.chosen.insert(slot, *chosen).is_some_and(|before| before != *chosen) {
-            return Err(format!("slot {slot}: two values are chosen"));
-        }
-        Ok(())
+        let Some((first, (chosen, _))) = chosen else { return };
+        assert!(
+            votes.range(first..).all(|(_, (value, _))| value == chosen),
+            "P2: slot {slot} is chosen in {first}, and another value after"
+        );
+        assert!(
+            judge.chosen.insert(slot, *chosen).is_none_or(|before| before == *chosen),
+            "slot {slot}: two values are chosen"
+        );
     }
 }

@@ -475,61 +475,50 @@ impl Engine for Raft {
         }
     }
 
-    fn learn(&self, judge: &mut Judge, node: NodeId, news: News) -> Result<(), String> {
+    fn learn(&self, judge: &mut Judge, node: NodeId, news: News) {
         match news {
-            News::Durable(member, record) => return durable(judge, member, record),
+            News::Durable(member, record) => durable(judge, member, record),
             News::Leads(member, term) => {
                 let leader = *judge.leaders.entry(term).or_insert(member);
-                if leader != member {
-                    return Err(format!("{term} has two leaders, {leader} and {member}"));
-                }
+                assert!(leader == member, "{term} has two leaders, {leader} and {member}");
             }
             News::Committed(log_index, term, id) => {
                 let known = *judge.committed.entry(log_index).or_insert((term, id));
-                if known != (term, id) {
-                    return Err(format!(
-                        "{node} has another entry of {term} committed at {log_index}"
-                    ));
-                }
+                assert!(
+                    known == (term, id),
+                    "{node} has another entry of {term} committed at {log_index}"
+                );
                 let has = |log: &Vec<(Term, Option<ProposalId>)>| {
                     log.get(log_index.0 as usize - 1) == Some(&(term, id))
                 };
                 let holders = judge.logs.values().filter(|log| has(log)).count();
                 // A sole survivor needs no majority.
-                if holders <= self.nodes.len() / 2 && !(self.carries && holders > 0) {
-                    return Err(format!(
-                        "{node} takes {log_index} for committed, {holders} have it"
-                    ));
-                }
+                assert!(
+                    holders > self.nodes.len() / 2 || (self.carries && holders > 0),
+                    "{node} takes {log_index} for committed, {holders} have it"
+                );
             }
             News::Applied(index, id) => {
                 let known = *judge.applied.entry(index).or_insert(id);
-                if known != id {
-                    return Err(format!("{node} applies {id} at {index}, where {known} was"));
-                }
-                if !judge.asked.contains(&id) {
-                    return Err(format!("{node} applies {id}, which was never proposed"));
-                }
+                assert!(known == id, "{node} applies {id} at {index}, where {known} was");
+                assert!(judge.asked.contains(&id), "{node} applies {id}, which was never proposed");
             }
             News::Answered(id, from) => {
                 let applied = judge.reads.get(&id).copied().unwrap_or_default();
-                if from <= applied {
-                    return Err(format!("a read from {from} misses what was applied at {applied}"));
-                }
+                assert!(from > applied, "a read from {from} misses what was applied at {applied}");
                 judge.has_read |= applied > Index(0);
             }
         }
-        Ok(())
     }
 
-    fn judge(&self, judge: &Judge, node: NodeId, now: &Node) -> Result<(), String> {
+    fn judge(&self, judge: &Judge, node: NodeId, now: &Node) {
         let (term, durable) = (now.peer.core.term(), judge.terms.get(&now.me).copied());
-        if durable.is_some_and(|durable| term < durable) {
-            return Err(format!("RAFT-1: {node} goes back to {term}"));
-        }
-        match now.peer.alarms.first() {
-            Some(alarm) => Err(format!("{node} raises an alarm: {alarm}")),
-            None => Ok(()),
+        assert!(
+            durable.is_none_or(|durable| term >= durable),
+            "RAFT-1: {node} goes back to {term}"
+        );
+        if let Some(alarm) = now.peer.alarms.first() {
+            panic!("{node} raises an alarm: {alarm}");
         }
     }
 
@@ -562,19 +551,15 @@ impl Engine for Raft {
 
 /// Checks a durable record: one vote per term, one entry per index and term, and no decreasing
 /// term.
-fn durable(judge: &mut Judge, node: NodeId, record: Record) -> Result<(), String> {
+fn durable(judge: &mut Judge, node: NodeId, record: Record) {
     match record {
         Record::Voted { term, voted_for } => {
             let known = judge.terms.entry(node).or_default();
-            if term < *known {
-                return Err(format!("RAFT-1: {node} writes {term} after {known}"));
-            }
+            assert!(term >= *known, "RAFT-1: {node} writes {term} after {known}");
             *known = term;
-            let Some(candidate) = voted_for else { return Ok(()) };
+            let Some(candidate) = voted_for else { return };
             let known = *judge.votes.entry((node, term)).or_insert(candidate);
-            if known != candidate {
-                return Err(format!("{node} votes for {known} and {candidate} in {term}"));
-            }
+            assert!(known == candidate, "{node} votes for {known} and {candidate} in {term}");
         }
         Record::Appended { from, entries } => {
             let log = judge.logs.entry(node).or_default();
@@ -586,12 +571,14 @@ fn durable(judge: &mut Judge, node: NodeId, record: Record) -> Result<(), String
     for (log_index, entry) in judge.logs.get(&node).into_iter().flatten().enumerate() {
         for log in judge.logs.values() {
             let other = log.get(log_index);
-            if other.is_some_and(|other| other.0 == entry.0 && other != entry) {
-                return Err(format!("two entries of {} at {}", entry.0, log_index + 1));
-            }
+            assert!(
+                other.is_none_or(|other| other.0 != entry.0 || other == entry),
+                "two entries of {} at {}",
+                entry.0,
+                log_index + 1
+            );
         }
     }
-    Ok(())
 }
 
 /// Goals that at least one run must reach.

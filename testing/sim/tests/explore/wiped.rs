@@ -345,21 +345,16 @@ impl Engine for Wiped {
         node.acceptor.core.promised().round <= max && node.proposer.core.highest().round <= max
     }
 
-    fn learn(&self, judge: &mut Judge, node: NodeId, News(chosen): News) -> Result<(), String> {
+    fn learn(&self, judge: &mut Judge, node: NodeId, News(chosen): News) {
         for (slot, value) in chosen {
             let known = judge.0.entry(slot).or_insert(value);
-            if *known != value {
-                return Err(format!("{node}: two values are chosen in slot {slot}"));
-            }
+            assert!(*known == value, "{node}: two values are chosen in slot {slot}");
         }
-        Ok(())
     }
 
     fn asked(&self, _: &mut Judge, _: &ProposalId) {}
 
-    fn judge(&self, _: &Judge, _: NodeId, _: &Node) -> Result<(), String> {
-        Ok(())
-    }
+    fn judge(&self, _: &Judge, _: NodeId, _: &Node) {}
 
     fn goals(&self) -> Vec<Property<World<Self>>> {
         vec![

@@ -97,16 +97,16 @@ pub trait Engine: Sized + Send + Sync + 'static {
 
     /// Records and checks an event of a step.
     ///
-    /// # Errors
-    /// Describes the broken invariant.
-    fn learn(&self, judge: &mut Self::Judge, node: NodeId, news: Self::News) -> Result<(), String>;
+    /// # Panics
+    /// If an invariant is broken.
+    fn learn(&self, judge: &mut Self::Judge, node: NodeId, news: Self::News);
     /// Records a client request before it is submitted.
     fn asked(&self, judge: &mut Self::Judge, input: &Self::Input);
     /// Checks a node against the record of the run.
     ///
-    /// # Errors
-    /// Describes the broken invariant.
-    fn judge(&self, judge: &Self::Judge, node: NodeId, now: &Self::Node) -> Result<(), String>;
+    /// # Panics
+    /// If an invariant is broken.
+    fn judge(&self, judge: &Self::Judge, node: NodeId, now: &Self::Node);
     /// Goals that at least one run must reach. A model in which nothing happens proves nothing.
     fn goals(&self) -> Vec<Property<World<Self>>>;
 }
@@ -296,6 +296,13 @@ pub struct World<E: Engine> {
     pub slow_disks: BTreeSet<NodeId>,
 }
 
+/// Cores and checks panic when an invariant breaks. Returns the message of such a panic.
+fn violation(run: impl FnOnce()) -> Option<Arc<str>> {
+    let panic = catch_unwind(AssertUnwindSafe(run)).err()?;
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    Some(text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default().into())
+}
+
 impl<E: Engine> World<E> {
     /// Runs one step on a node and applies its effects.
     fn step(
@@ -308,34 +315,29 @@ impl<E: Engine> World<E> {
         let mut next = state.clone();
         let mut node = state.nodes[place].clone();
         let mut fx = Effects::default();
-        // A core panics when an invariant breaks. That ends the run with a violation.
-        let stepped = catch_unwind(AssertUnwindSafe(|| {
+        next.broken = violation(|| {
             let node = node.change();
             step(node, &mut fx);
             while !self.slow_disks.contains(&me) && self.engine.unsynced(node) > 0 {
                 self.engine.sync(node, &mut fx);
             }
             self.engine.settle(node);
-        }));
-        if let Err(panic) = stepped {
-            let text = panic.downcast_ref::<String>().cloned();
-            let text = text.or(panic.downcast_ref::<&str>().map(|text| (*text).to_string()));
-            next.broken = Some(text.unwrap_or_default().into());
+        });
+        if next.broken.is_some() {
             return next;
         }
         let arrives = |to: NodeId| !self.cut.contains(&(me, to));
         for (to, wire) in fx.sends.into_iter().filter(|(to, _)| arrives(*to)) {
             next.send(Sent { from: me, to, wire });
         }
-        let mut verdict = Ok(());
-        for news in fx.news {
-            let judge = next.judge.change();
-            verdict = verdict.and_then(|()| self.engine.learn(judge, me, news));
-        }
-        next.judge.settle();
         node.settle();
-        let verdict = verdict.and_then(|()| self.engine.judge(&next.judge, me, &node));
-        next.broken = verdict.err().map(Into::into);
+        next.broken = violation(|| {
+            for news in fx.news {
+                self.engine.learn(next.judge.change(), me, news);
+            }
+            self.engine.judge(&next.judge, me, &node);
+        });
+        next.judge.settle();
         next.nodes[place] = node;
         next
     }

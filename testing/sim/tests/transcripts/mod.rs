@@ -95,9 +95,9 @@ impl<E: Engine> Stage<E> {
         }
         self.engine.settle(on);
         for news in fx.news {
-            self.engine.learn(&mut self.judge, node, news)?;
+            self.engine.learn(&mut self.judge, node, news);
         }
-        self.engine.judge(&self.judge, node, on)?;
+        self.engine.judge(&self.judge, node, on);
         self.network.extend(fx.sends.into_iter().map(|(to, wire)| (node, to, wire)));
         Ok(())
     }
