@@ -23,16 +23,27 @@ fn of_libfuzzer(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testing/fuzz").join(path)
 }
 
+fn fuzz_decoder(name: &str, inputs: u64) {
+    let _alone = alone();
+    let target = decoders::target(name).expect("it is in the list");
+    fuzz(seeds(inputs), &target, &of_libfuzzer("corpus").join(name));
+}
+
 macro_rules! each_decoder {
-    ($($name:ident)*) => {$(
-        #[test]
+    ($($name:ident)*) => {
+        $(#[test]
         fn $name() {
-            let _alone = alone();
-            let name = stringify!($name);
-            let target = decoders::target(name).expect("it is in the list");
-            fuzz(seeds(), &target, &of_libfuzzer("corpus").join(name));
+            fuzz_decoder(stringify!($name), 1_000);
+        })*
+
+        mod at_length {
+            $(#[test]
+            #[ignore = "long"]
+            fn $name() {
+                super::fuzz_decoder(stringify!($name), 20_000);
+            })*
         }
-    )*};
+    };
 }
 
 decoders::for_all!(each_decoder);

@@ -90,6 +90,7 @@ fn px_08_frees_forgotten_instance_memory() {
 
 /// KV-03: server frees Paxos log memory.
 #[test]
+#[ignore = "long"]
 fn kv_03_server_frees_log_memory() {
     let _alone = alone();
     for_each_seed("KV-03", 2, |seed| {
@@ -132,6 +133,7 @@ fn kv_03_server_frees_log_memory() {
 
 /// TestMemPutManyClientsReliable: the server retains no client state and no overwritten value.
 #[test]
+#[ignore = "long"]
 fn test_mem_put_many_clients_reliable() {
     const CLERKS: u64 = 20_000;
     let _alone = alone();

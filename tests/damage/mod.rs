@@ -11,7 +11,7 @@
 
 use std::{
     any::Any,
-    fs,
+    fmt, fs,
     ops::Range,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
@@ -24,8 +24,6 @@ use rand::{Rng as _, RngCore, SeedableRng, rngs::StdRng};
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
 
-/// Inputs per target. `QUORATE_FUZZ` overrides it.
-const INPUTS: u64 = 20_000;
 /// Maximum number of edits per input.
 const EDITS_MAX: usize = 12;
 /// Boundary values for lengths, counts and versions.
@@ -215,17 +213,35 @@ impl Target {
 
     /// Runs one input. Returns whether it was accepted, or the failure. `seed` drives the
     /// property's random choices, such as where to split the input.
-    pub(crate) fn try_input(&self, input: &[u8], seed: u64) -> Result<bool, String> {
+    pub(crate) fn try_input(&self, input: &[u8], seed: u64) -> Result<bool, Failure> {
         let mut rng = Rng::new(seed);
         let before = HEAP.current_usage();
         HEAP.reset_peak_usage();
         let accepted = catch_unwind(AssertUnwindSafe(|| (self.property)(input, &mut rng)));
-        let accepted = accepted.map_err(|panic| words_of(&*panic))?;
+        let accepted = accepted.map_err(|panic| Failure::Panic(words_of(&*panic)))?;
         let taken = HEAP.peak_usage().saturating_sub(before);
         let allowed = self.bound.base + self.bound.per_byte * input.len();
         match taken <= allowed {
             true => Ok(accepted),
-            false => Err(format!("{} bytes take {taken} of memory, not {allowed}", input.len())),
+            false => Err(Failure::Memory { input: input.len(), taken, allowed }),
+        }
+    }
+}
+
+/// How a decoder failed on an input.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Failure {
+    Panic(String),
+    Memory { input: usize, taken: usize, allowed: usize },
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Failure::Panic(message) => f.write_str(message),
+            Failure::Memory { input, taken, allowed } => {
+                write!(f, "{input} bytes take {taken} of memory, not {allowed}")
+            }
         }
     }
 }
@@ -259,9 +275,9 @@ fn files(dir: &Path) -> Vec<(String, Vec<u8>)> {
     files
 }
 
-/// Returns the seeds that the environment selects.
-pub(crate) fn seeds() -> Range<u64> {
-    let inputs = number("QUORATE_FUZZ").unwrap_or(INPUTS);
+/// Returns the seeds that the environment selects, or else those of `inputs` inputs.
+pub(crate) fn seeds(inputs: u64) -> Range<u64> {
+    let inputs = number("QUORATE_FUZZ").unwrap_or(inputs);
     number("QUORATE_FUZZ_SEED").map_or(0..inputs, |seed| seed..seed + 1)
 }
 
@@ -304,7 +320,7 @@ pub(crate) fn fuzz(seeds: Range<u64>, target: &Target, corpus: &Path) {
                 let (wrong, input) = attempt(&edits);
                 panic!(
                     "QUORATE_FUZZ_SEED={seed}: {}\nafter {edits:?}\nof {}\n{} bytes: {}",
-                    wrong.err().unwrap_or_default(),
+                    wrong.err().map(|wrong| wrong.to_string()).unwrap_or_default(),
                     sample.escape_ascii(),
                     input.len(),
                     input.escape_ascii(),

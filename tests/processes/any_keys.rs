@@ -41,6 +41,7 @@ fn append_to(key: &str, named: &str, connection: &mut Connection) -> redis::Redi
 }
 
 #[test]
+#[ignore = "long"]
 fn a_silent_lender_delays_only_the_commands_that_need_it() {
     on_each_engine(|engine| {
         let mut cluster = apart(engine);
@@ -70,6 +71,7 @@ fn a_silent_lender_delays_only_the_commands_that_need_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn pipelines_and_blocking_commands_work_across_groups() {
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 3);
     let keys = start(&mut cluster);
@@ -118,6 +120,7 @@ fn pipelines_and_blocking_commands_work_across_groups() {
 
 /// The third group stays at the former feature level.
 #[test]
+#[ignore = "long"]
 fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
     let mut cluster = apart(Engine::Paxos);
     cluster.configs[2].feature_level_max = Some(FeatureLevel(2));

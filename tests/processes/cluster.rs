@@ -36,19 +36,21 @@ fn restarts(cluster: &Cluster, kind: &str) -> usize {
 
 /// Each of these tests, on each engine.
 macro_rules! on_each_engine {
-    ($($test:ident),+ $(,)?) => {
+    ($($(#[$attribute:meta])* $test:ident),+ $(,)?) => {
         mod paxos {
-            $(#[test] fn $test() { super::$test(super::Engine::Paxos); })+
+            $(#[test] $(#[$attribute])* fn $test() { super::$test(super::Engine::Paxos); })+
         }
         mod raft {
-            $(#[test] fn $test() { super::$test(super::Engine::Raft); })+
+            $(#[test] $(#[$attribute])* fn $test() { super::$test(super::Engine::Raft); })+
         }
     };
 }
 
 on_each_engine!(
+    #[ignore = "long"]
     cluster_survives_200_crashes_of_each_actor_kind_under_load,
     write_through_one_node_is_readable_through_every_node,
+    #[ignore = "long"]
     writes_go_on_when_any_node_is_killed_under_load,
     acknowledged_writes_survive_killing_all_nodes,
 );

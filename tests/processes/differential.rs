@@ -99,11 +99,13 @@ fn matches_redis(engine: Engine, first_seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_paxos() {
     matches_redis(Engine::Paxos, 0);
 }
 
 #[test]
+#[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_raft() {
     matches_redis(Engine::Raft, 1000);
 }

@@ -9,10 +9,11 @@ use std::{
 };
 
 use quorate_node::config::{Engine, TlsConfig, TlsMode};
+use quorate_test_support::tools::installed;
 
 use crate::common::{
     Cluster, NodeProcess,
-    clients::{installed, output_of},
+    clients::output_of,
     load::{Load, clients, judge},
     quorate, run, wait_until,
 };
@@ -57,6 +58,7 @@ pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
 
 /// Enables TLS one node at a time under load. The history must be linearizable.
 #[test]
+#[ignore = "long"]
 fn tls_can_be_enabled_while_the_cluster_serves() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("the certificates of named nodes").ready();
     let dir = cluster.dir.path().join("certs");
@@ -82,6 +84,7 @@ fn tls_can_be_enabled_while_the_cluster_serves() {
 
 /// After a switch to another CA, clients that trust only the new CA can connect.
 #[test]
+#[ignore = "long"]
 fn certificates_are_renewed_without_a_restart() {
     let (cluster, dir) = encrypted_node();
     let (ca, former) = (dir.join("ca.crt"), cluster.dir.path().join("former.crt"));
@@ -131,6 +134,7 @@ fn a_node_joins_a_cluster_that_encrypts() {
 
 /// One flag enables TLS in a local cluster, and the printed client command works.
 #[test]
+#[ignore = "long"]
 fn a_local_cluster_encrypts_when_asked_to() {
     if !installed("redis-cli") {
         return;

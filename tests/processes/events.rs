@@ -10,6 +10,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "long"]
 fn restarted_node_repeats_no_old_keyspace_events() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 4).sharded(1, 1);

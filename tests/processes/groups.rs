@@ -266,14 +266,17 @@ fn shards_survive_the_death_of_all(engine: Engine) {
 
 mod paxos {
     #[test]
+    #[ignore = "long"]
     fn groups_join_and_leave_under_load_while_nodes_are_killed() {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Paxos);
     }
     #[test]
+    #[ignore = "long"]
     fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Paxos);
     }
     #[test]
+    #[ignore = "long"]
     fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Paxos);
     }
@@ -281,14 +284,17 @@ mod paxos {
 
 mod raft {
     #[test]
+    #[ignore = "long"]
     fn groups_join_and_leave_under_load_while_nodes_are_killed() {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Raft);
     }
     #[test]
+    #[ignore = "long"]
     fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Raft);
     }
     #[test]
+    #[ignore = "long"]
     fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Raft);
     }

@@ -278,6 +278,7 @@ fn await_writes(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
     on_each_engine(|engine| {
         let Some(redis) = Redis::with(&["--repl-backlog-size", "64mb"]) else { return };
@@ -308,6 +309,7 @@ fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_cluster_is_imported_into_a_sharded_store() {
     let ip = free_address().ip().to_string();
     let buses = [(); 3].map(|()| free_address().port().to_string());
@@ -356,6 +358,7 @@ fn redis_cluster_is_imported_into_a_sharded_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -382,6 +385,7 @@ fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
 }
 
 #[test]
+#[ignore = "long"]
 fn suspended_import_does_not_modify_a_store_that_is_now_in_use() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -404,6 +408,7 @@ fn suspended_import_does_not_modify_a_store_that_is_now_in_use() {
 }
 
 #[test]
+#[ignore = "long"]
 fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -422,6 +427,7 @@ fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
 }
 
 #[test]
+#[ignore = "long"]
 fn import_from_a_tls_source_with_a_login_copies_its_users() {
     let (cluster, address) = (Cluster::started(1), free_address());
     let (authority, root) = quorate_tls::Authority::generate().unwrap();
@@ -502,6 +508,7 @@ fn rdb_snapshot_round_trips_through_import_and_export() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_is_exported_with_the_deadlines_of_keys_and_fields() {
     let cluster = Cluster::started(1);
     ask::<()>(&cluster, 0, &["HSET", "hash", "a", "1", "b", "2"]);
@@ -536,6 +543,7 @@ fn a_backup_is_exported_with_the_deadlines_of_keys_and_fields() {
 }
 
 #[test]
+#[ignore = "long"]
 fn aof_import_yields_the_same_data_as_redis_loads() {
     let cluster = Cluster::started(1);
     for (preamble, base) in [("yes", "rdb"), ("no", "aof")] {
@@ -580,6 +588,7 @@ fn aof_import_yields_the_same_data_as_redis_loads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn import_reports_corrupt_and_unsupported_data_before_writing() {
     let cluster = Cluster::started(1);
     let path = cluster.dir.path().join("input");

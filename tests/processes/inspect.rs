@@ -45,13 +45,15 @@ fn inject(via: SocketAddr, fault: &str) {
 struct Stream(BufReader<TcpStream>);
 
 impl Stream {
-    fn open(via: SocketAddr, query: &str) -> Result<Stream, String> {
+    /// Fails with the HTTP status of a refusal.
+    fn open(via: SocketAddr, query: &str) -> Result<Stream, u16> {
         let mut socket = TcpStream::connect(via).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         write!(socket, "GET /debug/v1/trace?{query} HTTP/1.0\r\n\r\n").unwrap();
         let (mut input, mut status) = (BufReader::new(socket), String::new());
         input.read_line(&mut status).unwrap();
-        if status.contains(" 200 ") { Ok(Stream(input)) } else { Err(status) }
+        let status = status.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
+        if status == 200 { Ok(Stream(input)) } else { Err(status) }
     }
 
     fn next(&mut self) -> TraceBatch {
@@ -69,6 +71,7 @@ impl Stream {
 }
 
 #[test]
+#[ignore = "long"]
 fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("one group's log").ready();
@@ -135,6 +138,7 @@ fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
     let cluster = Cluster::started(3);
     let urls: Vec<String> = (0..3).map(|node| format!("http://{}", cluster.debug(node))).collect();
@@ -167,6 +171,7 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
 }
 
 #[test]
+#[ignore = "long"]
 fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -204,6 +209,7 @@ fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
 }
 
 #[test]
+#[ignore = "long"]
 fn slow_trace_reader_gets_a_count_of_dropped_events() {
     let cluster = Cluster::started(3);
     let (via, writes) = (cluster.debug(0), 300);
@@ -236,13 +242,14 @@ fn slow_trace_reader_gets_a_count_of_dropped_events() {
     wait_until("the slow reader hears of its loss", || (slow.next().lost > 0).then_some(()));
 
     let more: Vec<_> = (3..=STREAMS_MAX).map(|_| Stream::open(via, "rate=0")).collect();
-    assert!(matches!(&more[..], [.., Ok(_), Err(status)] if status.contains("429")));
+    assert!(matches!(&more[..], [.., Ok(_), Err(429)]));
     drop(more);
     wait_until("a stream that was closed makes room", || Stream::open(via, "").ok());
 }
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "long"]
 fn debug_threads_run_at_low_priority_but_a_restarted_node_does_not() {
     let cluster = Cluster::started(1);
     // The `nice` value of each thread, by name.
@@ -312,6 +319,7 @@ fn bad_requests_are_refused_with_advice() {
 }
 
 #[test]
+#[ignore = "long"]
 fn demo_runs_to_completion() {
     on_each_engine(|engine: Engine| {
         let begun = now();

@@ -25,6 +25,7 @@ fn the_placement_is_not_settled_while_a_node_joins() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
     let mut cluster = Cluster::new(3).fixed("joining");
     // This node acts as a node of the previous version.
@@ -52,6 +53,7 @@ fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_nodes_can_swap_their_addresses() {
     let mut cluster = Cluster::new(5).fixed("joining").ready();
     let home = cluster.resp(0).to_string();
@@ -83,6 +85,7 @@ fn two_nodes_can_swap_their_addresses() {
 }
 
 #[test]
+#[ignore = "long"]
 fn joined_node_returns_from_a_lost_disk_by_the_same_command() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("joining").ready();

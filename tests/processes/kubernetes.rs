@@ -8,6 +8,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 use crate::common::{Cluster, ask, http_get, quorate, run, wait_until};
 
 #[test]
+#[ignore = "long"]
 fn the_pods_start_together_and_become_ready() {
     let all = YamlLoader::load_from_str(include_str!("../../packaging/kubernetes.yaml")).unwrap();
     let object = |kind: &str, name: &str| {

@@ -35,6 +35,7 @@ pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn python_libraries_work_against_the_store() {
     let Some(python) = python() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.py");
@@ -47,6 +48,7 @@ fn python_libraries_work_against_the_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_js_libraries_work_against_the_store() {
     let Some(modules) = node_js() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.mjs");

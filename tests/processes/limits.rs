@@ -8,6 +8,7 @@ use crate::{
 };
 
 #[test]
+#[ignore = "long"]
 fn a_pipeline_of_commands_on_all_keys_is_served_by_1024_shards() {
     let mut cluster = Cluster::new(1).sharded(3, 1024);
     cluster.start_all();
@@ -20,6 +21,7 @@ fn a_pipeline_of_commands_on_all_keys_is_served_by_1024_shards() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_command_may_store_twenty_values_of_a_mebibyte() {
     let cluster = Cluster::started(1);
     let pairs: Vec<(u32, Vec<u8>)> = (0..20).map(|key| (key, vec![b'v'; 1 << 20])).collect();

@@ -150,17 +150,20 @@ fn what_was_acknowledged_outlives_a_founder_that_came_late(engine: Engine) {
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledged_writes_survive_a_late_starting_founder_on_paxos() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Paxos);
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledged_writes_survive_a_late_starting_founder_on_raft() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Raft);
 }
 
 /// After an address change, the node restarts at the new address and counts toward the majority.
 #[test]
+#[ignore = "long"]
 fn a_node_that_has_moved_is_found_after_a_restart() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
@@ -187,6 +190,7 @@ fn a_node_that_has_moved_is_found_after_a_restart() {
 /// `local` does not start a node that joined later. It reports the node as missing, and the
 /// majority serves.
 #[test]
+#[ignore = "long"]
 fn local_announces_a_majority_and_lists_the_missing_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("local");
@@ -213,6 +217,7 @@ fn local_announces_a_majority_and_lists_the_missing_nodes() {
 /// Some nodes are started externally. `local` must report the state that the nodes report, not a
 /// count of its children.
 #[test]
+#[ignore = "long"]
 fn local_reports_the_actual_state_of_externally_started_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
@@ -247,6 +252,7 @@ fn local_reports_the_actual_state_of_externally_started_nodes() {
 
 /// Two of three disks are lost. `local` reports this promptly, with advice, and stops no node.
 #[test]
+#[ignore = "long"]
 fn local_reports_a_lost_majority_and_stops_no_node() {
     let home = TempDir::new().unwrap();
     let dir = home.path();

@@ -2,15 +2,18 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
+use quorate_test_support::tools::skip;
+
 use crate::common::{quorate, run_within};
 
 /// The single-machine commands include benchmarks and simulations of a few seconds.
 #[test]
+#[ignore = "long"]
 fn single_machine_commands_of_the_manual_work() {
     let has_namespaces =
         Command::new("unshare").args(["--map-root-user", "--net", "true"]).status();
     if !has_namespaces.is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: this system lets only root make namespaces");
+        return skip("this system lets only root make namespaces");
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/one-machine.sh");
     let mut follow = Command::new(script);

@@ -75,6 +75,7 @@ fn published_messages_reach_subscribers_on_all_nodes_in_order() {
 
 /// Some programs load their scripts once and keep calling them by hash across node failures.
 #[test]
+#[ignore = "long"]
 fn loaded_script_is_available_after_its_client_switches_nodes() {
     let mut cluster = Cluster::started(3);
     let name: String = ask(&cluster, 0, &["SCRIPT", "LOAD", "return 'here'"]);
@@ -121,6 +122,7 @@ impl Raw {
 }
 
 #[test]
+#[ignore = "long"]
 fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);

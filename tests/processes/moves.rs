@@ -25,6 +25,7 @@ fn bytes_copied(cluster: &Cluster) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_is_served_while_it_is_copied_and_keeps_every_change() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(2, 1);

@@ -188,6 +188,7 @@ fn everything_befalls(engine: Engine) {
 /// With one full disk, the other nodes commit the writes. With a full majority, every node refuses
 /// writes at once with a specific error, and reads continue. Writes resume when there is space.
 #[test]
+#[ignore = "long"]
 fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
     for engine in Engine::ALL {
         let cluster = Cluster::of(engine, 3).fixed("one group's disks").ready();
@@ -236,21 +237,25 @@ fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_nodes_stay_linearizable_under_random_faults_on_paxos() {
     everything_befalls(Engine::Paxos);
 }
 
 #[test]
+#[ignore = "long"]
 fn three_nodes_stay_linearizable_under_random_faults_on_raft() {
     everything_befalls(Engine::Raft);
 }
 
 #[test]
+#[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_paxos() {
     everything_befalls_transfers(Engine::Paxos);
 }
 
 #[test]
+#[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_raft() {
     everything_befalls_transfers(Engine::Raft);
 }

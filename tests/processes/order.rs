@@ -12,6 +12,7 @@ use crate::{
 const ROUNDS: usize = 100;
 
 #[test]
+#[ignore = "long"]
 fn subscriber_sees_writes_pipelined_before_the_publish() {
     let cluster = Cluster::started(3);
     let (mut writer, mut reader, mut listener) =
@@ -32,6 +33,7 @@ fn subscriber_sees_writes_pipelined_before_the_publish() {
 }
 
 #[test]
+#[ignore = "long"]
 fn at_least_one_of_two_write_then_read_pipelines_sees_the_other_write() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("the order within one group").ready();

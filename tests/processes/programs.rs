@@ -208,6 +208,7 @@ fn grow_and_shrink(cluster: &Cluster, stop: Receiver<()>) -> u32 {
 
 /// Programs run one after the other on one store, while nodes join, are removed and are killed for good.
 #[test]
+#[ignore = "long"]
 fn programs_run_while_the_store_grows_and_shrinks() {
     let (Some(python), Some(modules)) = (python(), node_js()) else { return };
     let of_python = |batch: &[&str]| {
@@ -246,6 +247,7 @@ fn programs_run_while_the_store_grows_and_shrinks() {
 }
 
 #[test]
+#[ignore = "long"]
 fn libraries_for_python_survive_moves_and_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
@@ -256,6 +258,7 @@ fn libraries_for_python_survive_moves_and_kills() {
 }
 
 #[test]
+#[ignore = "long"]
 fn programs_for_python_survive_moves_and_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
@@ -268,6 +271,7 @@ fn programs_for_python_survive_moves_and_kills() {
 }
 
 #[test]
+#[ignore = "long"]
 fn libraries_for_node_js_survive_moves_and_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {
@@ -278,6 +282,7 @@ fn libraries_for_node_js_survive_moves_and_kills() {
 }
 
 #[test]
+#[ignore = "long"]
 fn programs_for_node_js_survive_moves_and_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {

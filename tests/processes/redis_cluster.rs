@@ -1,9 +1,7 @@
 //! Third-party Redis Cluster clients against real processes, with `redirect = "never"` and
 //! `"always"`: the `redis` crate, redis-py, redis-cli and redis-benchmark.
-//!
-//! A missing client is skipped with a note on standard error. With `QUORATE_CLIENTS=required`, as
-//! in CI, it is an error.
 
+use quorate_test_support::tools::installed;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -14,7 +12,7 @@ use std::{
 use crate::{
     common::{
         Cluster,
-        clients::{installed, output_of, python},
+        clients::{output_of, python},
         connect, run, wait_until,
     },
     growth::{join, settled},
@@ -218,6 +216,7 @@ fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResul
 
 /// A node without a replica of a group redirects to its leader too. A cluster client adds up the leaders of one slot map.
 #[test]
+#[ignore = "long"]
 fn every_node_of_a_grown_store_knows_all_leaders() {
     let cluster = three_nodes(Engine::Raft, (Redirect::Always, 0));
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
@@ -250,6 +249,7 @@ fn every_node_of_a_grown_store_knows_all_leaders() {
 
 /// A frozen process keeps its connections open, so only a request to the group reveals the failure.
 #[test]
+#[ignore = "long"]
 fn clients_are_not_sent_to_a_frozen_leader_for_long() {
     for engine in Engine::ALL {
         let cluster = three_nodes(engine, (Redirect::Always, 0));
@@ -269,6 +269,7 @@ fn clients_are_not_sent_to_a_frozen_leader_for_long() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_crate_cluster_client_follows_the_slot_map() {
     for kind @ (redirect, _) in KINDS {
         let cluster = started(Engine::Paxos, kind);
@@ -334,6 +335,7 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
 /// client does not try other nodes while the leader is down. The test uses Raft: a Paxos node with
 /// a request and no known leader could become leader again.
 #[test]
+#[ignore = "long"]
 fn the_redis_crate_follows_the_leader() {
     let mut cluster = three_nodes(Engine::Raft, (Redirect::Always, 0));
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
@@ -361,6 +363,7 @@ fn the_redis_crate_follows_the_leader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_py_cluster_client_works_with_and_without_redirects() {
     let Some(python) = python() else { return };
     for kind @ (redirect, _) in KINDS {
@@ -380,6 +383,7 @@ fn redis_py_cluster_client_works_with_and_without_redirects() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_cli_works_with_and_without_redirects() {
     if !installed("redis-cli") {
         return;
@@ -421,6 +425,7 @@ fn redis_cli_works_with_and_without_redirects() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redis_benchmark_works_with_and_without_redirects() {
     if !installed("redis-benchmark") {
         return;

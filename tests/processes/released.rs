@@ -78,17 +78,20 @@ fn raft_data_directories_of_every_release_open() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sharded_data_directories_of_every_release_open() {
     every_release_opens("divided");
 }
 
 #[test]
+#[ignore = "long"]
 fn grown_store_data_directories_of_every_release_open() {
     every_release_opens("grown");
 }
 
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
+#[ignore = "long"]
 fn type_command_works_at_feature_level_1() {
     let mut cluster = Cluster::new(3).fixed("the first feature level");
     for config in &mut cluster.configs {

@@ -194,13 +194,13 @@ fn repeat(engine: Engine) {
 }
 
 #[test]
-#[ignore = "it needs the machine for itself"]
+#[ignore = "manual: it needs the machine for itself"]
 fn a_full_cache_grows_and_shrinks_without_an_error_on_paxos() {
     repeat(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "it needs the machine for itself"]
+#[ignore = "manual: it needs the machine for itself"]
 fn a_full_cache_grows_and_shrinks_without_an_error_on_raft() {
     repeat(Engine::Raft);
 }

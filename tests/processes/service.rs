@@ -104,6 +104,7 @@ impl Nodes {
         let told = format!("{} {} {}", self.engine, self.dir.display(), addresses.join(" "));
         let child = Program::new(env::current_exe().unwrap())
             .args(["--exact", "service::every_command_is_applied_once", "--nocapture"])
+            .arg("--include-ignored")
             .env(CHILD, told)
             .stdout(Stdio::piped())
             .spawn();
@@ -142,6 +143,7 @@ async fn push_until_killed(nodes: Nodes) {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_command_is_applied_once() {
     if let Ok(told) = env::var(CHILD) {
         return block_on(push_until_killed(Nodes::told(&told)));
@@ -191,6 +193,7 @@ async fn crash_stop_and_lose_a_disk(nodes: &Nodes) {
 }
 
 #[test]
+#[ignore = "long"]
 fn custom_service_explains_timeouts_and_invalid_configurations() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = Nodes::new(Engine::Paxos, dir.path());

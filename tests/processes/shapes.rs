@@ -15,7 +15,10 @@ use crate::{
 /// process.
 fn run_on(shape: &str, tests: &[&str]) {
     let mut program = Command::new(env::current_exe().unwrap());
-    program.env(SWITCH, shape).args(["--test-threads", "1", "--exact"]).args(tests);
+    program
+        .env(SWITCH, shape)
+        .args(["--test-threads", "1", "--include-ignored", "--exact"])
+        .args(tests);
     let (code, out, err) = run_within(Duration::from_secs(1800), &mut program);
     assert_eq!(code, Some(0), "{SWITCH}={shape}\n{out}{err}");
     assert!(out.contains(&format!("ok. {} passed", tests.len())), "a name is wrong:\n{out}");
@@ -23,6 +26,7 @@ fn run_on(shape: &str, tests: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn store_has_the_selected_shape() {
     let cluster = Cluster::started(3);
     let size = || progress(cluster.resp(0)).map(|now| (now.nodes.len(), now.groups.len()));
@@ -38,6 +42,7 @@ fn store_has_the_selected_shape() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_grown_store() {
     run_on(
         "grown",
@@ -52,6 +57,7 @@ fn sample_of_the_tests_passes_on_a_grown_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_growing_store() {
     run_on(
         "growing",

@@ -14,6 +14,7 @@ use crate::{
 /// A store whose `node.toml` names its groups also accepts a new node, and keeps its shards in
 /// place.
 #[test]
+#[ignore = "long"]
 fn sharded_store_from_a_release_adds_and_removes_a_node() {
     let mut cluster = copy_of("008dd5c", "divided");
     let home = cluster.resp(0);
@@ -42,6 +43,7 @@ fn sharded_store_from_a_release_adds_and_removes_a_node() {
 /// An operator shards a store, pauses its moves, and changes its settings. A node loses its disk
 /// meanwhile.
 #[test]
+#[ignore = "long"]
 fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();

@@ -24,6 +24,7 @@ fn read(connection: &mut redis::Connection, words: &[&str]) -> Vec<(String, Stri
 }
 
 #[test]
+#[ignore = "long"]
 fn every_reader_gets_all_entries_and_every_job_is_done_once() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);

@@ -52,6 +52,7 @@ impl Written {
 }
 
 #[test]
+#[ignore = "long"]
 fn backup_of_an_idle_store_keeps_ttls() {
     let (cluster, restored) = (Cluster::started(1), Cluster::started(1));
     let written = Written::at(&cluster);
@@ -66,6 +67,7 @@ fn backup_of_an_idle_store_keeps_ttls() {
 }
 
 #[test]
+#[ignore = "long"]
 fn ttl_keeps_running_without_a_majority() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).at_rest("a move is a write that waits").ready();
@@ -88,6 +90,7 @@ fn ttl_keeps_running_without_a_majority() {
 }
 
 #[test]
+#[ignore = "long"]
 fn ttl_keeps_running_while_writes_wait_for_a_leader() {
     on_each_engine(outage_with_writes);
 }
@@ -118,6 +121,7 @@ fn outage_with_writes(engine: Engine) {
 }
 
 #[test]
+#[ignore = "long"]
 fn migrating_shard_keeps_its_ttls_after_a_leader_change() {
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 1);
     cluster.start_all();

@@ -265,6 +265,30 @@ fn only_crates_without_tests_disable_their_test_targets() {
     none(offences, "Tests that are written are run.");
 }
 
+/// `.ci/long-tests` runs the ignored tests of every program in a `tests` folder, except those that it names.
+#[test]
+fn every_ignored_test_is_long_or_manual() {
+    let script = text(".ci/long-tests");
+    let mut offences = vec![];
+    for path in files(&root(), ".rs") {
+        let module = path.file_stem().unwrap_or_default().to_string_lossy();
+        let is_skipped = script.contains(&format!("--skip {module}::"));
+        let name = short(&path);
+        let is_run = name.split('/').any(|folder| folder == "tests") && !name.contains("/src/");
+        for line in text(&name).lines().map(str::trim).filter(|line| line.starts_with("#[ignore")) {
+            let is_long = line == "#[ignore = \"long\"]" && is_run && !is_skipped;
+            let is_manual = line.starts_with("#[ignore = \"manual: ") && is_skipped;
+            if !is_long && !is_manual {
+                offences.push(format!("{name}: {line}"));
+            }
+        }
+    }
+    none(
+        offences,
+        "A long test is in a `tests` folder, with the reason \"long\". Any other has the reason \"manual: ..\",\nand .ci/long-tests skips its module.",
+    );
+}
+
 #[test]
 fn every_dependency_has_a_comment_that_gives_its_purpose() {
     let all = text("Cargo.toml");

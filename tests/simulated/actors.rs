@@ -296,6 +296,7 @@ fn servers_killed(engine: Engine, name: &str, unreliable: bool) {
 
 /// Servers are killed and started again, on a good network.
 #[test]
+#[ignore = "long"]
 fn store_survives_servers_killed_at_random_moments() {
     on_both(|engine| servers_killed(engine, "kill", false));
 }

@@ -27,12 +27,14 @@ fn swarm(engine: Engine) {
 
 /// Multi-Paxos.
 #[test]
+#[ignore = "long"]
 fn paxos_survives_a_swarm_of_faults() {
     swarm(Engine::Paxos);
 }
 
 /// Raft.
 #[test]
+#[ignore = "long"]
 fn raft_survives_a_swarm_of_faults() {
     swarm(Engine::Raft);
 }
@@ -49,12 +51,14 @@ fn sharded(engine: Engine) {
 
 /// Multi-Paxos, while groups join and leave and shards move.
 #[test]
+#[ignore = "long"]
 fn sharded_paxos_survives_a_swarm_of_faults() {
     sharded(Engine::Paxos);
 }
 
 /// The same on Raft.
 #[test]
+#[ignore = "long"]
 fn sharded_raft_survives_a_swarm_of_faults() {
     sharded(Engine::Raft);
 }
@@ -85,6 +89,7 @@ fn both_engines_survive_every_fault_profile() {
 
 /// Replays schedules that once violated an invariant.
 #[test]
+#[ignore = "long"]
 fn regression_schedules_pass() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/regressions");
     let mut played = 0;

@@ -26,6 +26,7 @@ fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
 }
 
 #[test]
+#[ignore = "long"]
 fn groups_are_made_moved_and_dissolved_under_faults() {
     for (engine, seed) in
         ENGINES.into_iter().flat_map(|engine| seeds(3).into_iter().map(move |seed| (engine, seed)))
@@ -78,6 +79,7 @@ fn messages(engine: Engine, servers: u32) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn busiest_server_gets_fewer_messages_with_nine_servers_than_with_three() {
     for engine in ENGINES {
         let [three, six, nine] = [3, 6, 9].map(|servers| messages(engine, servers));

@@ -267,6 +267,7 @@ fn kv_11_concurrent_append_unreliable() {
 
 /// Tolerates holes in paxos sequence: a minority is isolated with requests in flight.
 #[test]
+#[ignore = "long"]
 fn kv_12_tolerates_holes() {
     kv("KV-12", 5, async |lab| {
         for _ in 0..5 {

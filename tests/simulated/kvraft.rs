@@ -149,6 +149,7 @@ rows! {
         generic, "TestSnapshotRecover3B", 1 clerks, 5 servers, [has_restarts, is_strict],
         Some(MAXRAFTSTATE);
     /// Restarts, snapshots, many clients.
+    #[ignore = "long"]
     test_snapshot_recover_many_clients_3b:
         generic, "TestSnapshotRecoverManyClients3B", 20 clerks, 5 servers, [has_restarts],
         Some(MAXRAFTSTATE);

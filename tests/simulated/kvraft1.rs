@@ -118,6 +118,7 @@ rows! {
     test_snapshot_recover_4c:
         generic, "TestSnapshotRecover4C", 1 clerks, 5 servers, [has_restarts], Some(MAXRAFTSTATE);
     /// Snapshots, restarts, many clients.
+    #[ignore = "long"]
     test_snapshot_recover_many_clients_4c:
         generic, "TestSnapshotRecoverManyClients4C", 20 clerks, 5 servers, [has_restarts],
         Some(MAXRAFTSTATE);

@@ -133,6 +133,7 @@ async fn come_and_go(lab: Lab) {
 }
 
 #[test]
+#[ignore = "long"]
 fn store_stays_linearizable_through_membership_changes_and_crashes() {
     for_each_seed("members come and go", 200, |seed| {
         for engine in Engine::ALL {

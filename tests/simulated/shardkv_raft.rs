@@ -347,6 +347,7 @@ fn test_unreliable2() {
 /// linearizable. The labs give the checker one second and pass on timeout. Here it must finish
 /// within ten.
 #[test]
+#[ignore = "long"]
 fn test_unreliable3() {
     unreliable_row("TestUnreliable3", 100, async |lab| {
         lab.join(&[100]).await;
@@ -440,6 +441,7 @@ fn test_challenge1_delete() {
 
 /// TestChallenge1Concurrent, after 2020 TestConcurrent3: all groups are killed while shards move.
 #[test]
+#[ignore = "long"]
 fn test_challenge1_concurrent() {
     row("TestChallenge1Concurrent", 300, async |lab| {
         let world = &lab.world;

@@ -209,6 +209,7 @@ fn member_catches_up_from_a_checkpoint_after_a_long_outage() {
 
 /// Actors of every kind crash repeatedly on both ends of a checkpoint transfer.
 #[test]
+#[ignore = "long"]
 fn checkpoint_transfer_survives_crashes_of_every_actor() {
     for_each_seed("snapshots/crash", 4, |seed| {
         run(seed, options(), async |world| {
@@ -272,6 +273,7 @@ async fn converged_under_load(world: &World) {
 /// Kills the recovering member after each disk operation between its start and the checkpoint's
 /// installation. It must recover from every resulting disk state.
 #[test]
+#[ignore = "long"]
 fn checkpoint_catch_up_survives_a_kill_at_every_disk_operation() {
     for_each_seed("snapshots/points", 1, |seed| {
         run(seed, options(), async |world| {

@@ -241,6 +241,7 @@ fn crash_at_any_operation_loses_no_commit() {
 }
 
 #[test]
+#[ignore = "long"]
 fn crash_at_any_operation_on_zero_filled_segments_loses_no_commit() {
     let points = crash_points(ZERO_FILLED, 3..6);
     assert!(points > 600, "{points} crash points are too few to mean anything");

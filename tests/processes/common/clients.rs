@@ -1,13 +1,13 @@
-//! Third-party clients. A missing client is skipped with a note on standard error. With
-//! `QUORATE_CLIENTS=required`, as in CI, it is an error.
+//! Third-party clients. A function that returns `None` has reported the skip.
 
 use std::{
     env, fs,
-    io::Write,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
 };
+
+use quorate_test_support::tools::{installed, skip};
 
 use super::{run, run_within};
 
@@ -60,15 +60,6 @@ const BROWSER: [&str; 1] = ["playwright-core@1.66.1"];
 
 const PIP: [&str; 5] = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
 
-/// Returns whether a program is installed. Reports a skip if it is not.
-pub fn installed(program: &str) -> bool {
-    let found = Command::new(program).arg("--version").output().is_ok_and(|o| o.status.success());
-    if !found {
-        skip(&format!("{program} is not installed"));
-    }
-    found
-}
-
 /// Locates libfaketime, which shifts a process's clock.
 pub fn faketime() -> Option<PathBuf> {
     let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
@@ -78,13 +69,6 @@ pub fn faketime() -> Option<PathBuf> {
         skip("faketime is not installed");
     }
     found
-}
-
-/// Reports a skipped test, bypassing the test runner's output capture.
-pub fn skip(why: &str) {
-    let required = env::var("QUORATE_CLIENTS").is_ok_and(|value| value == "required");
-    assert!(!required, "{why}, and QUORATE_CLIENTS=required");
-    let _ = writeln!(std::io::stderr(), "skipped: {why}");
 }
 
 /// Runs a program that must succeed, and returns its output.

@@ -6,9 +6,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+use quorate_test_support::tools::installed;
 use tempfile::TempDir;
 
-use super::{clients::installed, connect, free_address, wait_until};
+use super::{connect, free_address, wait_until};
 
 pub struct Redis {
     pub address: SocketAddr,

@@ -46,6 +46,7 @@ fn answers(requests: &[Words], bytes: &[u8]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_collection_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table: Vec<_> = commands::all()

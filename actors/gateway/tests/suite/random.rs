@@ -41,6 +41,7 @@ fn random_command_sequences_match_redis() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_commands_match_redis_on_three_groups() {
     compare(Some(16 * 1024));
 }
@@ -48,6 +49,7 @@ fn random_commands_match_redis_on_three_groups() {
 /// With large values, lenders execute the operations, and commands meet keys whose values were not
 /// copied.
 #[test]
+#[ignore = "long"]
 fn random_commands_with_large_values_match_redis_on_three_groups() {
     compare(Some(0));
 }

@@ -110,6 +110,7 @@ fn looks(kinds: &[Value]) -> Vec<Words> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_command_matches_redis_on_every_key_type() {
     let Some(mut redis) = Redis::start() else { return };
     let (mut ours, mut rng) = (Ours::new(), ChaCha8Rng::seed_from_u64(1));

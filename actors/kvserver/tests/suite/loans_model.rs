@@ -283,6 +283,7 @@ fn states_max() -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn cross_group_operations_are_atomic_and_terminate_in_every_run() {
     for (name, world) in worlds() {
         let (states, is_whole) =

@@ -171,6 +171,7 @@ fn crash_at_any_scripted_operation_loses_nothing_acknowledged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn crash_at_any_scripted_operation_with_zero_fill_loses_no_commit() {
     every_crash_point(ZERO_FILLED, 200);
 }

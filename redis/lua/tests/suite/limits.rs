@@ -57,6 +57,7 @@ fn now() -> Instant {
 const LONGEST: Duration = Duration::from_secs(20);
 
 #[test]
+#[ignore = "long"]
 fn scripts_that_never_end_are_stopped() {
     for script in [
         "while true do end",

@@ -16,6 +16,7 @@ use quorate_gateway::{Connection, NodeInfo, Submission, Work, resp::client::Answ
 use quorate_kvserver::{Changes, Machine, Op, Value, commands::StoreCommand};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
+use quorate_test_support::tools::installed;
 
 use super::{connection, deliver_users, node_at, request, sharded::Sharded};
 
@@ -42,23 +43,17 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    /// Starts Redis. Returns `None` if it is not installed, or fails if external programs are
-    /// required.
+    /// Starts Redis. Returns `None` if it is not installed.
     pub(crate) fn start() -> Option<Redis> {
+        if !installed("redis-server") {
+            return None;
+        }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("redis.sock");
         let mut command = Command::new("redis-server");
         let command = command.args(["--port", "0", "--save", "", "--appendonly", "no"]);
         let command = command.arg("--unixsocket").arg(&path).current_dir(dir.path());
-        let process = match command.stdout(Stdio::null()).spawn() {
-            Ok(process) => process,
-            Err(error) => {
-                let required = std::env::var_os("QUORATE_CLIENTS").is_some();
-                assert!(!required, "redis-server cannot be started: {error}");
-                eprintln!("skipped: redis-server cannot be started ({error})");
-                return None;
-            }
-        };
+        let process = command.stdout(Stdio::null()).spawn().expect("redis-server starts");
         let begun = Instant::now();
         let socket = loop {
             match UnixStream::connect(&path) {
