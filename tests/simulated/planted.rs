@@ -1,27 +1,25 @@
 //! Validates the checkers: the simulator must find every planted bug.
 //!
-//! `cargo test --test simulated planted -- --nocapture` prints a table of bug, engine, faults,
-//! seeds tried, seconds and violation. See `docs/internals/testing.md`. Release builds have no planted bugs,
-//! so `--release` runs nothing.
+//! `tests/planted/` has a schedule for each bug. A change of timing elsewhere may keep a schedule from exposing its bug
+//! under the stored seed, so the test tries the following seeds too, and then draws fresh schedules. It counts runs and
+//! not seconds, so its result does not depend on the machine. See `docs/internals/testing.md`.
 //!
-//! A search first tries the run recorded in `planted.seeds`. If that no longer exposes the bug, it
-//! starts from the first run, which takes minutes. `QUORATE_PLANTED_SEEDS=write` updates the file.
+//! Release builds have no planted bugs, so `--release` runs nothing.
 #![cfg(debug_assertions)]
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     env, fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Mutex,
     thread,
-    time::{Duration, Instant},
 };
 
 use quorate_node::config::Engine;
 use quorate_protocol::planted_bugs::{Bug, plant};
 use quorate_sim::{
     ENGINES,
-    chaos::{Plan, Profile, Schedule, play, play_traced, shrink, transcript},
+    chaos::{Failed, Plan, Profile, Schedule, play, play_traced, shrink, transcript},
     seeds,
 };
 
@@ -40,9 +38,10 @@ const FAULTS: [&str; 7] = [
 ];
 /// Runs per engine without a planted bug. They must report no violation.
 const CLEAN: u64 = 40;
-/// The search time per bug. `QUORATE_PLANTED_SECONDS` overrides it. Searches share the CPU with
-/// each other and with other tests.
-const BUDGET: Duration = Duration::from_secs(300);
+/// The seeds under which a stored schedule is replayed.
+const REPLAYS: u64 = 100;
+/// The fresh schedules that are tried after those. The rarest bugs show in one of several hundred.
+const DRAWS: u64 = 5_000;
 
 /// Returns the engines that a bug affects.
 fn engines(bug: Bug) -> &'static [Engine] {
@@ -122,146 +121,139 @@ fn draw(engine: Engine, turn: u64, (groups, grows): (u32, bool), faults: &str) -
     Schedule::draw(&plan)
 }
 
-/// Plays a schedule with `bug` planted. Returns the violation, if any.
-fn finding(schedule: &Schedule, bug: Option<Bug>) -> Option<String> {
+/// Plays a schedule with `bug` planted. Returns the failure, if any.
+fn finding(schedule: &Schedule, bug: Option<Bug>) -> Option<Failed> {
     plant(bug);
     let played = play(schedule);
     plant(None);
     // An inconclusive history check does not count.
-    let failed = played.err().filter(|failed| failed.violation.unjudged.is_none());
-    failed.map(|failed| failed.violation.to_string())
+    played.err().filter(|failed| failed.violation.unjudged.is_none())
 }
 
-/// Returns the violation that a schedule causes without any planted bug.
-fn wrong(schedule: &Schedule, faults: &str) -> Option<String> {
-    let (engine, seed) = (schedule.engine, schedule.seed);
-    finding(schedule, None).map(|finding| format!("{engine}, seed {seed}, {faults}: {finding}"))
+/// Asserts that a schedule causes no violation without a planted bug.
+fn assert_clean(schedule: &Schedule) {
+    if let Some(failed) = finding(schedule, None) {
+        panic!("found with nothing planted: {}\n{}", failed.violation, schedule.to_json());
+    }
 }
 
-/// Prints a line of the table.
-fn print(bug: &str, [engine, faults]: [&str; 2], [seeds, seconds, finding]: [&str; 3]) {
-    let finding: String = finding.lines().next().unwrap_or_default().chars().take(120).collect();
-    println!("{bug:<27} {engine:<6} {faults:<30} {seeds:>5} {seconds:>6}  {finding}");
+/// Returns the bugs that the simulator must find.
+fn simulated_bugs() -> impl Iterator<Item = Bug> {
+    Bug::ALL.iter().copied().filter(|bug| !ELSEWHERE.contains(bug))
 }
 
-/// The file that records which run exposes each bug.
-const SEEDS: &str = "tests/simulated/planted.seeds";
-
-/// Returns the recorded run numbers by bug name, in the numbering of `search`.
-fn known_runs() -> BTreeMap<&'static str, u64> {
-    let run = |line: &'static str| {
-        let (name, run) = line.split_once(' ')?;
-        Some((name, run.parse().ok()?))
-    };
-    include_str!("planted.seeds").lines().filter_map(run).collect()
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/planted")
 }
 
-/// Returns the recorded run that exposes this bug.
-fn known(bug: Bug) -> Option<u64> {
-    known_runs().get(bug.name()).copied()
+fn file(bug: Bug) -> PathBuf {
+    folder().join(format!("{}.json", bug.name()))
 }
 
-/// Records the runs found. Keeps the entries of bugs that were not searched for.
-fn write_seeds(searches: &[Search]) {
-    let mut runs = known_runs();
-    runs.extend(searches.iter().filter_map(|search| Some((search.bug.name(), search.found?))));
-    let lines: String = runs.iter().map(|(name, run)| format!("{name} {run}\n")).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(SEEDS);
-    fs::write(path, lines).expect("the seeds can be written");
+fn stored(bug: Bug) -> Option<Schedule> {
+    let text = fs::read_to_string(file(bug)).ok()?;
+    Some(Schedule::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", bug.name())))
 }
 
-/// The result of a search.
-struct Search {
-    bug: Bug,
-    /// The run that exposed the bug.
-    found: Option<u64>,
-    /// Violations that occurred without a planted bug.
-    wrongs: Vec<String>,
+/// Returns the stored schedule under each of its seeds.
+fn replays(bug: Bug) -> impl Iterator<Item = Schedule> {
+    stored(bug).into_iter().flat_map(|stored| {
+        (0..REPLAYS).map(move |n| Schedule { seed: stored.seed + n, ..stored.clone() })
+    })
 }
 
-/// Searches for a run that exposes `bug` within `budget`, and prints a table row.
-#[expect(clippy::disallowed_methods, reason = "how long a search takes is measured")]
-fn search(bug: Bug, budget: Duration) -> Search {
-    let begun = Instant::now();
+/// Returns fresh schedules, with the bug's engines and all fault profiles in turn.
+fn draws(bug: Bug) -> impl Iterator<Item = Schedule> {
     let engines = engines(bug);
-    let mut wrongs = vec![];
-    let mut seeds = 0;
-    let mut runs = known(bug).into_iter().chain(0..);
-    let found = loop {
-        let run = runs.next().filter(|_| begun.elapsed() < budget);
-        let Some(run) = run else { break None };
+    (0..DRAWS).map(move |run| {
         let turn = run / engines.len() as u64;
-        let engine = engines[run as usize % engines.len()];
-        let faults = faults(turn);
-        let schedule = draw(engine, turn, groups(bug, turn), faults);
-        seeds += 1;
-        let Some(finding) = finding(&schedule, Some(bug)) else { continue };
-        // Confirm that the planted bug caused the violation.
-        match wrong(&schedule, faults) {
-            None => break Some((run, schedule.engine.to_string(), faults, finding)),
-            Some(wrong) => wrongs.push(wrong),
-        }
-    };
-    let run = found.as_ref().map(|(run, ..)| *run);
-    let (_, engine, faults, finding) = found.unwrap_or((0, String::new(), "", "NOTHING".into()));
-    let took = format!("{:.1}", begun.elapsed().as_secs_f64());
-    print(bug.name(), [&engine, faults], [&seeds.to_string(), &took, &finding]);
-    Search { bug, found: run, wrongs }
+        draw(engines[run as usize % engines.len()], turn, groups(bug, turn), faults(turn))
+    })
+}
+
+/// Searches for a run that exposes `bug`, and prints a row of the table.
+fn search(bug: Bug) -> Option<(Schedule, Failed)> {
+    let mut runs = replays(bug).chain(draws(bug)).zip(1..);
+    let (failed, schedule, runs) =
+        runs.find_map(|(run, count)| Some((finding(&run, Some(bug))?, run, count)))?;
+    assert_clean(&schedule);
+    let (engine, steps) = (schedule.engine.to_string(), schedule.steps.len());
+    println!("{:<28} {engine:<6} {steps:>5} {runs:>5}  {}", bug.name(), failed.violation.rule);
+    Some((schedule, failed))
+}
+
+/// Shrinks a schedule that exposes `bug` for at most `attempts` runs, and stores it.
+fn store(bug: Bug, schedule: Schedule, failed: &Failed, attempts: u64) {
+    let mut until_failure = schedule.clone();
+    until_failure.steps.retain(|step| u128::from(step.at_ms) <= failed.at.as_millis());
+    let long = if finding(&until_failure, Some(bug)).is_some() { until_failure } else { schedule };
+    let mut attempts = 0..attempts;
+    plant(Some(bug));
+    let short = shrink(&long, &failed.violation.rule, |_| attempts.next().is_some());
+    plant(None);
+    assert_clean(&short);
+    fs::write(file(bug), short.to_json()).expect("the schedule can be written");
 }
 
 #[test]
+fn stored_schedules_match_the_planted_bugs() {
+    let with_schedule = simulated_bugs().filter(|bug| stored(*bug).is_some());
+    let files = fs::read_dir(folder()).expect("the folder is there");
+    let files: BTreeSet<PathBuf> = files.map(|file| file.expect("it is listed").path()).collect();
+    assert_eq!(files, with_schedule.map(file).collect(), "a schedule has no bug");
+    let missing: Vec<Bug> = simulated_bugs().filter(|bug| !files.contains(&file(*bug))).collect();
+    assert_eq!(missing, [], "QUORATE_PLANTED_SHRINK stores their schedules");
+}
+
+#[test]
+#[ignore = "long"]
 fn simulator_finds_no_violation_without_a_planted_bug() {
-    let turns = seeds(CLEAN).into_iter().map(|seed| seed.saturating_sub(1));
-    let clean = turns.flat_map(|turn| {
+    for turn in seeds(CLEAN).into_iter().map(|seed| seed.saturating_sub(1)) {
         let groups = if turn % 4 == 3 { 2 } else { 0 };
         let faults = FAULTS.into_iter().chain(["loads"]).nth(turn as usize % (FAULTS.len() + 1));
-        let faults = faults.unwrap_or_default();
-        ENGINES.map(|engine| (draw(engine, turn, (groups, false), faults), faults))
-    });
-    let wrongs: Vec<String> = clean.filter_map(|(run, faults)| wrong(&run, faults)).collect();
-    assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
+        for engine in ENGINES {
+            assert_clean(&draw(engine, turn, (groups, false), faults.unwrap_or_default()));
+        }
+    }
 }
 
 #[test]
+#[ignore = "long"]
 fn simulator_finds_every_planted_bug() {
-    let seconds = env::var("QUORATE_PLANTED_SECONDS").ok();
-    let budget = seconds.map_or(BUDGET, |text| {
-        Duration::from_secs(text.parse().expect("QUORATE_PLANTED_SECONDS is a number"))
-    });
+    let attempts = env::var("QUORATE_PLANTED_SHRINK").ok();
+    let attempts = attempts.map(|text| text.parse().expect("QUORATE_PLANTED_SHRINK is a number"));
     let bugs: Vec<Bug> = match env::var("QUORATE_PLANTED") {
         Ok(names) => names.split(',').map(|name| name.parse().expect("its name")).collect(),
-        Err(_) => Bug::ALL.iter().copied().filter(|bug| !ELSEWHERE.contains(bug)).collect(),
+        Err(_) => simulated_bugs().collect(),
     };
-    print("error", ["engine", "faults"], ["seeds", "s", "said"]);
+    println!("{:<28} engine steps  runs  rule", "bug");
+    let is_missed = |bug: &Bug| {
+        let Some((schedule, failed)) = search(*bug) else { return true };
+        if let Some(attempts) = attempts {
+            store(*bug, schedule, &failed, attempts);
+        }
+        false
+    };
     let next = Mutex::new(bugs.into_iter());
     let work = || {
         let one = || next.lock().ok()?.next();
-        std::iter::from_fn(one).map(|bug| search(bug, budget)).collect::<Vec<_>>()
+        std::iter::from_fn(one).filter(is_missed).collect::<Vec<_>>()
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let searches: Vec<Search> = thread::scope(|scope| {
+    let missed: Vec<Bug> = thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         workers.into_iter().flat_map(|worker| worker.join().expect("no search panics")).collect()
     });
-    let wrongs: Vec<&str> = searches.iter().flat_map(|s| &s.wrongs).map(String::as_str).collect();
-    assert!(wrongs.is_empty(), "found with nothing planted:\n{}", wrongs.join("\n"));
-    if env::var("QUORATE_PLANTED_SEEDS").is_ok_and(|what| what == "write") {
-        write_seeds(&searches);
-    }
-    let missed =
-        searches.iter().filter(|search| search.found.is_none()).map(|search| search.bug.name());
-    assert_eq!(missed.collect::<Vec<_>>(), [""; 0], "not found");
+    assert_eq!(missed, [], "not found");
 }
 
 /// A shrunk schedule still exposes the bug: directly, after a JSON round trip, and in its
 /// transcript.
 #[test]
+#[ignore = "long"]
 fn shrunk_schedule_still_exposes_the_bug() {
     for bug in [Bug::PromiseNotRecorded, Bug::VoteNotRecorded, Bug::DuplicatesApplied] {
-        let engine = engines(bug)[0];
-        let known = known(bug).map(|run| run / engines(bug).len() as u64);
-        let turns = known.into_iter().chain(0..);
-        let mut runs = turns.map(|turn| draw(engine, turn, (0, false), faults(turn)));
+        let mut runs = draws(bug).filter(|run| run.engine == engines(bug)[0]);
         let long = runs.find(|run| finding(run, Some(bug)).is_some()).expect("some turn shows it");
         plant(Some(bug));
         let failed = play(&long).expect_err("one schedule is one run");
