@@ -70,7 +70,7 @@ impl Run {
             }
             6 => {
                 if let Some(other) = self.anybody() {
-                    self.world.rules.cut.insert((id.home(), other.home()));
+                    self.world.rules.cut.insert((id.machine(), other.machine()));
                 }
             }
             _ => self.world.rules.cut.clear(),

@@ -85,7 +85,7 @@ pub enum Timer {
 impl Packet for Wire {
     /// A cut separates machines, in all their generations.
     fn is_stopped(&self, rules: &Rules, from: NodeId, to: NodeId) -> bool {
-        rules.cut.contains(&(from.home(), to.home()))
+        rules.cut.contains(&(from.machine(), to.machine()))
     }
 }
 
@@ -451,7 +451,7 @@ impl World {
         // Learn is addressed to a machine, so deliver it to the latest generation.
         let to = match &wire {
             Wire::Learner(ToLearner::Learn { .. }) if from != to => {
-                let lives = self.nodes.keys().filter(|node| node.home() == to.home());
+                let lives = self.nodes.keys().filter(|node| node.machine() == to.machine());
                 lives.max().copied().unwrap_or(to)
             }
             _ => to,
@@ -557,7 +557,10 @@ impl World {
                 let on = &self.nodes[&id];
                 if let Some(seq) = on.reads.newest() {
                     let epoch = on.epoch + 1000;
-                    self.ask(id, Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } });
+                    self.ask(
+                        id,
+                        Request::ReadBarrier { id: ProposalId { node: id, life: epoch, seq } },
+                    );
                 }
             }
             Event::Role { .. }
