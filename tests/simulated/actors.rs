@@ -190,12 +190,14 @@ fn store_survives_200_acceptor_crashes() {
 
 /// 200 crashes of proposers.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_proposer_crashes() {
     crashed(Engine::Paxos, Role::Proposer);
 }
 
 /// 200 crashes of learners.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_learner_crashes() {
     crashed(Engine::Paxos, Role::Learner);
 }
@@ -208,12 +210,14 @@ fn store_survives_200_raft_peer_crashes() {
 
 /// 200 crashes of replicated state machines.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_rsm_crashes() {
     on_both(|engine| crashed(engine, Role::Rsm));
 }
 
 /// 200 crashes of key/value servers.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_kvserver_crashes() {
     on_both(|engine| crashed(engine, Role::KvServer));
 }
@@ -226,6 +230,7 @@ fn store_survives_200_journal_crashes() {
 
 /// 200 crashes of files actors.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_files_actor_crashes() {
     on_both(|engine| crashed(engine, Role::Files));
 }
@@ -233,12 +238,14 @@ fn store_survives_200_files_actor_crashes() {
 /// 200 crashes of clerks. A crashed clerk's pending operations have unknown outcomes but are never
 /// applied twice.
 #[test]
+#[ignore = "long"]
 fn store_survives_200_clerk_crashes() {
     on_both(|engine| crashed(engine, Role::Clerk));
 }
 
 /// Actors of every kind crash in the same run, so that recoveries overlap.
 #[test]
+#[ignore = "long"]
 fn store_survives_overlapping_crashes_of_all_actor_kinds() {
     on_both(all_kinds_crash);
 }

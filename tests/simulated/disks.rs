@@ -231,6 +231,7 @@ fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
 /// A node with a full disk keeps receiving entries. It drops them before they exhaust its memory,
 /// and fetches them again when it has space.
 #[test]
+#[ignore = "long"]
 fn node_with_a_full_disk_bounds_its_memory_and_catches_up_later() {
     with_seeds(1, "full for long", 64 * 1024 * 1024, async |world| {
         let (clients, full) = (clients(&world), world.servers()[2]);

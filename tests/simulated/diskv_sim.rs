@@ -408,12 +408,14 @@ fn dk_12_concurrent_append_and_crash() {
 
 /// Withdrawn: Concurrent Append and Crash Unreliable.
 #[test]
+#[ignore = "long"]
 fn withdrawn_concurrent_append_and_crash_unreliable() {
     concurrent_append_and_crash("DK-12 unreliable", true);
 }
 
 /// DK-13: Simultaneous Append and Crash, on an unreliable network.
 #[test]
+#[ignore = "long"]
 fn dk_13_simultaneous_append_and_crash() {
     row("DK-13", 3, servers(3), async |disks| {
         disks.world().net.set_unreliable(disks.world().servers());

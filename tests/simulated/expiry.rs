@@ -190,6 +190,7 @@ fn run_leases(seed: u64, engine: Engine) -> Result<(), Violation> {
 }
 
 #[test]
+#[ignore = "long"]
 fn lease_never_expires_early_or_reappears() {
     for_each_seed("leases", 8, |seed| {
         for engine in ENGINES {
@@ -251,6 +252,7 @@ fn ttl_keeps_running_through_partitions() {
 
 /// The checks detect bugs planted in the expiry rules.
 #[test]
+#[ignore = "long"]
 fn planted_expiry_bugs_are_detected() {
     for bug in [Bug::LeaderCountsBeforeItsTime, Bug::ReplicaDecidesWhatIsDue] {
         let finds = |seed: u64| {

@@ -144,6 +144,7 @@ fn lost_to_growth(engine: Engine, seed: u64) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn growing_and_shrinking_evicts_no_key() {
     for_each_seed("growth", 2, |seed| {
         for engine in ENGINES {

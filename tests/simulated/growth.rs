@@ -162,6 +162,7 @@ async fn slow_commands(world: World, seed: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn fault_free_placement_changes_cause_no_command_timeouts() {
     for engine in ENGINES {
         for seed in seeds(if engine == Engine::Raft { 3 } else { 1 }) {

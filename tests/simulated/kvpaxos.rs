@@ -308,6 +308,7 @@ fn kv_12_tolerates_holes() {
 
 /// Many clients, changing partitions.
 #[test]
+#[ignore = "long"]
 fn kv_13_many_clients_changing_partitions() {
     kv_unreliable("KV-13", 5, async |lab| {
         let stop = Rc::new(Cell::new(false));

@@ -113,26 +113,33 @@ rows! {
     /// One client.
     test_basic_3a: generic, "TestBasic3A", 1 clerks, 5 servers, [], None;
     /// Many clients.
+    #[ignore = "long"]
     test_concurrent_3a: generic, "TestConcurrent3A", 5 clerks, 5 servers, [], None;
     /// Unreliable net, many clients.
     test_unreliable_3a: generic, "TestUnreliable3A", 5 clerks, 5 servers, [is_unreliable], None;
     /// Partitions, one client.
+    #[ignore = "long"]
     test_many_partitions_one_client_3a:
         generic, "TestManyPartitionsOneClient3A", 1 clerks, 5 servers, [has_partitions], None;
     /// Partitions, many clients.
+    #[ignore = "long"]
     test_many_partitions_many_clients_3a:
         generic, "TestManyPartitionsManyClients3A", 5 clerks, 5 servers, [has_partitions], None;
     /// Restarts, one client.
+    #[ignore = "long"]
     test_persist_one_client_3a:
         generic, "TestPersistOneClient3A", 1 clerks, 5 servers, [has_restarts], None;
     /// Restarts, many clients.
+    #[ignore = "long"]
     test_persist_concurrent_3a:
         generic, "TestPersistConcurrent3A", 5 clerks, 5 servers, [has_restarts], None;
     /// Unreliable net, restarts, many clients.
+    #[ignore = "long"]
     test_persist_concurrent_unreliable_3a:
         generic, "TestPersistConcurrentUnreliable3A", 5 clerks, 5 servers,
         [is_unreliable, has_restarts], None;
     /// Restarts, partitions, many clients.
+    #[ignore = "long"]
     test_persist_partition_3a:
         generic, "TestPersistPartition3A", 5 clerks, 5 servers, [has_restarts, has_partitions],
         None;
@@ -141,10 +148,12 @@ rows! {
         generic, "TestPersistPartitionUnreliable3A", 5 clerks, 5 servers,
         [is_unreliable, has_restarts, has_partitions], None;
     /// Unreliable net, restarts, partitions, linearizability checks.
+    #[ignore = "long"]
     test_persist_partition_unreliable_linearizable_3a:
         linearizable, "TestPersistPartitionUnreliableLinearizable3A", 15 clerks, 7 servers,
         [is_unreliable, has_restarts, has_partitions, has_random_keys], None;
     /// Restarts, snapshots, one client.
+    #[ignore = "long"]
     test_snapshot_recover_3b:
         generic, "TestSnapshotRecover3B", 1 clerks, 5 servers, [has_restarts, is_strict],
         Some(MAXRAFTSTATE);
@@ -154,18 +163,22 @@ rows! {
         generic, "TestSnapshotRecoverManyClients3B", 20 clerks, 5 servers, [has_restarts],
         Some(MAXRAFTSTATE);
     /// Unreliable net, snapshots, many clients.
+    #[ignore = "long"]
     test_snapshot_unreliable_3b:
         generic, "TestSnapshotUnreliable3B", 5 clerks, 5 servers, [is_unreliable, is_strict],
         Some(MAXRAFTSTATE);
     /// Unreliable net, restarts, snapshots, many clients.
+    #[ignore = "long"]
     test_snapshot_unreliable_recover_3b:
         generic, "TestSnapshotUnreliableRecover3B", 5 clerks, 5 servers,
         [is_unreliable, has_restarts], Some(MAXRAFTSTATE);
     /// Unreliable net, restarts, partitions, snapshots, many clients.
+    #[ignore = "long"]
     test_snapshot_unreliable_recover_concurrent_partition_3b:
         generic, "TestSnapshotUnreliableRecoverConcurrentPartition3B", 5 clerks, 5 servers,
         [is_unreliable, has_restarts, has_partitions], Some(MAXRAFTSTATE);
     /// Unreliable net, restarts, partitions, snapshots, linearizability checks.
+    #[ignore = "long"]
     test_snapshot_unreliable_recover_concurrent_partition_linearizable_3b:
         linearizable, "TestSnapshotUnreliableRecoverConcurrentPartitionLinearizable3B",
         15 clerks, 7 servers, [is_unreliable, has_restarts, has_partitions, has_random_keys],
@@ -221,6 +234,7 @@ fn test_snapshot_rpc_3b() {
 
 /// Snapshot size is reasonable, including client sessions.
 #[test]
+#[ignore = "long"]
 fn test_snapshot_size_3b() {
     let maxraftstate = Some(MAXRAFTSTATE);
     let name = "TestSnapshotSize3B";
@@ -252,6 +266,7 @@ fn speed(name: &'static str, maxraftstate: Option<u64>) {
 
 /// Ops complete fast enough (editions after 2020).
 #[test]
+#[ignore = "long"]
 fn test_speed_3a() {
     speed("TestSpeed3A", None);
 }

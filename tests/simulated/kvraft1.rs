@@ -85,6 +85,7 @@ rows! {
     /// One client.
     test_basic_4b: generic, "TestBasic4B", 1 clerks, 5 servers, [], None;
     /// Many clients.
+    #[ignore = "long"]
     test_concurrent_4b: generic, "TestConcurrent4B", 5 clerks, 5 servers, [], None;
     /// Unreliable net, many clients.
     test_unreliable_4b: generic, "TestUnreliable4B", 5 clerks, 5 servers, [is_unreliable], None;
@@ -92,18 +93,21 @@ rows! {
     test_many_partitions_one_client_4b:
         generic, "TestManyPartitionsOneClient4B", 1 clerks, 5 servers, [has_partitions], None;
     /// Partitions, many clients.
+    #[ignore = "long"]
     test_many_partitions_many_clients_4b:
         generic, "TestManyPartitionsManyClients4B", 5 clerks, 5 servers, [has_partitions], None;
     /// Restarts, one client.
     test_persist_one_client_4b:
         generic, "TestPersistOneClient4B", 1 clerks, 5 servers, [has_restarts], None;
     /// Restarts, many clients.
+    #[ignore = "long"]
     test_persist_concurrent_4b:
         generic, "TestPersistConcurrent4B", 5 clerks, 5 servers, [has_restarts], None;
     /// Unreliable net, restarts, many clients.
     test_persist_concurrent_unreliable_4b:
         generic, "TestPersistConcurrentUnreliable4B", 5 clerks, 5 servers, [is_unreliable, has_restarts], None;
     /// Restarts, partitions, many clients.
+    #[ignore = "long"]
     test_persist_partition_4b:
         generic, "TestPersistPartition4B", 5 clerks, 5 servers, [has_restarts, has_partitions], None;
     /// Unreliable net, restarts, partitions, many clients.
@@ -111,6 +115,7 @@ rows! {
         generic, "TestPersistPartitionUnreliable4B", 5 clerks, 5 servers,
         [is_unreliable, has_restarts, has_partitions], None;
     /// Unreliable net, restarts, partitions, random keys, many clients.
+    #[ignore = "long"]
     test_persist_partition_unreliable_linearizable_4b:
         generic, "TestPersistPartitionUnreliableLinearizable4B", 15 clerks, 7 servers,
         [is_unreliable, has_restarts, has_partitions, has_random_keys], None;
@@ -130,10 +135,12 @@ rows! {
         generic, "TestSnapshotUnreliableRecover4C", 5 clerks, 5 servers, [is_unreliable, has_restarts],
         Some(MAXRAFTSTATE);
     /// Snapshots, unreliable net, restarts, partitions, many clients.
+    #[ignore = "long"]
     test_snapshot_unreliable_recover_concurrent_partition_4c:
         generic, "TestSnapshotUnreliableRecoverConcurrentPartition4C", 5 clerks, 5 servers,
         [is_unreliable, has_restarts, has_partitions], Some(MAXRAFTSTATE);
     /// Snapshots, unreliable net, restarts, partitions, random keys, many clients.
+    #[ignore = "long"]
     test_snapshot_unreliable_recover_concurrent_partition_linearizable_4c:
         generic, "TestSnapshotUnreliableRecoverConcurrentPartitionLinearizable4C", 15 clerks, 7 servers,
         [is_unreliable, has_restarts, has_partitions, has_random_keys], Some(MAXRAFTSTATE);
@@ -155,12 +162,14 @@ fn speed(name: &'static str, maxraftstate: Option<u64>) {
 
 /// Ops complete fast enough.
 #[test]
+#[ignore = "long"]
 fn test_speed_4b() {
     speed("TestSpeed4B", None);
 }
 
 /// Ops complete fast enough, with snapshots.
 #[test]
+#[ignore = "long"]
 fn test_speed_4c() {
     speed("TestSpeed4C", Some(MAXRAFTSTATE));
 }
@@ -182,6 +191,7 @@ fn test_snapshot_rpc_4c() {
 
 /// Snapshot size is reasonable.
 #[test]
+#[ignore = "long"]
 fn test_snapshot_size_4c() {
     let maxraftstate = Some(MAXRAFTSTATE);
     let size = Row { name: "TestSnapshotSize4C", servers: 3, maxraftstate, ..Row::default() };

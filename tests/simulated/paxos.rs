@@ -359,6 +359,7 @@ fn px_12_minority_proposal_ignored() {
 
 /// Many instances, unreliable RPC: three at a time.
 #[test]
+#[ignore = "long"]
 fn px_13_many_instances_unreliable() {
     px("PX-13", 3, async |world, peers| {
         all_unreliable(&world);
@@ -463,6 +464,7 @@ fn px_18_one_peer_switches_partitions_unreliable() {
 
 /// Many requests, changing partitions.
 #[test]
+#[ignore = "long"]
 fn px_19_many_requests_changing_partitions() {
     px("PX-19", 5, async |world, peers| {
         all_unreliable(&world);

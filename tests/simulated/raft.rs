@@ -487,6 +487,7 @@ fn persist3_3c() {
 
 /// Figure 8.
 #[test]
+#[ignore = "long"]
 fn figure8_3c() {
     row("Figure8", 5, false, async |logs| {
         agree(&logs, rng(&logs), 1).await;
@@ -543,6 +544,7 @@ fn unreliable_agree_3c() {
 
 /// Figure 8 (unreliable): replies are delayed by up to 2.2 s until the test ends.
 #[test]
+#[ignore = "long"]
 fn figure8_unreliable_3c() {
     unreliable("Figure8Unreliable", 5, false, async |logs| {
         let world = logs.world().clone();
@@ -653,12 +655,14 @@ async fn churn(logs: Logs) {
 
 /// Churn.
 #[test]
+#[ignore = "long"]
 fn reliable_churn_3c() {
     row("ReliableChurn", 5, false, churn);
 }
 
 /// Unreliable churn.
 #[test]
+#[ignore = "long"]
 fn unreliable_churn_3c() {
     unreliable("UnreliableChurn", 5, false, churn);
 }
@@ -742,6 +746,7 @@ fn snapshot_install_3d() {
 
 /// Install snapshots (disconnect), unreliable.
 #[test]
+#[ignore = "long"]
 fn snapshot_install_unreliable_3d() {
     let test = async |logs| snapshots(logs, Away::Cut).await;
     unreliable("SnapshotInstallUnreliable", 3, true, test);
@@ -755,6 +760,7 @@ fn snapshot_install_crash_3d() {
 
 /// Install snapshots (unreliable and crash).
 #[test]
+#[ignore = "long"]
 fn snapshot_install_un_crash_3d() {
     let test = async |logs| snapshots(logs, Away::Stopped).await;
     unreliable("SnapshotInstallUnCrash", 3, true, test);

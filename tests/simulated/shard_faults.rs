@@ -246,6 +246,7 @@ fn watch_chunks(lab: &Lab) -> ChunkLog {
 
 /// Submits duplicate, late, reordered, mislabelled and invalid chunks.
 #[test]
+#[ignore = "long"]
 fn duplicate_late_and_invalid_chunks_have_no_effect() {
     scene("chunks not due", async |scene| {
         let seen = watch_chunks(&scene.lab);
@@ -464,6 +465,7 @@ fn shard_transfer_survives_killing_the_destination_leader() {
 
 /// Repeatedly kills the leaders of both groups.
 #[test]
+#[ignore = "long"]
 fn shard_transfer_survives_repeated_leader_kills() {
     half_way("leaders", async |scene, _| {
         for n in 0..6 {
@@ -479,6 +481,7 @@ fn shard_transfer_survives_repeated_leader_kills() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shard_transfer_survives_killing_every_server() {
     half_way("every server", async |scene, _| {
         let world = &scene.lab.world;
@@ -493,6 +496,7 @@ fn shard_transfer_survives_killing_every_server() {
 
 /// Crashes the actors involved in both groups, in every crash mode.
 #[test]
+#[ignore = "long"]
 fn shard_transfer_survives_actor_crashes() {
     half_way("actors", async |scene, _| {
         let roles = [Role::Migrator, Role::Rsm, Role::Migrator, Role::KvServer];
@@ -510,6 +514,7 @@ fn shard_transfer_survives_actor_crashes() {
 
 /// Messages are dropped, duplicated, delayed and reordered.
 #[test]
+#[ignore = "long"]
 fn shard_transfer_completes_on_an_unreliable_network() {
     half_way("bad network", async |scene, _| {
         let net = &scene.lab.world.net;

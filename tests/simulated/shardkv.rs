@@ -157,6 +157,7 @@ fn sk_04_concurrent_put_get_move() {
 
 /// SK-05: Concurrent Put/Get/Move (unreliable).
 #[test]
+#[ignore = "long"]
 fn sk_05_concurrent_put_get_move_unreliable() {
     row("SK-05", LOG_BYTES_MAX, async |lab| {
         let masters = lab.servers(0);

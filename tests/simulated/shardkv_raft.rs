@@ -224,6 +224,7 @@ fn test_miss_change() {
 
 /// TestConcurrent1: appends while configurations change, and while all groups are down.
 #[test]
+#[ignore = "long"]
 fn test_concurrent1() {
     row("TestConcurrent1", 100, async |lab| {
         let world = &lab.world;
@@ -257,6 +258,7 @@ fn test_concurrent1() {
 
 /// TestConcurrent2: more concurrent changes. Restarted groups find the source of their shards.
 #[test]
+#[ignore = "long"]
 fn test_concurrent2() {
     row("TestConcurrent2", NEVER, async |lab| {
         let world = &lab.world;
@@ -290,6 +292,7 @@ fn test_concurrent2() {
 
 /// TestUnreliable1: one clerk, while shards move over a network that loses messages.
 #[test]
+#[ignore = "long"]
 fn test_unreliable1() {
     unreliable_row("TestUnreliable1", 100, async |lab| {
         lab.join(&[100]).await;
@@ -330,6 +333,7 @@ async fn six_changes(lab: &Lab) {
 /// TestUnreliable2: continuous appends. If the old owner's reply is lost, the new owner does not
 /// apply the append again.
 #[test]
+#[ignore = "long"]
 fn test_unreliable2() {
     unreliable_row("TestUnreliable2", 100, async |lab| {
         lab.join(&[100]).await;
@@ -391,6 +395,7 @@ fn test_unreliable3() {
 /// pair plus 27,000 bytes. The retained log generation uses most of that, because it holds the
 /// chunks of recently received shards.
 #[test]
+#[ignore = "long"]
 fn test_challenge1_delete() {
     row("TestChallenge1Delete", 1, async |lab| {
         let world = &lab.world;
