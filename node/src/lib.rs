@@ -1,50 +1,30 @@
 //! Assembles a node from actors, given a clock, disks and a network.
 
-mod admin_service;
 mod ask;
-mod capture;
-mod clients;
 pub mod config;
-mod copies;
-mod damage;
-mod descriptors;
-mod encryption;
-mod engine;
 mod error;
+mod frontend;
 mod group;
-mod group_config;
-mod groups;
 mod host;
-pub mod hosting;
-mod journal;
-mod links;
-mod log_windows;
 mod members;
-pub mod membership;
-mod monitor;
-mod paxos;
-pub mod peer_directory;
-mod placement;
 pub mod process;
-mod protection;
-mod raft;
-mod reachable;
 pub mod recover;
-pub mod replica_list;
 mod replicas;
-mod resources;
 pub mod service;
 mod startup;
-mod timeouts;
-mod usage;
 
-pub use clients::client_id;
-pub use copies::fork;
-pub use descriptors::share;
-pub use engine::engine;
-pub use group::{Directories, Group, KvGroup, Services, kv_group, master_group, replicated};
-pub use group_config::{Engine, GroupConfig, NamedInboxes};
-pub use paxos::{Library, library};
-pub use protection::exposure;
-pub use replicas::Replicas;
-pub use usage::{Room, memory};
+pub use frontend::clients::client_id;
+pub use group::{
+    actors::{Directories, Group, KvGroup, Services, kv_group, master_group, replicated},
+    config::{Engine, GroupConfig, NamedInboxes},
+    engine::engine,
+    paxos::{Library, library},
+};
+pub use host::{
+    copies::fork,
+    descriptors::share,
+    protection::exposure,
+    usage::{Room, memory},
+};
+pub use members::peer_directory;
+pub use replicas::{hosting, list as replica_list, membership, set::Replicas};

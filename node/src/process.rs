@@ -24,10 +24,12 @@ use tokio::{
 
 use crate::{
     config::NodeConfig,
-    damage::{heal_if_damaged, say},
     error::NodeError,
-    host::Host,
-    resources::{ClientPorts, Resources, open},
+    host::{
+        damage::{heal_if_damaged, say},
+        resources::{ClientPorts, Resources, open},
+        threads::Host,
+    },
     startup,
 };
 

@@ -30,8 +30,10 @@ use quorate_runtime::Sender;
 use serde::de::DeserializeOwned;
 
 use crate::{
-    config::Engine, error::NodeError, group_config::GroupConfig, groups::MASTERS,
-    replica_list::ReplicaList,
+    config::Engine,
+    error::NodeError,
+    group::{config::GroupConfig, settings::MASTERS},
+    replicas::list::ReplicaList,
 };
 
 /// The data directory of a stopped node. No node can open it while this value exists.

@@ -34,26 +34,36 @@ use quorate_shardmaster::Configuration;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    admin_service::{self, AdminService},
     ask::ask,
-    clients::{ConfigurationCache, changes, describe, look, node_info},
     config::{NodeConfig, Redirect},
     error::NodeError,
-    group::{Directories, Services},
-    groups::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
-    host::{Host, giving_way, wall_ms, wall_us},
-    hosting::{self, Hosted, Surroundings},
-    links::{self, Links},
-    log_windows,
-    members::{Shared, Subscribers},
-    monitor::{self, Meters},
-    peer_directory::PeerDirectory,
-    placement,
-    protection::remember_users,
-    reachable::Reachable,
-    replicas::Replicas,
-    resources::{ClientPorts, Resources},
-    usage::{host_usage, usage},
+    frontend::{
+        admin::{self, AdminService},
+        clients::{ConfigurationCache, changes, describe, look, node_info},
+        log_windows,
+        monitor::{self, Meters},
+    },
+    group::{
+        actors::{Directories, Services},
+        settings::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
+    },
+    host::{
+        links::{self, Links},
+        protection::remember_users,
+        resources::{ClientPorts, Resources},
+        threads::{Host, giving_way, wall_ms, wall_us},
+        usage::{host_usage, usage},
+    },
+    members::{
+        peer_directory::PeerDirectory,
+        reachable::Reachable,
+        tracker::{Shared, Subscribers},
+    },
+    replicas::{
+        hosting::{self, Hosted, Surroundings},
+        placement,
+        set::Replicas,
+    },
 };
 
 /// The grace period for sending final replies at shutdown.
@@ -302,7 +312,7 @@ impl<'a> Groups<'a> {
             shared: shared.clone(),
             join_turn: Default::default(),
         };
-        let (members, calls) = admin_service::calls();
+        let (members, calls) = admin::calls();
         actix_rt::spawn(admin.serve(calls));
         let (others, peers) =
             (shared.clone(), Peers::new(gateway.clone(), Arc::new(links.clone())));

@@ -350,7 +350,7 @@ fn only_the_cluster_connects_nodes() {
         "actors/gateway/src/socket.rs",
         "actors/dashboard/src/",
         "node/src/process.rs",
-        "node/src/resources.rs",
+        "node/src/host/resources.rs",
         "node/src/startup.rs",
         // External clients.
         "cli/src/",
@@ -377,9 +377,9 @@ fn only_persistence_touches_files() {
         "persistence/src/",
         // The configuration, including certificates, is read before the node exists.
         "node/src/config.rs",
-        "node/src/encryption.rs",
+        "node/src/host/encryption.rs",
         // Process statistics from the OS are not node data.
-        "node/src/usage.rs",
+        "node/src/host/usage.rs",
         // Configurations of a local cluster, values from files.
         "cli/src/",
         // Files to import, histories, and what the doctor examines.

@@ -21,16 +21,20 @@ use super::{
 };
 use crate::{
     ask::ask,
-    damage::heal_if_damaged,
     error::NodeError,
-    group::{Directories, Group, Services, replicated},
-    group_config::GroupConfig,
-    groups::{GROUP, group_config},
-    host::Host,
-    links::{self, Links},
-    membership::{self, GroupReplica},
-    peer_directory::PeerDirectory,
-    resources::{Resources, open, random},
+    group::{
+        actors::{Directories, Group, Services, replicated},
+        config::GroupConfig,
+        settings::{GROUP, group_config},
+    },
+    host::{
+        damage::heal_if_damaged,
+        links::{self, Links},
+        resources::{Resources, open, random},
+        threads::Host,
+    },
+    members::peer_directory::PeerDirectory,
+    replicas::membership::{self, GroupReplica},
 };
 
 /// The poll interval while waiting for recovery.

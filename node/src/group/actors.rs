@@ -24,9 +24,9 @@ use quorate_snapshots::{
 };
 use tokio::task::AbortHandle;
 
-use crate::{
+use crate::group::{
+    config::{Engine, GroupConfig, NamedInboxes},
     engine::engine,
-    group_config::{Engine, GroupConfig, NamedInboxes},
     journal::share_from_growth,
 };
 

@@ -32,11 +32,10 @@ use tokio::{
 use crate::{
     ask::ask,
     config::NodeConfig,
-    groups::{GROUP, MASTERS},
-    links::Links,
-    members::Shared,
-    reachable::Reachable,
-    replicas::Replicas,
+    group::settings::{GROUP, MASTERS},
+    host::links::Links,
+    members::{reachable::Reachable, tracker::Shared},
+    replicas::set::Replicas,
 };
 
 /// The interval at which a call looks whether its change has taken effect.

@@ -25,13 +25,17 @@ use tokio::{
 use crate::{
     ask::ask,
     error::NodeError,
-    group::Services,
-    group_config::{GroupConfig, NamedInboxes},
-    groups::MASTERS,
-    membership::{Begin, GroupReplica},
-    placement,
-    replica_list::ReplicaList,
-    replicas::Replicas,
+    group::{
+        actors::Services,
+        config::{GroupConfig, NamedInboxes},
+        settings::MASTERS,
+    },
+    replicas::{
+        list::ReplicaList,
+        membership::{Begin, GroupReplica},
+        placement,
+        set::Replicas,
+    },
 };
 
 /// A request to the journal or the files is repeated after this time, since a crash of the actor loses it.

@@ -14,9 +14,11 @@ use quorate_runtime::Sender;
 use crate::{
     config::{Engine, NodeConfig},
     error::NodeError,
-    host::Host,
-    peer_directory,
-    resources::{Resources, random},
+    host::{
+        resources::{Resources, random},
+        threads::Host,
+    },
+    members::peer_directory,
 };
 
 /// The retry delay after a lineage save fails or gets no reply.

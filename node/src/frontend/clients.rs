@@ -18,12 +18,14 @@ use quorate_shardmaster::Configuration;
 
 use crate::{
     config::NodeConfig,
-    groups::MASTERS,
-    members::{Describe, Shared},
-    peer_directory::PeerDirectory,
-    reachable::Reachable,
-    replicas::Replicas,
-    usage::system,
+    group::settings::MASTERS,
+    host::usage::system,
+    members::{
+        peer_directory::PeerDirectory,
+        reachable::Reachable,
+        tracker::{Describe, Shared},
+    },
+    replicas::set::Replicas,
 };
 
 /// Returns the node id that clients see: 40 hexadecimal digits that never change.

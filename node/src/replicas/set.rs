@@ -19,12 +19,16 @@ use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
 use crate::{
-    capture,
     error::NodeError,
-    group::{Directories, Group, KvGroup, Services, kv_group, master_group},
-    group_config::{GroupConfig, NamedInboxes},
-    groups::MASTERS,
-    membership::{GroupReplica, MembershipView},
+    group::{
+        actors::{Directories, Group, KvGroup, Services, kv_group, master_group},
+        config::{GroupConfig, NamedInboxes},
+        settings::MASTERS,
+    },
+    replicas::{
+        capture,
+        membership::{GroupReplica, MembershipView},
+    },
 };
 
 /// The replicas of a node. They come and go as the plan says. Clones share them.

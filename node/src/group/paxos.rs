@@ -16,8 +16,8 @@ use quorate_protocol::{
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
 use tokio::task::AbortHandle;
 
-use crate::{
-    group_config::{Engine, GroupConfig, NamedInboxes},
+use crate::group::{
+    config::{Engine, GroupConfig, NamedInboxes},
     journal::GroupJournal,
 };
 

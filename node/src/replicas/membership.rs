@@ -22,7 +22,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use crate::{group::Services, group_config::GroupConfig};
+use crate::group::{actors::Services, config::GroupConfig};
 
 /// The retry interval of admission requests.
 const RETRY: Duration = Duration::from_millis(100);

@@ -14,7 +14,7 @@ use quorate_shardmaster::{Command, Reply};
 use crate::{
     ask::ask,
     config::{NodeConfig, Reads, Sharding},
-    group_config::GroupConfig,
+    group::config::GroupConfig,
 };
 
 /// The only group of an unsharded store.

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,9 +29,11 @@ use tokio::{
 
 use crate::{
     ask::{answer, ask},
-    group::Services,
-    groups::MASTERS,
-    replicas::Replicas,
+    group::{
+        actors::{KvGroup, Services},
+        settings::MASTERS,
+    },
+    replicas::set::Replicas,
 };
 
 /// A survey omits the answers that take longer.
@@ -244,7 +247,7 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
     let (deadline, mut survey) = (Instant::now() + SURVEY, Survey::default());
     let mut states: BTreeMap<GroupId, (Status, Option<ShardsReport>)> = BTreeMap::new();
     let (stays, stores) = (replicas.stays(), replicas.stores());
-    let ask_store = |(group, store): (&GroupId, &std::sync::Arc<crate::KvGroup>)| {
+    let ask_store = |(group, store): (&GroupId, &Arc<KvGroup>)| {
         let (rsm, commands) =
             (store.group.rsm.clone(), vec![(0, ToStore::View), (1, ToStore::Holdings)]);
         let status = request(deadline, {

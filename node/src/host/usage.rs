@@ -5,7 +5,7 @@ use std::{env::consts::ARCH, fs, path::Path, sync::Arc, time::Duration};
 use quorate_dashboard::Host;
 use quorate_gateway::Usage;
 
-use crate::resources::Resources;
+use crate::host::resources::Resources;
 
 /// One sixteenth of all memory is reserved for needs other than stored data.
 const SPARE_PART: u64 = 16;

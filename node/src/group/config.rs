@@ -22,7 +22,7 @@ use quorate_runtime::{Inbox, Mailbox, Sender};
 use quorate_snapshots::{Config as SnapshotsConfig, PART_BYTES};
 use tokio::task::AbortHandle;
 
-use crate::{config::Engine as Kind, timeouts::Timeouts};
+use crate::{config::Engine as Kind, group::timeouts::Timeouts};
 
 /// The startup configuration of a group's actors.
 #[derive(Clone, Debug)]

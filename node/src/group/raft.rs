@@ -7,8 +7,8 @@ use quorate_protocol::{Role, log::Event};
 use quorate_raft::{Config, Message, Peer, RaftActor, Wiring};
 use quorate_runtime::{Mailbox, Node, Peers, PendingActor, Sender, Transport};
 
-use crate::{
-    group_config::{Engine, GroupConfig, NamedInboxes},
+use crate::group::{
+    config::{Engine, GroupConfig, NamedInboxes},
     journal::GroupJournal,
 };
 

@@ -20,9 +20,9 @@ use quorate_protocol::{Address, Configuration, Division, GroupId, Name, NodeId};
 use quorate_runtime::{Mailbox, Sender};
 
 use crate::{
-    groups::{GROUP, MASTERS},
-    peer_directory::{self, PeerDirectory},
-    replicas::Replicas,
+    group::settings::{GROUP, MASTERS},
+    members::peer_directory::{self, PeerDirectory},
+    replicas::set::Replicas,
 };
 
 /// Describes a node to clients, by its addresses.

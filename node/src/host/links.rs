@@ -9,7 +9,10 @@ use quorate_persistence::{FileEvent, FilesMessage, Writer, encode_pins};
 use quorate_protocol::{Member, NodeId, Protocol};
 use quorate_runtime::{Envelope, Sender, Transport};
 
-use crate::{copies, error::NodeError, host::Host, resources::Resources};
+use crate::{
+    error::NodeError,
+    host::{copies, resources::Resources, threads::Host},
+};
 
 /// The links to other nodes. They are set late, since the groups are wired first.
 #[derive(Clone, Default)]

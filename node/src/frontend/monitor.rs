@@ -11,7 +11,12 @@ use quorate_protocol::{Name, NodeId, Role};
 use quorate_runtime::{Mailbox, Node, Peers, Sender, Transport};
 use tokio::time::timeout;
 
-use crate::{ask::ask, links::Links, members::Shared, replicas::Replicas, usage::usage};
+use crate::{
+    ask::ask,
+    host::{links::Links, usage::usage},
+    members::tracker::Shared,
+    replicas::set::Replicas,
+};
 
 /// The reply timeout for the replicas and the journal. Late figures are omitted.
 const LIMIT: Duration = Duration::from_millis(500);

@@ -23,7 +23,7 @@ use quorate_runtime::{Fatal, Limits, Mailbox, Message, Node, PendingActor, Sende
 
 use crate::{
     error::NodeError,
-    resources::{Resources, random},
+    host::resources::{Resources, random},
 };
 
 /// The size of a journal segment. Creating one stalls commits for a few milliseconds.

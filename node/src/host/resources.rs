@@ -21,12 +21,15 @@ use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     config::NodeConfig,
-    copies,
-    damage::{heal, say},
-    descriptors,
-    encryption::{self, Encryptions},
     error::NodeError,
-    peer_directory, protection,
+    host::{
+        copies,
+        damage::{heal, say},
+        descriptors,
+        encryption::{self, Encryptions},
+        protection,
+    },
+    members::peer_directory,
 };
 
 /// Sockets, disk and directory, opened before any actor starts.

@@ -8,8 +8,10 @@ use quorate_runtime::{Mailbox, Node, Sender, Transport};
 
 use crate::{
     config::Engine as Kind,
-    group_config::{Engine, GroupConfig},
-    paxos, raft,
+    group::{
+        config::{Engine, GroupConfig},
+        paxos, raft,
+    },
 };
 
 /// Starts the engine that `config` selects. It sends its events to `events`.

@@ -1,0 +1,11 @@
+//! What a node takes from its machine: directory, sockets, certificates and threads.
+
+pub(crate) mod copies;
+pub(crate) mod damage;
+pub(crate) mod descriptors;
+pub(crate) mod encryption;
+pub(crate) mod links;
+pub(crate) mod protection;
+pub(crate) mod resources;
+pub(crate) mod threads;
+pub(crate) mod usage;
