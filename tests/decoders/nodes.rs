@@ -20,8 +20,8 @@ use quorate_protocol::{
     log::{Index, Position, Proposal, ProposalId, Testimony},
 };
 use quorate_raft::{
-    Appeal, Entry, LogIndex, Match, Message as ToRaft, Payload, Record as RaftRecord, Term,
-    VoterState as LogEnd,
+    Entry, LogIndex, Match, Message as ToRaft, Payload, Record as RaftRecord, ReplyWithRequests,
+    Term, VoterState as LogEnd,
 };
 use quorate_rsm::{Outcome, Request};
 use quorate_runtime::{Class, Envelope};
@@ -251,7 +251,7 @@ pub(super) fn rafts() -> Target {
         conflict_term: Some(Term(2)),
         conflict_index: LogIndex(3),
     };
-    let appeal = Appeal {
+    let appeal = ReplyWithRequests {
         term: Term(4),
         round: 9,
         result: conflict,

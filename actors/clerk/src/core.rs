@@ -9,7 +9,7 @@ use quorate_protocol::{
 };
 use quorate_shardmaster::{Command, Configuration, Notice};
 
-pub use crate::session::{Attempts, Circumstances, Decision, Session, serial_of};
+pub use crate::session::{AnswerContext, Attempts, Decision, Session, serial_of};
 use crate::{
     calls::Calls,
     config::Config,
@@ -394,3 +394,7 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
         );
     }
 }
+
+/// The former name of [`AnswerContext`].
+#[deprecated(note = "use `AnswerContext`")]
+pub type Circumstances<'a> = AnswerContext<'a>;

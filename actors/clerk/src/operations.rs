@@ -26,7 +26,7 @@ use crate::{
     order::{Order, Place, Predecessor},
     retry_time::RetryTime,
     routes::{Lane, Routes},
-    session::{Attempts, BEFORE_SPLIT, Circumstances, Decision, FORMATION, Session, serial_of},
+    session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
     spanning::{self, Next, Spanning},
 };
 
@@ -361,7 +361,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             // runs an older version.
             let is_expected = self.spanning.expects_refusal()
                 && matches!(answer, Answer::Done(Reply::Error(KvError::CrossShard)));
-            let case = Circumstances {
+            let case = AnswerContext {
                 op,
                 age: if is_expected { FORMATION } else { age },
                 has_session: self.config.sessions,

@@ -153,7 +153,7 @@ pub struct Attempts {
 
 /// The context that an answer is judged in.
 #[derive(Clone, Copy, Debug)]
-pub struct Circumstances<'a> {
+pub struct AnswerContext<'a> {
     /// The operation.
     pub op: &'a Op,
     /// How long it has been under way.
@@ -250,7 +250,7 @@ impl Attempts {
         &mut self,
         token: u64,
         answer: Answer<Reply>,
-        case: Circumstances<'_>,
+        case: AnswerContext<'_>,
     ) -> Decision {
         let (is_last, has_rival) = (self.is_last(token), self.is_earlier_in_doubt);
         let outcome = match answer {
@@ -278,7 +278,7 @@ impl Attempts {
     }
 
     #[inline]
-    fn on_reply(&mut self, is_last: bool, reply: Reply, case: Circumstances<'_>) -> Decision {
+    fn on_reply(&mut self, is_last: bool, reply: Reply, case: AnswerContext<'_>) -> Decision {
         let may_repeat = self.is_earlier_in_doubt && !case.has_session;
         match reply {
             Reply::Error(KvError::WrongGroup { .. }) if !is_last => Decision::Wait,

@@ -29,7 +29,7 @@ use quorate_protocol::{
 use crate::{
     core::{Outbound, Peer, Role, Timer, to},
     follower::Follower,
-    messages::{Appeal, Match, Message},
+    messages::{Match, Message, ReplyWithRequests},
     shared::Shared,
 };
 
@@ -197,7 +197,7 @@ impl Shared {
         }
         let (carried, barrier) = forwarding.take_detour_batch();
         let is_empty = carried.is_empty() && barrier.is_none();
-        let appeal = Appeal { term, round, result, proposals: carried, barrier };
+        let appeal = ReplyWithRequests { term, round, result, proposals: carried, barrier };
         match forwarding.route {
             Route::Through(node) => {
                 // Relay the reply too: lost replies may be the reason why replication has stalled.
@@ -277,8 +277,8 @@ impl Peer {
     }
 
     /// Handles a reply from `of` and the requests attached to it.
-    pub(crate) fn on_appeal(&mut self, of: NodeId, appeal: Appeal, out: &mut Out<Self>) {
-        let Appeal { term, round, result, proposals, barrier } = appeal;
+    pub(crate) fn on_appeal(&mut self, of: NodeId, appeal: ReplyWithRequests, out: &mut Out<Self>) {
+        let ReplyWithRequests { term, round, result, proposals, barrier } = appeal;
         self.on_appended(of, term, round, result, out);
         self.on_forward(of, proposals, barrier, out);
     }
@@ -289,7 +289,7 @@ impl Peer {
         &mut self,
         from: NodeId,
         of: NodeId,
-        appeal: Appeal,
+        appeal: ReplyWithRequests,
         out: &mut Out<Self>,
     ) {
         let is_member = self.shared.configuration().members().contains(&of);

@@ -93,7 +93,8 @@ pub enum Match {
 /// A reply to AppendEntries or InstallSnapshot with pending requests attached. A follower sends it
 /// when the leader's messages arrive but its own Forwards have no effect.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Appeal {
+#[serde(rename = "Appeal")]
+pub struct ReplyWithRequests {
     /// The follower's term.
     pub term: Term,
     /// The round of the request.
@@ -105,6 +106,10 @@ pub struct Appeal {
     /// As in Forward.
     pub barrier: Option<ProposalId>,
 }
+
+/// The former name of [`ReplyWithRequests`].
+#[deprecated(note = "use `ReplyWithRequests`")]
+pub type Appeal = ReplyWithRequests;
 
 /// A message to a peer.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -191,14 +196,14 @@ pub enum Message {
     },
     /// From a follower, instead of Appended, when the leader seems to receive its replies but not
     /// its Forwards.
-    Appeal(Appeal),
+    Appeal(ReplyWithRequests),
     /// Relayed through another follower when the leader seems to receive nothing from the original
     /// sender.
     PassOn {
         /// The original sender.
         of: NodeId,
         /// The relayed reply and requests.
-        appeal: Appeal,
+        appeal: ReplyWithRequests,
     },
     /// From the rsm of this node.
     #[serde(skip)]
@@ -397,9 +402,9 @@ impl fmt::Display for PeerRole {
     }
 }
 
-impl fmt::Display for Appeal {
+impl fmt::Display for ReplyWithRequests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Appeal { term, round, result, proposals, barrier } = self;
+        let ReplyWithRequests { term, round, result, proposals, barrier } = self;
         write!(f, "{term} r{round} {result} {} proposals", proposals.len())?;
         barrier.map_or(Ok(()), |id| write!(f, " barrier={id}"))
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::common::{Solo, World, append, appended, entry, node, proposal, request_vote};
 use quorate_protocol::log::{Index, ProposalId, Request};
-use quorate_raft::{Appeal, LogIndex, Match, Message, Payload, Term, Timer};
+use quorate_raft::{LogIndex, Match, Message, Payload, ReplyWithRequests, Term, Timer};
 use quorate_runtime::{Class, WireMessage as _};
 use quorate_test_support::world::Simulation;
 
@@ -217,8 +217,8 @@ fn starving(retries: u32) -> Solo {
     solo
 }
 
-fn appeal() -> Appeal {
-    Appeal {
+fn appeal() -> ReplyWithRequests {
+    ReplyWithRequests {
         term: Term(4),
         round: 1,
         result: Match::Through(LogIndex(0)),
@@ -303,7 +303,7 @@ fn leader_attributes_a_relayed_message_to_its_original_sender() {
         let output = solo.elect(&[2]);
         solo.durable(&output);
         let id = ProposalId { node: node(3), life: 1, seq: 7 };
-        let appeal = Appeal {
+        let appeal = ReplyWithRequests {
             result: Match::Through(LogIndex(1)),
             proposals: vec![proposal(3, 1)],
             barrier: Some(id),

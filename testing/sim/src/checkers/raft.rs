@@ -7,7 +7,9 @@ use quorate_protocol::{
     NodeId,
     log::{Event, Index, ProposalId, Testimony},
 };
-use quorate_raft::{Appeal, Entry, LogIndex, Match, Message, Payload, Peer, Term, VoterState};
+use quorate_raft::{
+    Entry, LogIndex, Match, Message, Payload, Peer, ReplyWithRequests, Term, VoterState,
+};
 
 use super::{
     Checked, Window, broken,
@@ -261,7 +263,7 @@ impl Checker {
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)
             }
-            Message::Appeal(Appeal { term, result, round, .. }) => {
+            Message::Appeal(ReplyWithRequests { term, result, round, .. }) => {
                 let leader = to.first().copied().unwrap_or(node);
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)
@@ -269,7 +271,7 @@ impl Checker {
             // Relayed messages are ignored here. If the relay has altered one, the leader that
             // counts it breaks a rule.
             Message::PassOn { of, appeal } if *of == node => {
-                let Appeal { term, result, round, .. } = appeal;
+                let ReplyWithRequests { term, result, round, .. } = appeal;
                 let leader = self.leaders.get(term).copied().unwrap_or(node);
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)

@@ -11,7 +11,7 @@ use std::{
 
 use quorate_clerk::{
     Outcome, Refusal,
-    core::{Attempts, Circumstances, Decision, Session, serial_of},
+    core::{AnswerContext, Attempts, Decision, Session, serial_of},
 };
 use quorate_kvserver::{Op, Reply};
 use quorate_protocol::{
@@ -158,7 +158,7 @@ impl State {
             Step::Choose(id) => self.choose(id),
             Step::Renumber { node } => self.renumber(node),
             Step::Deliver { token } => {
-                let case = Circumstances {
+                let case = AnswerContext {
                     op,
                     age: Duration::ZERO,
                     has_session: true,
