@@ -17,6 +17,7 @@ mod name;
 pub mod pending;
 pub mod planted_bugs;
 mod quorum;
+mod sharding;
 mod version;
 
 pub use crate::configuration::{
@@ -33,6 +34,7 @@ pub use log_clock::{LeaderClock, LogClock};
 pub use message::{Class, Message, WireMessage};
 pub use name::{Name, ParseNameError, Role};
 pub use quorum::is_majority;
+pub use sharding::ShardingStage;
 pub use version::{FeatureLevel, Protocol};
 
 /// The former name of [`Generation`].

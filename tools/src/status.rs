@@ -1,7 +1,7 @@
 //! A node's status, read from its debug endpoints.
 
 use quorate_dashboard::{GroupStatus, NodeStatus};
-use quorate_protocol::FeatureLevel;
+use quorate_protocol::{FeatureLevel, GroupId, ShardingStage};
 use serde::Deserialize;
 
 use crate::http;
@@ -46,7 +46,9 @@ pub struct Status {
 impl Status {
     /// Whether the store has a shardmaster, so that a node holds only a part of it.
     pub fn is_sharded(&self) -> bool {
-        self.groups.iter().any(|group| group.group == 0 || group.shards.is_some())
+        let stage =
+            |one: &GroupStatus| ShardingStage::of_replica(GroupId(one.group), one.shards.is_some());
+        self.groups.iter().map(stage).any(ShardingStage::is_sharded)
     }
 
     /// Sums up the replicas of a node.

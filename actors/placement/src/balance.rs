@@ -9,7 +9,7 @@ use crate::{memory::Memory, messages::Size};
 /// Smaller stores and lighter loads are spread by the number of shards alone.
 const BYTES_MIN: u64 = 1024 * 1024;
 const LOAD_MIN: u64 = 500;
-/// Groups are even while the heaviest exceeds the lightest by less than this part of their mean.
+/// Groups count as even while the heaviest exceeds the lightest by less than this fraction of their mean.
 const TOLERANCE: f64 = 0.2;
 /// The most bytes that one configuration moves, so that a pause soon takes effect. At least one shard moves.
 const ROUND_BYTES_MAX: u64 = 256 * 1024 * 1024;

@@ -8,7 +8,7 @@ use std::{
 
 use quorate_protocol::{
     Configuration as Members, Core, Division, FeatureLevel, GroupId, Name, Never, NodeId, Out,
-    log::Request,
+    ShardingStage, log::Request,
 };
 use quorate_shardmaster::{Command, Stage};
 
@@ -22,12 +22,12 @@ use crate::{
     progress::{self, Progress},
 };
 
-/// The interval between surveys while something moves or memory is tight, and otherwise.
+/// The intervals between surveys: short while something moves or memory is tight, and long otherwise.
 const BUSY: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(1);
 /// A dissolving group stays for this long after nothing needs it, since a late message may still name it.
 const LINGER: Duration = Duration::from_secs(3);
-/// The first bytes say little about the pace, so an estimate needs one such part of those that are left.
+/// The first bytes say little about the pace. An estimate needs the remaining bytes divided by this number.
 const PACE_PARTS: u64 = 20;
 /// The least time between two requests for another leader of a group.
 const HANDOVER: Duration = Duration::from_secs(2);
@@ -41,7 +41,7 @@ pub struct Config {
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// Whether the store began with shards. Otherwise its one group has all keys.
     pub is_sharded: bool,
-    /// The number of shards that such a store is divided into.
+    /// The number of shards that an unsharded store is split into.
     pub shards: u16,
 }
 
@@ -52,7 +52,7 @@ pub enum Timer {
     Survey,
 }
 
-/// The placement actor as a pure state machine. It is idle until the store is divided.
+/// The placement actor as a pure state machine. It is idle until the node has recorded a [`Division`].
 #[derive(Clone, Debug)]
 pub struct Placer {
     config: Config,
@@ -102,16 +102,17 @@ impl Placer {
         }
     }
 
-    /// Begins the surveys, if the store is divided.
+    /// Begins the surveys, if the store places its groups.
     pub fn start(&mut self, out: &mut Out<Self>) {
-        if self.division.is_some() {
+        if self.sharding().is_placed() {
             self.ask_survey(out);
         }
     }
 
-    /// Whether the node knows that the store is divided.
-    pub fn is_divided(&self) -> bool {
-        self.division.is_some()
+    /// How far the store is sharded, as far as the node has recorded it.
+    pub fn sharding(&self) -> ShardingStage {
+        let first = ShardingStage::of_settings(self.config.is_sharded);
+        first.max(ShardingStage::of_division(self.division.as_ref()))
     }
 
     /// The state of the moves; `None` until the node has a plan.
@@ -202,7 +203,7 @@ impl Placer {
 
     fn on_surveyed(&mut self, mut survey: Survey, out: &mut Out<Self>) {
         let Some(division) = self.division.clone() else { return };
-        // Time in which this node stood still says nothing about the others.
+        // A pause of this node does not count as silence of the others.
         let elapsed = (out.now - std::mem::replace(&mut self.surveyed_at, out.now)).min(2 * IDLE);
         self.load.note(std::mem::take(&mut survey.load), out.now);
         if survey.plan.number < self.survey.plan.number {
@@ -228,7 +229,7 @@ impl Placer {
             elapsed,
         );
         let view = self.view();
-        // A node that has got its number and stays away does not count for long.
+        // The plan waits only briefly for a node that has got its number and does not report.
         let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !view.is_absent(*node);
         let has_members = self.cluster.learners.is_empty()
             && !self.cluster.is_joint()
@@ -265,7 +266,7 @@ impl Placer {
     /// Raises this node's replicas to the level that all nodes support.
     fn follow_level(&mut self, out: &mut Out<Self>) {
         let heard = self.nodes.values().flat_map(|heard| &heard.report.replicas);
-        // The groups of a store that began with shards may have risen before it was divided, each with its own nodes.
+        // The groups of a store that began with shards may have risen before it placed its groups, each with its own nodes.
         let of_all = heard
             .chain(&self.survey.replicas)
             .filter(|(group, _)| **group == MASTERS || !self.config.is_sharded);

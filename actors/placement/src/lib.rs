@@ -1,4 +1,4 @@
-//! Placement: spreads groups, replicas, leaders and shards over the nodes of a divided store.
+//! Placement: spreads groups, replicas, leaders and shards over the nodes of a sharded store.
 //!
 //! Each node runs one placement actor. It surveys the node's replicas and reports them to all nodes. The shardmaster's
 //! log holds the [`Plan`](quorate_shardmaster::Plan), so the actor needs no durable state. It has these duties:
@@ -22,8 +22,8 @@
 //!     and no loan concerns it.
 //! PLACEMENT-4. A node counts as lost only if a majority of the nodes has not heard from it for the plan's time, and
 //!     enough nodes remain for all replicas.
-//! PLACEMENT-5. A data directory founds a group at most once. Each later stay in the group has another incarnation, so
-//!     it never votes under a name whose promises it has deleted. The node's `replicas` file counts the stays.
+//! PLACEMENT-5. A data directory founds a group at most once. Each later replica epoch has another incarnation, so
+//!     the directory never votes under a name whose promises it has deleted. The node's `replicas` file counts the epochs.
 //! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of another
 //!     shard would fail halfway.
 //! PLACEMENT-7. A move begins only if it takes no node above the memory limit. Only a cache that has lost a node evicts
@@ -33,6 +33,7 @@
 mod actor;
 mod balance;
 mod core;
+mod deprecated;
 mod load;
 mod members;
 mod memory;

@@ -12,7 +12,7 @@ use crate::{messages::MemoryReport, overview::Overview};
 
 /// Clients may fill this much memory between two idle surveys.
 const TIGHT_BYTES: u64 = 256 * 1024 * 1024;
-/// A group hears of its neighbours again when they have changed by one such part of its free room.
+/// A group gets a new report when its neighbours' memory has changed by its free room divided by this number.
 const ROOM_PARTS: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -149,8 +149,8 @@ impl Memory {
         let change = now.0.abs_diff(known.0).max(now.1.abs_diff(known.1));
         let is_news = match room {
             Some(room) => change > room / ROOM_PARTS,
-            // Each report above the limit makes the group evict its part. After the same report, that would be the
-            // neighbours' part.
+            // Each report above the limit makes the group evict its part. A repeated report would make it evict the
+            // neighbours' part too.
             None => change > 0 || own.can_evict && may_repeat,
         };
         is_news.then_some(now)

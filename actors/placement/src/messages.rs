@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub enum Message {
     /// From another node's placement actor, at least once a second.
     Report(Arc<Report>),
-    /// From the node: the store is divided, and the node has recorded that.
+    /// From the node: it has recorded the division, which shards the store and starts the placement.
     #[serde(skip)]
     Divided(Division),
     /// From the node: the answer to [`Outbound::Survey`].
@@ -87,13 +87,13 @@ pub struct Report {
 /// The state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ReplicaReport {
-    /// How often the node has left this group before.
+    /// The replica epoch: how often the node has left this group before.
     pub stay: u32,
     /// Its member id; `None` while it awaits admission.
     pub name: Option<NodeId>,
     /// The group's members, as it knows them.
     pub members: Members,
-    /// Whether it takes itself for the leader.
+    /// Whether it believes that it leads.
     pub leads: bool,
     /// Whether it has recovered its state.
     pub is_ready: bool,
@@ -162,7 +162,7 @@ pub enum Order {
     Divide(Division),
     /// Take part in a group, which began with these members.
     Add(GroupId, Members),
-    /// Stop the replica of this stay, and delete its files.
+    /// Stop the replica that has this replica epoch, and delete its files.
     Drop(GroupId, u32),
     /// Like `Drop`, unless the group has admitted the node meanwhile.
     Withdraw(GroupId, u32),

@@ -12,7 +12,7 @@ use crate::{
 
 /// The shardmaster's group. Its members are the cluster's nodes.
 pub(crate) const MASTERS: GroupId = GroupId(0);
-/// A node counts as live while its last report is younger.
+/// A node counts as live while its last report is younger than this.
 const LIVE: Duration = Duration::from_secs(3);
 /// A copy to a node is given up when the node is silent for this long.
 const ABSENT: Duration = Duration::from_secs(15);
@@ -21,7 +21,7 @@ const ABSENT: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard {
     pub(crate) report: Arc<Report>,
-    /// The report before. It shows how far a replica was a moment ago.
+    /// The previous report. It shows how far a replica was a moment ago.
     pub(crate) earlier: Arc<Report>,
     /// How long this node has run without a report from it.
     pub(crate) silence: Duration,
@@ -91,7 +91,7 @@ impl<'a> Overview<'a> {
         self.nodes.keys().copied().filter(move |node| self.is_live(*node)).filter(leads)
     }
 
-    /// The furthest of those.
+    /// The one among those leaders that has applied the most.
     pub(crate) fn leader(self, group: GroupId) -> Option<NodeId> {
         self.leaders(group).max_by_key(|node| self.replica(group, *node).map(|own| own.applied))
     }

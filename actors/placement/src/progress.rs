@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{memory::Memory, messages::Size, overview::Overview};
 
-/// The placement of a divided store, as one node sees it.
+/// The placement of a sharded store, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// Whether everything is where it should be.
@@ -89,7 +89,7 @@ pub struct NodeLoad {
 pub struct GroupLoad {
     /// Its number.
     pub group: u32,
-    /// How far it is in its life.
+    /// The group's stage.
     pub stage: Stage,
     /// Its nodes. The first should lead.
     pub nodes: Vec<u32>,

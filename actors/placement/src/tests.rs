@@ -39,7 +39,7 @@ fn nodes(numbers: impl IntoIterator<Item = u32>) -> Vec<NodeId> {
 }
 
 impl Cluster {
-    /// Three nodes that have divided their store, and were joined by others.
+    /// Three nodes that have sharded their store, and were joined by others.
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
         let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));

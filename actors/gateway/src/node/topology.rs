@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_kvserver::{HashSlot, Op};
-use quorate_protocol::{GroupId, NodeId};
+use quorate_protocol::{GroupId, NodeId, ShardingStage};
 use quorate_shardmaster::{Configuration, ShardId};
 
 use crate::slots::{Row, SlotMap, View};
@@ -41,8 +41,8 @@ pub struct Topology {
     peers: Vec<Member>,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// Whether the store was sharded before this node started.
-    was_sharded: bool,
+    /// The highest stage that the node has evidence of.
+    sharding: ShardingStage,
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
     /// The known leaders of the groups with a local replica.
@@ -65,13 +65,14 @@ impl Topology {
 
     /// Sets the configured groups.
     pub fn on_groups(&mut self, groups: BTreeMap<GroupId, Vec<NodeId>>) {
+        self.sharding = self.sharding.max(ShardingStage::of_settings(!groups.is_empty()));
         self.groups = groups;
         self.remap();
     }
 
     /// Notes that the store has shards, although no group is configured.
     pub fn on_sharded(&mut self) {
-        self.was_sharded = true;
+        self.sharding = ShardingStage::Placed;
         self.remap();
     }
 
@@ -152,6 +153,8 @@ impl Topology {
         let older = configuration.number < self.configuration.number;
         if !older && configuration != self.configuration {
             self.claims.retain(|group, _| configuration.groups.contains_key(group));
+            self.sharding =
+                self.sharding.max(ShardingStage::of_configuration(configuration.number));
             self.configuration = configuration;
             self.remap();
         }
@@ -218,7 +221,7 @@ impl Topology {
 
     /// Whether the store is sharded.
     pub fn is_sharded(&self) -> bool {
-        !self.groups.is_empty() || self.was_sharded || self.configuration.number > 0
+        self.sharding.is_sharded()
     }
 
     /// The former name of [`Self::is_sharded`].
