@@ -27,7 +27,7 @@ pub(crate) fn run(args: &Args) -> Done {
 
 fn fork(args: &Args) -> Done {
     let config = NodeConfig::read(&args.config).map_err(Failure::usage)?;
-    let former = quorate_node::fork(&config).map_err(Failure::refused)?;
+    let former = quorate_node::fork_directory(&config).map_err(Failure::refused)?;
     let NodeConfig { node, cluster_id, dir, .. } = &config;
     let line = match args.json {
         true => {

@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use clap::Args as ClapArgs;
 use quorate_kvserver::backup::plan::rescue;
 use quorate_kvserver::backup::{Decoder, Encoder, Heading, Stream};
-use quorate_node::recover::{Remains, Survivor, gather};
+use quorate_node::recover::{Remains, Survivor, recover_group};
 use quorate_persistence::RealDisk;
 use quorate_shardmaster::ShardId;
 use serde_json::{Value as Json, json};
@@ -66,7 +66,7 @@ fn recover(args: Args) -> Done {
     }
     let target = out.as_deref().map(NewFile::at).transpose()?;
     let disk = RealDisk;
-    let survivors = from.iter().map(|dir| Survivor::open(&disk, dir).map_err(Failure::usage));
+    let survivors = from.iter().map(|dir| Survivor::lock(&disk, dir).map_err(Failure::usage));
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
     of_one_cluster(&survivors)?;
     let groups: BTreeSet<_> =
@@ -74,7 +74,7 @@ fn recover(args: Args) -> Done {
     let mut progress = Progress::new("recovered", 0, json);
     let mut all = vec![];
     for group in groups {
-        all.push(gather(&disk, &survivors, group).map_err(Failure::refused)?);
+        all.push(recover_group(&disk, &survivors, group).map_err(Failure::refused)?);
         let keys = all.iter().map(|remains: &Remains| remains.machine.store().len()).sum();
         progress.at(keys);
     }

@@ -1,4 +1,4 @@
-//! Why a node cannot start or go on, and why a directory cannot be recovered.
+//! Why a node cannot start or continue.
 
 use std::{
     fmt::Display,
@@ -7,12 +7,112 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_membership::RecordError;
 use quorate_persistence::{DiskError, FileError, JournalError, LayoutError};
-use quorate_protocol::{Unreadable, log::Index};
 use quorate_runtime::Fatal;
 use rand::rand_core::OsError;
 
 use crate::config::ConfigError;
+
+/// Why the content of a node's members file or replica list cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FormatError {
+    /// The content is malformed.
+    #[error("no {what} can be read from it: {error}")]
+    Malformed {
+        /// What the file should hold.
+        what: &'static str,
+        /// The decoder's error.
+        error: rmp_serde::decode::Error,
+    },
+    /// A newer version wrote it.
+    #[error(
+        "it has format {format}, this version knows formats up to {newest}: use the newer version"
+    )]
+    Newer {
+        /// The format of the file.
+        format: u32,
+        /// The newest format that this version reads.
+        newest: u32,
+    },
+}
+
+/// Why a node's members file, replica list or membership record cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateFileError {
+    /// The file cannot be read.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The members file or replica list at this path is intact, but cannot be decoded.
+    #[error("{0}: {1}")]
+    Format(PathBuf, FormatError),
+    /// The membership record at this path is intact, but cannot be decoded.
+    #[error("{0}: {1}")]
+    Record(PathBuf, RecordError),
+}
+
+/// Why a node cannot start its replicas.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HostingError {
+    /// A file of the data directory cannot be used.
+    #[error(transparent)]
+    File(#[from] StateFileError),
+    /// The thread of a group does not run.
+    #[error("a thread could not be started")]
+    NoThread,
+}
+
+/// The limit of open files is too low to run a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "this process may open {limit} files, and a node needs {needed} at least: raise the hard limit \
+     (`ulimit -Hn`, or LimitNOFILE= of its service)"
+)]
+#[non_exhaustive]
+pub struct FileLimitError {
+    /// The limit of this process.
+    pub limit: u64,
+    /// The lowest limit that suffices.
+    pub needed: u64,
+}
+
+/// A port that other machines reach without authentication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {}", self.risk(), self.advice())]
+#[non_exhaustive]
+pub enum OpenPort {
+    /// The links between nodes listen here, and do not require TLS.
+    Peer(SocketAddr),
+    /// The debug endpoints listen here, and have no token.
+    Debug(SocketAddr),
+}
+
+impl OpenPort {
+    /// Says what a stranger can do through the port.
+    pub fn risk(&self) -> String {
+        match self {
+            OpenPort::Peer(address) => {
+                format!("any program that reaches listen_peer {address} can take part as a node")
+            }
+            OpenPort::Debug(address) => {
+                format!("any program that reaches listen_debug {address} can read all stored data")
+            }
+        }
+    }
+
+    /// Says how to protect the port.
+    pub fn advice(&self) -> &'static str {
+        match self {
+            OpenPort::Peer(_) => {
+                "encrypt the links, [tls] with nodes = \"require\" (`quorate certs` creates the certificates)"
+            }
+            OpenPort::Debug(_) => "set `debug_token`, or listen on loopback",
+        }
+    }
+}
 
 /// An error within this crate. Its message says what happened, then what to do.
 #[derive(Debug, thiserror::Error)]
@@ -30,14 +130,13 @@ pub(crate) enum NodeError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    RaftLog(#[from] quorate_raft::BrokenLog),
-    #[error(transparent)]
     Tls(#[from] quorate_tls::TlsError),
     #[error(transparent)]
-    Apply(#[from] quorate_rsm::core::ApplyError),
-    /// The error of a public function that was released with text as its error.
-    #[error("{0}")]
-    Text(String),
+    StateFile(#[from] StateFileError),
+    #[error(transparent)]
+    Hosting(#[from] HostingError),
+    #[error(transparent)]
+    TooFewFiles(#[from] FileLimitError),
     /// A file is intact, but its decoder refuses it.
     #[error("{path}: {why}")]
     Content { path: PathBuf, why: String },
@@ -65,7 +164,7 @@ pub(crate) enum NodeError {
     #[error("cannot set up encryption ([tls]): {0}")]
     Encryption(Box<NodeError>),
     #[error("{0}; or write `protected_mode = false` if only your own machines reach it")]
-    Exposed(String),
+    Exposed(OpenPort),
     #[error("node {0} is not in `nodes`; add it")]
     NotListed(u32),
     #[error("`{0}` is not a valid listen address; set `listen_peer`")]
@@ -74,31 +173,17 @@ pub(crate) enum NodeError {
     // What ends a running node.
     #[error("the links are set once")]
     LinksSetTwice,
+    #[error("the replica begins once")]
+    ReplicaStartedTwice,
     #[error("{0}")]
     Fatal(Fatal),
     /// The group has removed the node, for this reason.
     #[error("{0}")]
     Removed(String),
-
-    // Logs that cannot be recovered.
-    #[error("record {at} cannot be read ({error}); was it written by another version of quorate?")]
-    Record { at: usize, error: Unreadable },
-    #[error(
-        "the log begins at {first}, and the newest checkpoint ends before {next}: the entries between are in a \
-         checkpoint that is gone. Choose another survivor, or an older copy of this directory"
-    )]
-    Gap { next: Index, first: Index },
 }
 
 impl NodeError {
     pub(crate) fn content(path: &Path, why: impl Display) -> NodeError {
         NodeError::Content { path: path.into(), why: why.to_string() }
-    }
-}
-
-/// The public functions were released with text as their error.
-impl From<NodeError> for String {
-    fn from(error: NodeError) -> String {
-        error.to_string()
     }
 }

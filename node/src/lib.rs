@@ -1,18 +1,36 @@
 //! Assembles a node from actors, given a clock, disks and a network.
+//!
+//! ```text
+//!   host/       what a node takes from its machine: directory, sockets, certificates, threads
+//!   group/      the actors of one replica
+//!   members/    the cluster's nodes, their addresses, and which are reachable
+//!   replicas/   which replicas run here
+//!   frontend/   what clients and operators see of members and replicas
+//!   startup     starts all that in order, for `process`
+//!   service/    a smaller node, for a state machine of your own
+//! ```
+//!
+//! Each piece of state has one owner. Others send it messages, or read the snapshots that it publishes.
 
 mod ask;
 pub mod config;
+mod deprecated;
 mod error;
+mod fork;
 mod frontend;
 mod group;
 mod host;
 mod members;
 pub mod process;
+mod published;
 pub mod recover;
 mod replicas;
 pub mod service;
 mod startup;
 
+pub use deprecated::root::*;
+pub use error::{FileLimitError, FormatError, HostingError, OpenPort, StateFileError};
+pub use fork::{ForkError, fork_directory};
 pub use frontend::clients::client_id;
 pub use group::{
     actors::{Directories, Group, KvGroup, Services, kv_group, master_group, replicated},
@@ -21,10 +39,28 @@ pub use group::{
     paxos::{Library, library},
 };
 pub use host::{
-    copies::fork,
-    descriptors::share,
-    protection::exposure,
+    descriptors::clients_within,
+    protection::Exposure,
     usage::{Room, memory},
 };
-pub use members::peer_directory;
-pub use replicas::{hosting, list as replica_list, membership, set::Replicas};
+pub use replicas::set::Replicas;
+
+/// Starts and stops the replicas of a node, as the store's plan says.
+pub mod hosting {
+    pub use crate::{deprecated::hosting::*, replicas::hosting::*};
+}
+
+/// Runs the membership actor of a group, and starts the group's replica once the node is a member.
+pub mod membership {
+    pub use crate::{deprecated::membership::*, replicas::membership::*};
+}
+
+/// The file that keeps the cluster's members and their addresses.
+pub mod peer_directory {
+    pub use crate::{deprecated::peer_directory::*, members::peer_directory::*};
+}
+
+/// The file that lists a node's replicas.
+pub mod replica_list {
+    pub use crate::replicas::list::*;
+}

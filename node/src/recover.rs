@@ -12,29 +12,94 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::mpsc,
 };
 
 use bytes::Bytes;
 use quorate_acceptor::{Acceptor, Record as Voted, Slot, Vote, is_own};
 use quorate_kvserver::Machine;
 use quorate_persistence::{
-    AtomicReader, DataDir, Disk, DiskError, Identity, LayoutError, Numbered, Peek, look_group, peek,
+    AtomicReader, DataDir, Disk, DiskError, FileError, Identity, JournalError, LayoutError,
+    Numbered, Peek, look_group, peek,
 };
 use quorate_protocol::{
-    Configuration, GroupId, Incarnation, Member, Name, NodeId, Role, log::Index,
+    Configuration, GroupId, Incarnation, Member, Name, NodeId, Role, ShardingStage, Unreadable,
+    log::Index,
 };
 use quorate_raft::{Config as RaftConfig, LogIndex, Payload, Peer, Record as Entry, Term};
-use quorate_rsm::{Replay, Restored};
+use quorate_rsm::{Replay, Restored, core::ApplyError};
 use quorate_runtime::Sender;
 use serde::de::DeserializeOwned;
 
+pub use crate::deprecated::recover::*;
 use crate::{
     config::Engine,
-    error::NodeError,
     group::{config::GroupConfig, settings::MASTERS},
     replicas::list::ReplicaList,
 };
+
+/// Why a directory or a group cannot be recovered. The message explains the fix, or names the file.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoverError {
+    /// This path is not a node's data directory.
+    #[error(
+        "{0} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
+         the first node uses DIR/n1/data"
+    )]
+    NotADataDirectory(PathBuf),
+    /// A node runs on this directory.
+    #[error(
+        "{0} is in use by a node: stop it first. As long as its group has a majority there is nothing \
+         to recover"
+    )]
+    InUse(PathBuf),
+    /// This directory holds no replica of the store.
+    #[error("{0}: there is no group in it")]
+    NoGroup(PathBuf),
+    /// No survivor has a replica of this group.
+    #[error("no survivor had a replica of {0}")]
+    NoReplica(GroupId),
+    /// The entries between the checkpoint and the log are missing.
+    #[error(
+        "the log begins at {first}, and the newest checkpoint ends before {next}: the entries between are in a \
+         checkpoint that is gone. Choose another survivor, or an older copy of this directory"
+    )]
+    Gap {
+        /// The first index after the checkpoint.
+        next: Index,
+        /// The first index in the log.
+        first: Index,
+    },
+    /// The journal or checkpoint at this path is intact, but its decoder refuses it.
+    #[error("{0}: {1}")]
+    Content(PathBuf, Cause),
+    /// The state machine refuses an entry of the log.
+    #[error(transparent)]
+    Replay(#[from] ApplyError),
+    /// The directory cannot be opened.
+    #[error(transparent)]
+    Layout(#[from] LayoutError),
+    /// The disk reports an error.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// A file is unreadable or damaged.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The journal is unreadable or damaged.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// The error of an engine's or a state machine's decoder.
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("record {at} cannot be read ({error}); was it written by another version of quorate?")]
+struct UnreadableRecord {
+    at: usize,
+    error: Unreadable,
+}
 
 /// The data directory of a stopped node. No node can open it while this value exists.
 pub struct Survivor {
@@ -64,41 +129,35 @@ pub struct Remains {
 }
 
 impl Survivor {
-    /// Opens a survivor's directory.
+    /// Opens and locks a survivor's directory.
     ///
     /// # Errors
     /// The directory is in use or is not a data directory. The message explains the fix.
-    pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Survivor, String> {
+    pub fn lock(disk: &dyn Disk, dir: &Path) -> Result<Survivor, RecoverError> {
         let peek = peek(disk, dir).map_err(|error| match error {
-            LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => format!(
-                "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
-                 the first node uses DIR/n1/data",
-                path.display()
-            ),
-            LayoutError::InUse { path } => format!(
-                "{} is in use by a node: stop it first. As long as its group has a majority there is nothing \
-                 to recover",
-                path.display()
-            ),
-            error => error.to_string(),
+            LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => {
+                RecoverError::NotADataDirectory(path)
+            }
+            LayoutError::InUse { path } => RecoverError::InUse(path),
+            error => error.into(),
         })?;
-        let identity = peek.identity.clone().map_err(|error| error.to_string())?;
+        let identity = peek.identity.clone()?;
         let names = match disk.list(&dir.join("groups")) {
             Err(error) if error.is_not_found() => vec![],
-            names => names.map_err(|error| error.to_string())?,
+            names => names?,
         };
         let numbers = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
         // Skip the shardmaster. It has no keys, and the other groups have adopted its
         // configuration.
         let mut groups: Vec<GroupId> =
             numbers.map(GroupId).filter(|group| *group != MASTERS).collect();
-        // The directory of a replica that has moved away stays, empty. A damaged list hides nothing.
-        if let Ok(Some(list)) = ReplicaList::read(disk, dir) {
+        // A replica that has moved away leaves an empty directory. If the list is damaged, all directories count.
+        if let Ok(Some(list)) = ReplicaList::load(disk, dir) {
             groups.retain(|group| list.groups.contains_key(group));
         }
         groups.sort_unstable();
         if groups.is_empty() {
-            return Err(format!("{}: there is no group in it", dir.display()));
+            return Err(RecoverError::NoGroup(dir.into()));
         }
         Ok(Survivor { identity, _peek: peek, dir: dir.into(), groups })
     }
@@ -117,18 +176,18 @@ impl Survivor {
     ///
     /// # Errors
     /// A file is unusable. The message names it.
-    pub fn read(&self, disk: &dyn Disk, group: GroupId) -> Result<Remains, String> {
-        gather(disk, std::slice::from_ref(self), group)
+    pub fn recover(&self, disk: &dyn Disk, group: GroupId) -> Result<Remains, RecoverError> {
+        recover_group(disk, std::slice::from_ref(self), group)
     }
 
     /// Reads this survivor's log for a group.
-    fn part(&self, disk: &dyn Disk, group: GroupId) -> Result<Part<'_>, NodeError> {
+    fn part(&self, disk: &dyn Disk, group: GroupId) -> Result<Part<'_>, RecoverError> {
         let checkpoint = newest_checkpoint(disk, &self.checkpoints(group))?;
         let mut records = vec![];
         let journal = DataDir::journal_in(&self.dir, group.0);
         let looked = look_group(disk, &self.dir, group, |record| records.push(record))?;
         let log = read_log(&records, self.me().node, group);
-        let log = log.map_err(|error| NodeError::content(&journal, error))?;
+        let log = log.map_err(|error| RecoverError::Content(journal, error))?;
         let torn = looked.torn.map(|torn| (torn.file, torn.offset));
         Ok(Part { survivor: self, checkpoint, log, torn })
     }
@@ -173,12 +232,16 @@ impl Part<'_> {
 ///
 /// # Errors
 /// A file is unusable. The message names it.
-pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result<Remains, String> {
+pub fn recover_group(
+    disk: &dyn Disk,
+    survivors: &[Survivor],
+    group: GroupId,
+) -> Result<Remains, RecoverError> {
     let having = survivors.iter().filter(|survivor| survivor.groups.contains(&group));
     let parts: Vec<Part<'_>> =
         having.map(|survivor| survivor.part(disk, group)).collect::<Result<_, _>>()?;
     let best = parts.iter().max_by_key(|part| part.reach());
-    let best = best.ok_or_else(|| format!("no survivor had a replica of {group}"))?;
+    let best = best.ok_or(RecoverError::NoReplica(group))?;
     let votes = votes(&parts);
     let engine = match &best.log {
         _ if !votes.is_empty() => Some(Engine::Paxos),
@@ -186,7 +249,7 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
         Log::Paxos(_) => Some(Engine::Paxos),
         Log::Raft(_) => Some(Engine::Raft),
     };
-    let replayed = |mut replay: Replay<Machine>| -> Result<Replay<Machine>, NodeError> {
+    let replayed = |mut replay: Replay<Machine>| -> Result<Replay<Machine>, RecoverError> {
         if let Log::Raft(peer) = &best.log {
             replay_raft(&mut replay, peer)?;
             return Ok(replay);
@@ -213,8 +276,9 @@ pub fn gather(disk: &dyn Disk, survivors: &[Survivor], group: GroupId) -> Result
             match whole.machine().view().group == group {
                 true => whole,
                 false => {
-                    let divided = replayed(Replay::new(Machine::of_group(group)))?;
-                    if divided.machine().view().number > 0 { divided } else { whole }
+                    let sharded = replayed(Replay::new(Machine::of_group(group)))?;
+                    let stage = ShardingStage::of_configuration(sharded.machine().view().number);
+                    if stage.is_sharded() { sharded } else { whole }
                 }
             }
         }
@@ -241,7 +305,7 @@ fn votes(parts: &[Part<'_>]) -> BTreeMap<Slot, Vote> {
 }
 
 /// The index of the newest checkpoint in a directory.
-fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, NodeError> {
+fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, RecoverError> {
     let names = match disk.list(dir) {
         Err(error) if DiskError::is_not_found(&error) => vec![],
         names => names?,
@@ -259,36 +323,33 @@ fn restore(
     dir: &Path,
     Index(index): Index,
     me: Name,
-) -> Result<Restored<Machine>, NodeError> {
+) -> Result<Restored<Machine>, RecoverError> {
     let path = Numbered::Checkpoint(index).path(dir);
-    let named = |why: String| NodeError::content(&path, why);
+    let named = |why: Cause| RecoverError::Content(path.clone(), why);
     let mut file = AtomicReader::open(disk, &path)?.ok_or_else(|| named("it is gone".into()))?;
-    let found = Arc::new(Mutex::new(None));
-    let place = found.clone();
-    let mut reader = Restored::<Machine>::reader(Sender::from_fn(move |_, restored| {
-        *place.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(restored);
-    }));
+    let (place, found) = mpsc::channel();
+    let mut reader =
+        Restored::<Machine>::reader(Sender::from_fn(move |_, restored| _ = place.send(restored)));
     loop {
         while let Some(chunk) = file.next_chunk()? {
-            reader.feed(&chunk).map_err(named)?;
+            reader.feed(&chunk).map_err(|error| named(error.into()))?;
         }
-        let Some(image) = reader.next_image().map_err(named)? else { break };
+        let Some(image) = reader.next_image().map_err(|error| named(error.into()))? else { break };
         file = AtomicReader::open_image(disk, &path, &image)?;
     }
-    reader.finish(me).map_err(named)?;
-    let restored = found.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-    restored.ok_or_else(|| named("reading it produced no result".into()))
+    reader.finish(me).map_err(|error| named(error.into()))?;
+    found.try_recv().map_err(|_| named("reading it produced no result".into()))
 }
 
-fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, NodeError> {
+fn decoded<T: DeserializeOwned>(records: &[Bytes]) -> Result<Vec<T>, UnreadableRecord> {
     let decode = |(at, record): (usize, &Bytes)| {
-        quorate_protocol::decode(record).map_err(|error| NodeError::Record { at, error })
+        quorate_protocol::decode(record).map_err(|error| UnreadableRecord { at, error })
     };
     records.iter().enumerate().map(decode).collect()
 }
 
 /// Rebuilds the log from journal records.
-fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, NodeError> {
+fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, Cause> {
     if records.is_empty() {
         return Ok(Log::Nothing);
     }
@@ -308,7 +369,7 @@ fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, NodeEr
     Ok(Log::Raft(Box::new(peer)))
 }
 
-fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), NodeError> {
+fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), RecoverError> {
     let log = peer.log();
     reaches(replay.next(), log.base().index.next())?;
     for log_index in log.base().log_index + 1..=log.last().0 {
@@ -322,6 +383,6 @@ fn replay_raft(replay: &mut Replay<Machine>, peer: &Peer) -> Result<(), NodeErro
 }
 
 /// Checks that there is no gap between the checkpoint and the log.
-fn reaches(next: Index, first: Index) -> Result<(), NodeError> {
-    if first <= next { Ok(()) } else { Err(NodeError::Gap { next, first }) }
+fn reaches(next: Index, first: Index) -> Result<(), RecoverError> {
+    if first <= next { Ok(()) } else { Err(RecoverError::Gap { next, first }) }
 }

@@ -7,6 +7,8 @@
 //!   LiveNode    other nodes and the debug endpoints reach them
 //! ```
 
+mod shards;
+
 use std::{
     collections::BTreeSet,
     net::TcpListener,
@@ -27,11 +29,14 @@ use quorate_gateway::{
     Redirect as GatewayRedirect,
 };
 use quorate_placement::Message as ToPlacement;
-use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_rsm::Stages;
+use quorate_protocol::{Division, GroupId, Name, NodeId, Role};
+use quorate_rsm::{Changed, Stages};
 use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
 
 use crate::{
     ask::ask,
@@ -45,7 +50,7 @@ use crate::{
     },
     group::{
         actors::{Directories, Services},
-        settings::{GROUP, SHARDS, first_groups, form, group_config, groups, masters},
+        settings::{GROUP, SHARDS, first_groups, first_stage, group_config, groups, masters},
     },
     host::{
         links::{self, Links},
@@ -56,24 +61,27 @@ use crate::{
     },
     members::{
         peer_directory::PeerDirectory,
-        reachable::Reachable,
-        tracker::{Shared, Subscribers},
+        reachable::{self, Reachable},
+        tracker::{self, Members, Subscribers},
     },
+    published::Publisher,
     replicas::{
-        hosting::{self, Hosted, Surroundings},
+        hosting::{self, Hosted, HostingConfig, NodeState},
+        list::ReplicaList,
         placement,
-        set::Replicas,
+        set::{Listener, Replicas},
+        status,
     },
 };
 
 /// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
 
-/// A node that stops waits for its clients' last commands until this long after their deadline. They may begin late.
+/// A stopping node waits this long beyond the deadline for its clients' last commands, since those may begin late.
 const DRAIN_MARGIN: Duration = Duration::from_millis(700);
 /// How long a removed node waits for its members file.
 const LAST_SAVE: Duration = Duration::from_secs(10);
-/// The interval at which a node looks whether it has recovered, or has closed all connections.
+/// The interval at which a node checks whether it has recovered, or has closed all connections.
 const LOOK: Duration = Duration::from_millis(2);
 
 /// Starts a node. `removed` gets the reason if a group no longer has it as a member.
@@ -83,11 +91,13 @@ pub(crate) fn start<'a>(
     host: &'a Host,
     removed: &Sender<(GroupId, String)>,
 ) -> Result<LiveNode<'a>, NodeError> {
-    let (wiring, actors) = Wiring::new(resources, ports, host);
-    wiring.start_groups(removed)?.start_frontend(actors)?.connect()
+    let list = ReplicaList::load(resources.disk.as_ref(), &resources.config.dir)?;
+    let division = list.as_ref().and_then(|list| list.division.as_ref());
+    let (wiring, actors) = Wiring::new(resources, ports, host, division);
+    wiring.start_groups(list, actors.listener.reader(), removed)?.start_frontend(actors)?.connect()
 }
 
-/// The addresses and the shared state of a node's actors.
+/// The addresses of a node's actors, and the state that they read.
 struct Wiring<'a> {
     resources: &'a Resources,
     ports: &'a ClientPorts,
@@ -99,8 +109,10 @@ struct Wiring<'a> {
     monitor: Mailbox<ToMonitor>,
     links: Links,
     inboxes: Inboxes,
+    /// Owns `reachable`.
+    link_events: Sender<(NodeId, bool)>,
     reachable: Reachable,
-    shared: Shared,
+    members: Members,
 }
 
 /// Actors that have an address, and do not run yet.
@@ -108,6 +120,8 @@ struct PendingActors {
     clerk: PendingActor<Clerk>,
     gateway: PendingActor<Gateway>,
     monitor: PendingActor<Monitor>,
+    /// The gateway will own it.
+    listener: Publisher<Option<Sender<Changed>>>,
 }
 
 /// A node whose replicas run.
@@ -139,14 +153,16 @@ impl<'a> Wiring<'a> {
         resources: &'a Resources,
         ports: &'a ClientPorts,
         host: &'a Host,
+        division: Option<&Division>,
     ) -> (Self, PendingActors) {
         let name = |role| Name::of_node(resources.me.node, role);
         let actors = PendingActors {
             clerk: PendingActor::new(&host.node, name(Role::Clerk)),
             gateway: PendingActor::new(&host.node, name(Role::Gateway)),
             monitor: PendingActor::new(&host.node, name(Role::Monitor)),
+            listener: Publisher::default(),
         };
-        let (links, reachable) = (Links::default(), Reachable::default());
+        let (links, (link_events, reachable)) = (Links::default(), reachable::track());
         let peer_directory = PeerDirectory::new(&resources.config, resources.members.clone())
             .without(resources.dir.identity().foreign.clone());
         let late = links.clone();
@@ -158,24 +174,31 @@ impl<'a> Wiring<'a> {
             file: resources.dir.members(),
             describe: describe(&resources.config, &reachable),
         };
+        let (stage, outside) = (first_stage(&resources.config), name(Role::Outside));
         let wiring = Wiring {
             resources,
             ports,
             host,
-            name: name(Role::Outside),
+            name: outside,
             clerk: actors.clerk.mailbox(),
             gateway: actors.gateway.mailbox(),
             monitor: actors.monitor.mailbox(),
             links,
             inboxes: Inboxes::default(),
+            link_events,
             reachable,
-            shared: Shared::new(peer_directory, resources.config.sharding.is_some(), subscribers),
+            members: tracker::start(peer_directory, stage, division, subscribers, outside),
         };
         (wiring, actors)
     }
 
-    fn start_groups(self, removed: &Sender<(GroupId, String)>) -> Result<Groups<'a>, NodeError> {
-        let Wiring { resources, host, shared, inboxes, .. } = &self;
+    fn start_groups(
+        self,
+        list: Option<ReplicaList>,
+        listener: Listener,
+        removed: &Sender<(GroupId, String)>,
+    ) -> Result<Groups<'a>, NodeError> {
+        let Wiring { resources, host, members, inboxes, .. } = &self;
         let transport: Arc<dyn Transport> = Arc::new(self.links.clone());
         let directories = Directories::new(resources.me.node, &transport);
         let services = Services {
@@ -188,17 +211,17 @@ impl<'a> Wiring<'a> {
         };
         let stages = Arc::new(Stages::default());
         let (settings, dir, me) = (resources.config.clone(), resources.dir.clone(), resources.me);
-        let (known, timed) = (shared.clone(), stages.clone());
+        let (known, timed) = (members.clone(), stages.clone());
         let config = move |group, founders| {
             let mut config = group_config((&settings, &dir, me), group, founders);
             config.rsm.stages = timed.clone();
-            if known.directory() == Some(group) {
+            if known.cluster_group() == Some(group) {
                 config.joined = known.peer_directory().machines();
             }
             config
         };
         let (opened, closed) = (inboxes.clone(), inboxes.clone());
-        let around = Surroundings {
+        let config = HostingConfig {
             disk: resources.disk.clone(),
             dir: resources.config.dir.clone(),
             is_founder: resources.dir.identity().founder,
@@ -208,12 +231,16 @@ impl<'a> Wiring<'a> {
             config: Box::new(config),
             open: Box::new(move |own| opened.open(own)),
             close: Box::new(move |group| closed.close(group)),
-            heard: shared.heard(),
-            divided: shared.divided(),
+            heard: members.configurations(),
+            divided: members.divisions(),
             removed: removed.clone(),
         };
-        let Hosted { replicas, placement } =
-            hosting::start(services, around).map_err(NodeError::Text)?;
+        let state = NodeState {
+            members: Some(members.clone()),
+            reachable: self.reachable.clone(),
+            listener,
+        };
+        let Hosted { replicas, placement } = hosting::spawn_in_node(services, config, list, state)?;
         let awaited = replicas.awaited();
         Ok(Groups { wiring: self, directories, replicas, placement, awaited, stages })
     }
@@ -221,10 +248,10 @@ impl<'a> Wiring<'a> {
 
 impl<'a> Groups<'a> {
     fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, NodeError> {
-        let Wiring { host, clerk, gateway, monitor, links, shared, inboxes, .. } = &self.wiring;
-        let (newest, counts) = (ConfigurationCache::default(), Rc::new(Counts::default()));
-        self.start_clerk(actors.clerk, &newest);
-        self.start_gateway(actors.gateway, &newest, &counts)?;
+        let Wiring { host, clerk, gateway, monitor, links, members, inboxes, .. } = &self.wiring;
+        let counts = Rc::new(Counts::default());
+        let newest = self.start_clerk(actors.clerk);
+        self.start_gateway(actors.gateway, actors.listener, &newest, &counts)?;
         let meters = Meters {
             node: host.node.clone(),
             replicas: self.replicas.clone(),
@@ -232,7 +259,7 @@ impl<'a> Groups<'a> {
             subscribers: host.subscribers.clone(),
             counts: counts.clone(),
         };
-        let config = monitor::config(monitor.clone(), (links, shared), meters);
+        let config = monitor::config(monitor.clone(), (links, members), meters);
         actors.monitor.spawn(move |_| Monitor::new(config.clone()));
         inboxes.open([
             (clerk.name(), clerk.inbox()),
@@ -242,8 +269,8 @@ impl<'a> Groups<'a> {
         Ok(Frontend { groups: self, counts })
     }
 
-    fn start_clerk(&self, actor: PendingActor<Clerk>, newest: &ConfigurationCache) {
-        let Wiring { resources, gateway, shared, .. } = &self.wiring;
+    fn start_clerk(&self, actor: PendingActor<Clerk>) -> ConfigurationCache {
+        let Wiring { resources, gateway, members, .. } = &self.wiring;
         let (me, directories) = (resources.me.node, self.directories.clone());
         let clerk_config = ClerkConfig {
             retry: Duration::from_millis(if resources.config.lossy_network { 100 } else { 500 }),
@@ -251,27 +278,28 @@ impl<'a> Groups<'a> {
             under_way_max: 8192,
             sessions: true,
         };
-        let (users, members) = (gateway.clone(), shared.clone());
+        let (users, known) = (gateway.clone(), members.clone());
         let started = Sender::from_fn(move |from, ()| {
             users.send(from, ToGateway::ClerkStarted);
-            members.tell_clerk(from);
+            known.tell_clerk(from);
         });
-        let (users, newest) = (gateway.clone(), newest.clone());
+        let (users, newest) = (gateway.clone(), Publisher::new(None));
+        let cache = newest.reader();
         let configured = Sender::from_fn(move |from, configuration: Arc<Configuration>| {
-            newest.set(configuration.clone());
+            newest.set(Some(configuration.clone()));
             users.send(from, ToGateway::Configured(configuration));
         });
         let masters: Vec<NodeId> = masters(&resources.config);
         // A node without a replica forwards to its peers until its group admits it.
-        let all = shared.peer_directory().machines().into_iter();
+        let all = members.peer_directory().machines().into_iter();
         let servers: Vec<NodeId> =
             all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
         let replicas = self.replicas.clone();
         actor.spawn(move |ctx| {
             let (nodes, masters) = (masters.clone(), directories.masters.clone());
-            let layout = match nodes.is_empty() && replicas.division().is_none() {
-                true => Layout::Divisible { group: GROUP, nodes: servers.clone(), masters },
-                false => Layout::Sharded { nodes, masters },
+            let layout = match replicas.sharding().is_sharded() {
+                true => Layout::Sharded { nodes, masters },
+                false => Layout::Divisible { group: GROUP, nodes: servers.clone(), masters },
             };
             let servers = Servers {
                 layout,
@@ -281,16 +309,18 @@ impl<'a> Groups<'a> {
             };
             Clerk::new(clerk_config, servers, ctx)
         });
+        cache
     }
 
     fn start_gateway(
         &self,
         actor: PendingActor<Gateway>,
+        listener: Publisher<Option<Sender<Changed>>>,
         newest: &ConfigurationCache,
         counts: &Rc<Counts>,
     ) -> Result<(), NodeError> {
         let Groups { wiring, directories, replicas, .. } = self;
-        let Wiring { resources, ports, host, clerk, gateway, links, reachable, shared, .. } =
+        let Wiring { resources, ports, host, clerk, gateway, links, reachable, members, .. } =
             wiring;
         let (me, name) = (resources.me.node, wiring.name);
         let info = NodeInfo {
@@ -298,7 +328,7 @@ impl<'a> Groups<'a> {
                 ports.users.clone(),
                 resources.config.protected_mode == Some(true),
             ),
-            ..node_info(&shared.peer_directory(), &describe(&resources.config, reachable))
+            ..node_info(&members.peer_directory(), &describe(&resources.config, reachable))
         };
         let admin = AdminService {
             me: name,
@@ -309,13 +339,13 @@ impl<'a> Groups<'a> {
             placement: self.placement.clone(),
             links: links.clone(),
             reachable: reachable.clone(),
-            shared: shared.clone(),
-            join_turn: Default::default(),
+            members: members.clone(),
+            join_turn: Rc::new(Semaphore::new(1)),
         };
-        let (members, calls) = admin::calls();
+        let (admin_calls, calls) = admin::calls();
         actix_rt::spawn(admin.serve(calls));
         let (others, peers) =
-            (shared.clone(), Peers::new(gateway.clone(), Arc::new(links.clone())));
+            (members.clone(), Peers::new(gateway.clone(), Arc::new(links.clone())));
         let others = Sender::from_fn(move |from, (to, message): (Option<NodeId>, ToGateway)| {
             let machines = others.peer_directory().machines().into_iter();
             let is_meant = |node: &NodeId| *node != me && to.is_none_or(|to| to == *node);
@@ -334,19 +364,19 @@ impl<'a> Groups<'a> {
                 Redirect::Always => GatewayRedirect::Always,
             },
             groups: groups(resources.config.sharding.as_ref()),
-            is_divided: replicas.division().is_some(),
+            is_divided: replicas.sharding().is_placed(),
             clients_max: resources.clients_max,
             login_deadline: Duration::from_millis(resources.config.login_deadline_ms),
             clock: Some(wall_us),
             usage: Some(usage),
-            look: look(replicas, newest, gateway, (name, shared)),
+            look: look(replicas, newest, gateway, (name, members)),
             remember_users: remember_users(host.files.clone(), &resources.dir.users()),
-            changes: changes(replicas, gateway, name),
-            members,
+            changes: changes(listener, replicas, gateway, name),
+            members: admin_calls,
             counts: counts.clone(),
         });
         let reachable = reachable.clone();
-        actor.spawn(move |_| Gateway::new(gateway_config.clone(), &reachable.all()));
+        actor.spawn(move |_| Gateway::new(gateway_config.clone(), &reachable.get()));
         Ok(())
     }
 }
@@ -354,21 +384,21 @@ impl<'a> Groups<'a> {
 impl<'a> Frontend<'a> {
     fn connect(self) -> Result<LiveNode<'a>, NodeError> {
         let Groups { wiring, replicas, .. } = &self.groups;
-        let Wiring { resources, host, clerk, gateway, links, inboxes, shared, .. } = wiring;
-        let reachable = wiring.reachable.clone();
-        let (engines, users, routes) = (replicas.links(), gateway.clone(), clerk.clone());
+        let Wiring { resources, host, clerk, gateway, links, inboxes, members, .. } = wiring;
+        let link_events = wiring.link_events.clone();
+        let (replicas, users, routes) = (replicas.clone(), gateway.clone(), clerk.clone());
         let peer_events = Sender::from_fn(move |from, (node, up)| {
-            engines.send(from, (node, up));
-            reachable.set(node, up);
+            link_events.send(from, (node, up));
+            replicas.tell_reachable((node, up), from);
             users.send(from, ToGateway::Peer(node, up));
             routes.send(from, ToClerk::Peer(node, up));
         });
-        let peers = shared.peer_directory().peers();
+        let peers = members.peer_directory().peers();
         let exchange = Arc::new(Exchange::new(wall_us()));
         inboxes.open([(wiring.name, exchange.clone() as _)]);
         links::start(resources, host, links, inboxes, peers, peer_events)?;
         // The members may have changed while there were no links.
-        shared.tell(wiring.name);
+        members.tell(wiring.name);
         let http = self.start_dashboard(exchange)?;
         Ok(LiveNode { http, groups: self.groups, counts: self.counts })
     }
@@ -378,14 +408,14 @@ impl<'a> Frontend<'a> {
         exchange: Arc<Exchange>,
     ) -> Result<quorate_dashboard::Handle, NodeError> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
-        let Wiring { resources, ports, host, links, monitor, shared, .. } = wiring;
+        let Wiring { resources, ports, host, links, monitor, members, .. } = wiring;
         let measured = Measured {
             gateway: self.counts.totals(),
             stages: stages.clone(),
             host: host_usage(resources),
         };
         let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
-        let (ask, shared, own) = (replicas.ask(name), shared.clone(), replicas.clone());
+        let (members, own) = (members.clone(), replicas.clone());
         let sources = Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
@@ -396,14 +426,14 @@ impl<'a> Frontend<'a> {
             kill: resources.kill.filter(|_| faults_allowed).map(on_own_thread).transpose()?,
             journal: host.subscribers.clone(),
             measured,
-            ask_status: Sender::from_fn(move |from, reply: Sender<NodeStatus>| {
-                let is_member = !shared.is_removed(&own);
+            ask_status: Sender::from_fn(move |_, reply: Sender<NodeStatus>| {
+                let is_member = !is_removed(&members, &own);
                 let reply = Sender::from_fn(move |from, groups| {
                     let mut status = NodeStatus::of(groups);
                     status.whole.ready &= is_member;
                     reply.send(from, status);
                 });
-                ask.send(from, reply);
+                status::request(&own, name, reply);
             }),
             look: monitor.sender(),
             placement: placement::progress(&self.groups.placement),
@@ -444,29 +474,33 @@ impl LiveNode<'_> {
     /// form its groups. A removed node waits until the others let it stop.
     pub(crate) async fn recover(&self) {
         let Groups { wiring, replicas, .. } = &self.groups;
-        let (name, status) = (wiring.name, replicas.ask(wiring.name));
+        let Wiring { name, members, .. } = wiring;
         let is_ready = |group: &GroupStatus| {
             group.status.ready || replicas.awaited().contains(&GroupId(group.group))
         };
         let are_ready = |groups: Vec<GroupStatus>| groups.iter().all(is_ready);
-        if wiring.shared.is_removed(replicas) {
+        if is_removed(members, replicas) {
             tracing::warn!("the node was removed, and stops when the other nodes confirm that");
         }
-        while !ask(|reply| status.send(name, reply)).await.is_some_and(are_ready)
-            || wiring.shared.is_removed(replicas)
-        {
+        loop {
+            let is_recovered = status::collect(replicas, *name).await.is_some_and(are_ready);
+            // The recovered log may hold the node's removal.
+            members.flush(*name).await;
+            if is_recovered && !is_removed(members, replicas) {
+                break;
+            }
             sleep(LOOK).await;
         }
         if let Some(sharding) = &wiring.resources.config.sharding {
-            actix_rt::spawn(form(wiring.clerk.clone(), sharding.clone(), name));
+            actix_rt::spawn(shards::form(wiring.clerk.clone(), sharding.clone(), *name));
         }
     }
 
     /// Saves the members, so that a later start knows of the node's removal.
     pub(crate) async fn record_removal(&self) {
-        let Wiring { name, shared, .. } = &self.groups.wiring;
+        let Wiring { name, members, .. } = &self.groups.wiring;
         // Without the file, the other nodes tell it again.
-        let _ = timeout(LAST_SAVE, ask(|reply| shared.save(*name, reply))).await;
+        let _ = timeout(LAST_SAVE, ask(|reply| members.save(*name, reply))).await;
     }
 
     /// Serves the clients' last commands, and then stops the actors.
@@ -486,6 +520,12 @@ impl LiveNode<'_> {
         sleep(GOODBYE).await;
         self.http.stop();
     }
+}
+
+/// Whether the cluster has ended the membership of this node's directory. Its vote may still be needed.
+fn is_removed(members: &Members, replicas: &Replicas) -> bool {
+    let id = members.cluster_group().and_then(|group| replicas.members().get(&group)?.0);
+    id.is_some_and(|id| members.peer_directory().newest().last_life(id) > id.life())
 }
 
 fn duplicate(listener: &TcpListener) -> Result<TcpListener, NodeError> {

@@ -58,9 +58,9 @@ fn written(place: u64, proposals: Vec<Option<Proposal>>) -> bytes::Bytes {
 
 fn stored(disk: &SimDisk) -> (Vec<u64>, Option<Engine>, Index, u64) {
     let before = disk.files();
-    let survivor = Survivor::open(disk, Path::new(DIR)).unwrap();
+    let survivor = Survivor::lock(disk, Path::new(DIR)).unwrap();
     assert_eq!(survivor.groups(), [GroupId(1)]);
-    let remains = survivor.read(disk, GroupId(1)).unwrap();
+    let remains = survivor.recover(disk, GroupId(1)).unwrap();
     assert_eq!(disk.files(), before, "a file has come or gone");
     let store = remains.machine.store();
     let there = (1..20).filter(|seq| store.get(format!("k{seq}").as_bytes()).is_some());
@@ -103,16 +103,16 @@ fn recovery_accepts_an_empty_log_and_rejects_one_with_a_missing_prefix() {
         intact: false,
     };
     let disk = directory(&[encode(&hard_state), vote(41, 1, Some(batch(1)))]);
-    let survivor = Survivor::open(&disk, Path::new(DIR)).unwrap();
-    let error = survivor.read(&disk, GroupId(1)).err().unwrap();
+    let survivor = Survivor::lock(&disk, Path::new(DIR)).unwrap();
+    let error = survivor.recover(&disk, GroupId(1)).err().unwrap().to_string();
     assert!(error.contains("the log begins at 40"), "{error}");
 }
 
 #[test]
 fn recovery_rejects_a_path_that_is_not_a_data_directory() {
     let disk = SimDisk::new(1);
-    assert!(Survivor::open(&disk, Path::new(DIR)).is_err());
+    assert!(Survivor::lock(&disk, Path::new(DIR)).is_err());
     disk.create_dir_all(Path::new("/data/groups/g1")).unwrap();
-    let error = Survivor::open(&disk, Path::new(DIR)).err().unwrap();
+    let error = Survivor::lock(&disk, Path::new(DIR)).err().unwrap().to_string();
     assert!(error.contains("no identity"), "{error}");
 }

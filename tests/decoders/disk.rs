@@ -178,9 +178,9 @@ pub(super) fn rosters() -> Target {
     let samples =
         [formed, joined, position().configuration].map(|known| peer_directory::encode(&known));
     Target::new(samples.into(), &[b"format", b"address"], Bound::SERDE, move |input, _| {
-        let Ok(found) = peer_directory::decode(input) else { return false };
-        let again = peer_directory::decode(&peer_directory::encode(&found));
-        assert_eq!(again, Ok(found), "written again it is the same");
+        let Ok(found) = peer_directory::from_bytes(input) else { return false };
+        let again = peer_directory::from_bytes(&peer_directory::encode(&found));
+        assert_eq!(again.ok(), Some(found), "written again it is the same");
         true
     })
 }

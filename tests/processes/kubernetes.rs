@@ -45,7 +45,7 @@ fn the_pods_start_together_and_become_ready() {
         let written = NodeConfig::read(format!("{home}/node.toml").as_ref()).unwrap();
         let written = NodeConfig { dir: own.dir.clone(), ..written };
         assert_eq!(written.nodes[i].peer, format!("{pod}.quorate-nodes.shop.svc:7201"));
-        assert_eq!(quorate_node::exposure(&written), (vec![], false));
+        assert_eq!(quorate_node::Exposure::of(&written), quorate_node::Exposure::default());
         let NodeConfig { listen_peer, listen_resp, listen_debug, nodes, .. } = own.clone();
         *own = NodeConfig { listen_peer, listen_resp, listen_debug, nodes, ..written };
     }

@@ -4,7 +4,7 @@
 use std::{path::Path, thread};
 
 use crate::common::{Cluster, ask_many, on_each_engine, wait_until};
-use quorate_node::recover::{Survivor, gather};
+use quorate_node::recover::{Survivor, recover_group};
 use quorate_persistence::{DataDir, RealDisk, journal, look_group};
 use quorate_protocol::GroupId;
 
@@ -44,9 +44,9 @@ fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
         (0..3).for_each(|i| cluster.kill(i));
 
         let survivors =
-            Vec::from_iter(dirs.iter().map(|dir| Survivor::open(&RealDisk, dir).unwrap()));
+            Vec::from_iter(dirs.iter().map(|dir| Survivor::lock(&RealDisk, dir).unwrap()));
         let remains =
-            (1..=GROUPS).map(|group| gather(&RealDisk, &survivors, GroupId(group)).unwrap());
+            (1..=GROUPS).map(|group| recover_group(&RealDisk, &survivors, GroupId(group)).unwrap());
         let machines = Vec::from_iter(remains.map(|remains| remains.machine));
         for key in &keys {
             let has_it =

@@ -262,7 +262,7 @@ fn read_lineage(file: &[u8]) -> Decoded {
 
 fn read_members(file: &[u8]) -> Decoded {
     let disk = disk_with("/data/members", file);
-    let found = peer_directory::read(disk.as_ref(), Path::new("/data/members"))?;
+    let found = peer_directory::load(disk.as_ref(), Path::new("/data/members"))?;
     Ok(format!("{found:?}"))
 }
 
@@ -278,7 +278,7 @@ fn replicas() -> Vec<u8> {
 }
 
 fn read_replicas(file: &[u8]) -> Decoded {
-    let found = ReplicaList::read(disk_with("/data/replicas", file).as_ref(), Path::new(DIR))?;
+    let found = ReplicaList::load(disk_with("/data/replicas", file).as_ref(), Path::new(DIR))?;
     Ok(format!("{found:?}"))
 }
 

@@ -33,7 +33,7 @@ pub struct Config {
     pub retry: Duration,
     /// The highest feature level that its node supports.
     pub supports: FeatureLevel,
-    /// A random number that identifies this run of the process.
+    /// The run id: a random number that identifies this run of the process.
     pub life: u64,
 }
 
@@ -254,8 +254,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
         let has_voter = self.configuration.has_voter_at(from);
         let replaces = wants.is_some() && has_voter;
         self.testimonies.note_join_request(Member { node: from, incarnation }, replaces);
-        if let (Some(life), Some(replica)) = (wants, &self.replica) {
-            let member = Member { node: from.in_life(life), incarnation };
+        if let (Some(generation), Some(replica)) = (wants, &self.replica) {
+            let member = Member { node: from.in_life(generation), incarnation };
             let change = match self.configuration.member_at(from) {
                 // MEMBERSHIP-7.
                 _ if !has_voter && self.levels.has_learners() => Some(Change::Learn(member)),
@@ -305,7 +305,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
                 }
             }
             MembershipState::Named(..) | MembershipState::Gone => {}
-            // MEMBERSHIP-3. A generation never returns, so a report of its replacement stays true, from any source.
+            // MEMBERSHIP-3. A generation never returns, so any report of its replacement remains true.
             MembershipState::Member(node)
                 if last > node.life()
                     && (configuration.member_at(*node).is_some_and(|next| next != *node)
@@ -535,19 +535,18 @@ impl<R: Clone, O> MembershipCore<R, O> {
 
     /// Builds this node's report. `question` is the id of the request, or 0 if there was none.
     fn supports(&self, question: u64) -> Inbound<R, O> {
-        let (level, life) = (self.config.supports, self.config.life);
-        Inbound::Supports { level, life, question }
+        Inbound::Supports { level: self.config.supports, life: self.config.life, question }
     }
 
     /// Handles a peer's report of its supported level.
     fn on_supports(
         &mut self,
         node: NodeId,
-        (level, life, question): (FeatureLevel, u64, u64),
+        (level, run_id, question): (FeatureLevel, u64, u64),
         out: &mut Out<Self>,
     ) {
         let machine = node.home();
-        let news = self.levels.note(machine, level, life, question);
+        let news = self.levels.note(machine, level, run_id, question);
         if !self.is_configured || !self.levels.can_rise() {
             return;
         }
@@ -600,8 +599,11 @@ impl<R: Clone, O> MembershipCore<R, O> {
             out.send(Outbound::Peers(others, Inbound::Testimony(testimony.clone())));
         }
         if self.testimonies.should_ask(self.join_requests.attempts()) {
-            let (incarnation, life) = (self.config.me.incarnation, self.last_generation);
-            out.send(Outbound::Peers(others.to_vec(), Inbound::Testify { incarnation, life }));
+            let (incarnation, generation) = (self.config.me.incarnation, self.last_generation);
+            out.send(Outbound::Peers(
+                others.to_vec(),
+                Inbound::Testify { incarnation, life: generation },
+            ));
         }
     }
 
@@ -686,8 +688,8 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             Inbound::Manage { change, reply } => self.on_manage(change, reply, out),
             Inbound::Reached(node, up) => self.on_reached(node, up, out),
             Inbound::ChangeRequest { change } => self.on_change_request(from.node, &change, out),
-            Inbound::Testify { incarnation, life } => {
-                self.on_testify(Member { node: from.node.in_life(life), incarnation }, out);
+            Inbound::Testify { incarnation, life: generation } => {
+                self.on_testify(Member { node: from.node.in_life(generation), incarnation }, out);
             }
             Inbound::Testimony(testimony) => self.on_testimony(testimony, out),
             Inbound::Testified(testimony) => {
@@ -697,8 +699,8 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             }
             Inbound::Room { is_full } => self.on_room(is_full, out),
             Inbound::Short { short } => self.on_short(from.node, short, out),
-            Inbound::Supports { level, life, question } => {
-                self.on_supports(from.node, (level, life, question), out);
+            Inbound::Supports { level, life: run_id, question } => {
+                self.on_supports(from.node, (level, run_id, question), out);
             }
             Inbound::AskSupport { question } => {
                 self.report_support_to(from.node.home(), question, out);

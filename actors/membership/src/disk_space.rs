@@ -33,7 +33,7 @@ impl FullDisks {
     }
 
     pub(crate) fn majority_has_room(&self, now: &Configuration, peers: &Peers) -> bool {
-        // Nodes that do not answer count as full: without them a majority needs the full ones.
+        // A silent node counts as full, since it cannot help to form a majority with free space.
         let all_count = peers.reachable().is_empty() || self.is_empty();
         let answers = |node: NodeId| all_count || peers.answers(node);
         let has_room = |node: NodeId| !self.0.contains_key(&node.home()) && answers(node.home());

@@ -1,9 +1,9 @@
-//! The feature level of the group: raised when all its members support a higher one.
+//! Raises the group's feature level when all its members support a higher one.
 //!
-//! Until then nodes report their supported level once a second. The first node raises the level. When all others
-//! support more, it asks them again, and counts only the processes that had said so before. So there was a moment when
-//! all nodes ran the newer version, even if a report from before a downgrade arrives late. Older versions do not know
-//! these messages, and get none.
+//! Until then, nodes report their supported level once a second. When all report a higher level, the first node asks them
+//! again, and counts only replies from the processes that sent those reports. This proves that all nodes ran the newer
+//! version at one moment, even if a report from before a downgrade arrives late. Older versions do not know these
+//! messages, and get none.
 //!
 //! The placement may move a group to any node. So such a group follows the level that the whole cluster supports, once
 //! it has [`FeatureLevel::GROWTH`].
@@ -23,7 +23,7 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 struct Support {
     level: FeatureLevel,
     /// Identifies the run of the reporting process.
-    life: u64,
+    run_id: u64,
     /// Whether a report has arrived since the last expiry check.
     is_new: bool,
     /// The id of the last `AskSupport` that this process answered after its first report.
@@ -48,7 +48,7 @@ pub(crate) struct Levels {
     me: NodeId,
     /// The highest level that this node supports.
     supports: FeatureLevel,
-    /// A level that the whole cluster supports. It needs nobody's report.
+    /// A level that the whole cluster supports. The group rises to it without reports.
     least: FeatureLevel,
     /// The highest level that the members may agree on among themselves.
     most: FeatureLevel,
@@ -102,17 +102,17 @@ impl Levels {
         &mut self,
         machine: NodeId,
         level: FeatureLevel,
-        life: u64,
+        run_id: u64,
         question: u64,
     ) -> News {
         let former = self.supported.get(&machine).copied();
-        let known = former.filter(|former| (former.level, former.life) == (level, life));
+        let known = former.filter(|former| (former.level, former.run_id) == (level, run_id));
         let answered = match known {
             Some(_) if question == self.support_question => question,
             Some(known) => known.answered,
             None => 0,
         };
-        let support = Support { level, life, is_new: true, answered };
+        let support = Support { level, run_id, is_new: true, answered };
         self.supported.insert(machine, support);
         match known {
             None if former.is_none() => News::Machine,

@@ -61,6 +61,7 @@
 #[cfg(feature = "actor")]
 mod actor;
 pub mod core;
+mod deprecated;
 mod disk_space;
 mod feature_level;
 mod join_requests;
@@ -75,4 +76,4 @@ pub use crate::core::{Config, MembershipState, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{Membership, MembershipActor, Message, Outbound, Raise, Replica, Wiring, recorded};
 pub use messages::{ChangeOutcome, Inbound};
-pub use record::MembershipRecord;
+pub use record::{MembershipRecord, RecordError};

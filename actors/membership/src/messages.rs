@@ -83,7 +83,7 @@ pub enum Inbound<R, O> {
     Supports {
         /// The highest feature level.
         level: FeatureLevel,
-        /// Identifies the run of the reporting process.
+        /// The run id of the reporting process.
         life: u64,
         /// The id of the `AskSupport` that this answers, or 0 for an unsolicited report.
         question: u64,
@@ -120,7 +120,7 @@ impl<R, O> fmt::Display for Inbound<R, O> {
         match self {
             Inbound::JoinRequest { incarnation, wants } => {
                 write!(f, "JoinRequest {incarnation}")?;
-                wants.map_or(Ok(()), |life| write!(f, " after life {life}"))
+                wants.map_or(Ok(()), |generation| write!(f, " after life {generation}"))
             }
             Inbound::Members { configuration } => write!(f, "Members {configuration}"),
             Inbound::Configured(configuration) => write!(f, "Configured {configuration}"),

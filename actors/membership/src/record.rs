@@ -1,6 +1,6 @@
 //! The durable identity of a directory that joined after its group was formed.
 
-use quorate_protocol::{Configuration, NodeId};
+use quorate_protocol::{Configuration, NodeId, Unreadable};
 use serde::{Deserialize, Serialize};
 
 /// The format that this version writes, and the newest that it reads.
@@ -16,6 +16,21 @@ pub struct MembershipRecord {
     pub configuration: Configuration,
 }
 
+/// Why a membership record cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecordError {
+    /// The content is malformed.
+    #[error("cannot decode the membership record: {0}")]
+    Malformed(Unreadable),
+    /// The record names generation 0. Only a founder has that, and a founder has no record.
+    #[error("the membership record has the invalid generation 0")]
+    FirstGeneration,
+    /// A newer version wrote the record, in this format.
+    #[error("it has format {0}, this version knows formats up to {newest}: use the newer version", newest = FORMAT)]
+    Newer(u32),
+}
+
 impl MembershipRecord {
     /// Creates the record for a directory that holds `node`.
     pub fn new(node: NodeId, configuration: Configuration) -> Self {
@@ -25,16 +40,14 @@ impl MembershipRecord {
     /// Decodes a record from the contents of its file.
     ///
     /// # Errors
-    /// Returns a message that describes the problem and what to do.
-    pub fn decode(bytes: &[u8]) -> Result<MembershipRecord, String> {
-        let found: MembershipRecord = quorate_protocol::decode(bytes)
-            .map_err(|error| format!("cannot decode the membership record: {error}"))?;
+    /// The content is malformed or has a newer format.
+    pub fn from_bytes(bytes: &[u8]) -> Result<MembershipRecord, RecordError> {
+        let found: MembershipRecord =
+            quorate_protocol::decode(bytes).map_err(RecordError::Malformed)?;
         match found.format {
             FORMAT if found.node.life() > 0 => Ok(found),
-            FORMAT => Err("the membership record has the invalid generation 0".into()),
-            newer => Err(format!(
-                "it has format {newer}, this version knows formats up to {FORMAT}: use the newer version"
-            )),
+            FORMAT => Err(RecordError::FirstGeneration),
+            newer => Err(RecordError::Newer(newer)),
         }
     }
 

@@ -19,7 +19,7 @@ use quorate_runtime::Sender;
 
 const GROUP: GroupId = GroupId(1);
 
-const LIFE: u64 = 11;
+const RUN_ID: u64 = 11;
 
 fn member(node: u32, incarnation: u64) -> Member {
     Member { node: NodeId(node), incarnation: Incarnation(incarnation) }
@@ -34,15 +34,15 @@ fn replaced(incarnation: u64) -> Configuration {
 }
 
 /// The change that replaces the given generation of n3 with this incarnation.
-fn in_place_of(life: u16, incarnation: u64) -> Change {
-    Change::Replace(Member { node: NodeId(3).in_life(life), ..member(3, incarnation) })
+fn in_place_of(generation: u16, incarnation: u64) -> Change {
+    Change::Replace(Member { node: NodeId(3).in_life(generation), ..member(3, incarnation) })
 }
 
 fn membership(me: Member, state: MembershipState) -> Membership {
     let nodes = [1, 2, 3].map(NodeId).to_vec();
     // Most of the tested messages exist at every feature level.
     let (retry, supports) = (Duration::from_millis(100), FeatureLevel::FIRST);
-    Membership::new(Config { me, nodes, retry, supports, life: LIFE }, state)
+    Membership::new(Config { me, nodes, retry, supports, life: RUN_ID }, state)
 }
 
 /// A founder of a version that supports this level, with a replica.
@@ -50,7 +50,7 @@ fn supporting(node: u32, level: u32) -> Membership {
     let (me, nodes) = (member(node, 1), [1, 2, 3].map(NodeId).to_vec());
     let (retry, supports) = (Duration::from_millis(100), FeatureLevel(level));
     let mut membership = Membership::new(
-        Config { me, nodes, retry, supports, life: LIFE },
+        Config { me, nodes, retry, supports, life: RUN_ID },
         MembershipState::Member(NodeId(node)),
     );
     receive(&mut membership, node, Message::Begun(replica()));
@@ -631,7 +631,7 @@ fn voter_does_not_testify_that_a_live_member_is_lost() {
         let incarnation = Incarnation(incarnation);
         Message::Testify { incarnation, life }
     };
-    let lost = |life| [Request::Testify { lost: NodeId(3).in_life(life) }];
+    let lost = |generation| [Request::Testify { lost: NodeId(3).in_life(generation) }];
     let mut one = knowing(1, &formed());
     assert_eq!(asked(&receive(&mut one, 3, testify(7, 0))), lost(0));
     assert!(asked(&receive(&mut one, 4, testify(7, 0))).is_empty(), "it never was a member");
@@ -742,13 +742,13 @@ fn one_member_polls_for_feature_level_support_and_the_others_reply() {
     let mut two = supporting(2, 1);
     for node in [1, 3] {
         let outbound = receive(&mut two, node, supports(1, 7, 0));
-        let expected = Outbound::Peers(vec![NodeId(node)], supports(1, LIFE, 0));
+        let expected = Outbound::Peers(vec![NodeId(node)], supports(1, RUN_ID, 0));
         assert_eq!(format!("{outbound:?}"), format!("{:?}", [expected]), "once, and n1 asks");
         assert!(receive(&mut two, node, supports(1, 7, 0)).is_empty(), "once");
     }
     assert_eq!(turn(&mut two), (Some(0), None), "n1 does");
     let outbound = receive(&mut two, 1, Message::AskSupport { question: 9 });
-    let answer = Outbound::Peers(vec![NodeId(1)], supports(1, LIFE, 9));
+    let answer = Outbound::Peers(vec![NodeId(1)], supports(1, RUN_ID, 9));
     assert_eq!(format!("{outbound:?}"), format!("{:?}", [answer]));
 }
 
@@ -758,10 +758,10 @@ fn membership_record_round_trips_and_a_newer_format_is_rejected() {
     let configuration = formed().after(&Change::Replace(member)).unwrap();
     let node = configuration.admitted(member).unwrap();
     let membership = MembershipRecord::new(node, configuration.clone());
-    assert_eq!(MembershipRecord::decode(&membership.encode()), Ok(membership));
+    assert_eq!(MembershipRecord::from_bytes(&membership.encode()).unwrap(), membership);
     let newer = encode(&(2, node, &configuration));
-    assert!(MembershipRecord::decode(&newer).unwrap_err().contains("format 2"));
+    assert!(MembershipRecord::from_bytes(&newer).unwrap_err().to_string().contains("format 2"));
     let plain = MembershipRecord::new(NodeId(3), configuration).encode();
-    assert!(MembershipRecord::decode(&plain).is_err(), "a founder has none");
-    assert!(MembershipRecord::decode(b"garbage").is_err());
+    assert!(MembershipRecord::from_bytes(&plain).is_err(), "a founder has none");
+    assert!(MembershipRecord::from_bytes(b"garbage").is_err());
 }

@@ -254,7 +254,7 @@ impl Home {
     /// Returns the nodes' previous addresses.
     pub(crate) fn former(&self) -> Vec<PreviousState> {
         let members =
-            |node| peer_directory::read(&RealDisk, &self.data(node).join("members")).ok().flatten();
+            |node| peer_directory::load(&RealDisk, &self.data(node).join("members")).ok().flatten();
         let newest = (1..=self.nodes()).filter_map(members).max_by_key(|known| known.changes());
         let announced = |node: u16| -> Option<SocketAddr> {
             let mut generations = newest.as_ref()?.lives.iter();

@@ -5,13 +5,12 @@
 //!                          `-- Manage --> membership --> ... chosen --> the reply
 //! ```
 //!
-//! A node that joins beyond the number of replicas divides the store first. A node of a divided store is removed by the
-//! placement actor, after its replicas have moved.
+//! A node that joins beyond the number of replicas shards the store first. From then on the placement actor removes nodes,
+//! after it has moved their replicas.
 
 use std::{rc::Rc, time::Duration};
 
 use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
-use quorate_dashboard::GroupStatus;
 use quorate_gateway::{GroupMembers, Manage, Managed, MemberView};
 use quorate_kvserver::Op;
 use quorate_membership::{ChangeOutcome, Message as ToMembership};
@@ -23,7 +22,7 @@ use quorate_runtime::{Directory, Mailbox, Sender};
 use quorate_shardmaster::{Command, Plan, Refusal, Reply};
 use tokio::{
     sync::{
-        Mutex,
+        Semaphore,
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
     },
     time::{sleep, timeout},
@@ -32,13 +31,13 @@ use tokio::{
 use crate::{
     ask::ask,
     config::NodeConfig,
-    group::settings::{GROUP, MASTERS},
+    group::settings::{GROUP, MASTERS, first_stage},
     host::links::Links,
-    members::{reachable::Reachable, tracker::Shared},
-    replicas::set::Replicas,
+    members::{reachable::Reachable, tracker::Members},
+    replicas::{set::Replicas, status},
 };
 
-/// The interval at which a call looks whether its change has taken effect.
+/// The interval at which a call checks whether its change has taken effect.
 const LOOK: Duration = Duration::from_millis(20);
 /// The timeout of a membership change, after which its outcome is unknown. A change may have to
 /// wait for a checkpoint.
@@ -61,9 +60,9 @@ pub(crate) struct AdminService {
     pub(crate) placement: Mailbox<ToPlacement>,
     pub(crate) links: Links,
     pub(crate) reachable: Reachable,
-    pub(crate) shared: Shared,
-    /// Held by a join of an undivided store. Whether a node divides the store depends on the nodes before it.
-    pub(crate) join_turn: Rc<Mutex<()>>,
+    pub(crate) members: Members,
+    /// Has one permit. Joins take turns until the store places its groups, since each counts the nodes that joined before.
+    pub(crate) join_turn: Rc<Semaphore>,
 }
 
 /// A call and its reply channel.
@@ -103,11 +102,11 @@ impl AdminService {
         }
         if call == Manage::List {
             // Without a majority the local view is used, since it shows the operator what is wrong.
-            let was_divided = self.is_divided();
-            if self.catch_up().await && self.is_divided() {
+            let was_placed = self.is_placed();
+            if self.catch_up().await && self.is_placed() {
                 // `quorate shards status --wait` relies on the plan, which follows a division within moments.
                 let _ = timeout(PREPARATION, self.planned()).await;
-                if !was_divided {
+                if !was_placed {
                     self.catch_up().await;
                 }
             }
@@ -138,24 +137,24 @@ impl AdminService {
             return Ok(self.joined(Some(node)));
         }
         let _turn = match call {
-            Manage::Join(..) if !self.is_divided() => Some(self.join_turn.lock().await),
+            Manage::Join(..) if !self.is_placed() => self.join_turn.acquire().await.ok(),
             _ => None,
         };
-        let was_divided = self.is_divided();
-        if !was_divided && !self.divides(call).await? {
+        let was_placed = self.is_placed();
+        if !was_placed && !self.needs_sharding(call).await? {
             let change = self.change(call)?;
             let (now, before) = self.make(GROUP, &change).await?;
-            // Another node may have divided the store meanwhile. The group's members then say nothing about the cluster.
+            // Another node may have sharded the store meanwhile. The group's members then say nothing about the cluster.
             if now.division.is_none() {
                 return Ok(self.made(&change, &now, before));
             }
-        } else if !was_divided {
-            self.divide().await?;
+        } else if !was_placed {
+            self.shard().await?;
         }
         self.planned().await;
         if *call == Manage::Divide {
-            let members = self.shared.peer_directory().newest().to_string();
-            return Ok(if was_divided {
+            let members = self.members.peer_directory().newest().to_string();
+            return Ok(if was_placed {
                 Managed::AlreadySo(members)
             } else {
                 Managed::Done(members)
@@ -163,7 +162,7 @@ impl AdminService {
         }
         let change = self.change(call)?;
         if let Change::Remove(node) = change
-            && self.shared.peer_directory().newest().member_at(node).is_some()
+            && self.members.peer_directory().newest().member_at(node).is_some()
         {
             return self.drain(node.home()).await;
         }
@@ -174,21 +173,21 @@ impl AdminService {
     /// The unreachable member that has both of these addresses. A node that joins from there is that member after the loss
     /// of its disk, and the groups admit it like any empty directory.
     fn absent_member_at(&self, address: &Address) -> Option<NodeId> {
-        let known = self.shared.peer_directory();
+        let known = self.members.peer_directory();
         let node = known.at(&address.peer)?;
-        let is_up = node == self.me.node || self.reachable.all().contains(&node);
+        let is_up = node == self.me.node || self.reachable.get().contains(&node);
         let is_member = known.newest().member_at(node).is_some();
         (is_member && !is_up && known.address(node) == *address).then_some(node)
     }
 
-    /// Whether a call has to divide the store first.
-    async fn divides(&self, call: &Manage) -> Result<bool, Managed> {
-        let has_level = self.may_divide().await;
-        let machines = self.shared.peer_directory().machines();
-        if self.config.sharding.is_none() && *call != Manage::Divide {
+    /// Whether a call has to shard the store first.
+    async fn needs_sharding(&self, call: &Manage) -> Result<bool, Managed> {
+        let has_level = self.may_shard().await;
+        let machines = self.members.peer_directory().machines();
+        if !first_stage(&self.config).is_sharded() && *call != Manage::Divide {
             let Manage::Join(ticket, _) = call else { return Ok(false) };
-            let is_new = self.shared.peer_directory().newest().joined(*ticket).is_none();
-            // An even number of replicas tolerates no more failures than the odd one below, so it grows first.
+            let is_new = self.members.peer_directory().newest().joined(*ticket).is_none();
+            // An even number of replicas tolerates no more failures than one replica fewer, so such a group grows first.
             let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
             let is_pinned =
                 self.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
@@ -211,18 +210,16 @@ impl AdminService {
         }
     }
 
-    /// Whether the groups of this node have the feature level that a division needs.
-    async fn may_divide(&self) -> bool {
-        let status = self.replicas.ask(self.me);
-        let groups: Vec<GroupStatus> =
-            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
+    /// Whether the groups of this node have the feature level that sharding needs.
+    async fn may_shard(&self) -> bool {
+        let groups = status::collect(&self.replicas, self.me).await.unwrap_or_default();
         groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH)
     }
 
-    /// Waits for that level. A node that joined below it would remain a further replica of all keys.
+    /// Waits for the feature level that sharding needs. A node that joined below it would remain a further replica of all keys.
     async fn await_level(&self) -> Result<(), Managed> {
         let risen = async {
-            while !self.is_divided() && !self.may_divide().await {
+            while !self.is_placed() && !self.may_shard().await {
                 sleep(LOOK).await;
             }
         };
@@ -236,11 +233,11 @@ impl AdminService {
     }
 
     /// Hands the cluster's nodes to the shardmaster's group.
-    async fn divide(&self) -> Result<(), Managed> {
-        let (group, machines) = match self.config.sharding {
-            None => (GROUP, vec![]),
-            Some(_) => {
-                let known = self.shared.peer_directory();
+    async fn shard(&self) -> Result<(), Managed> {
+        let (group, machines) = match first_stage(&self.config).is_sharded() {
+            false => (GROUP, vec![]),
+            true => {
+                let known = self.members.peer_directory();
                 (
                     MASTERS,
                     known.machines().into_iter().map(|node| (node, known.address(node))).collect(),
@@ -250,7 +247,7 @@ impl AdminService {
         self.make(group, &Change::Divide(machines)).await.map(|_| ())
     }
 
-    /// Has a node give away its replicas, and waits until it is removed, unless it is this node.
+    /// Moves the replicas away from a node. Waits for its removal, unless it is this node.
     async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
         self.revise(|plan, progress| {
             if plan.leaving.contains(&node) {
@@ -260,9 +257,9 @@ impl AdminService {
             progress.objection_to_removing(node).map(Managed::Refused).map_or(Ok(()), Err)
         })
         .await?;
-        // MEMBERSHIP-5. The removal goes on by itself from here, so no answer may deny it.
+        // MEMBERSHIP-5. The removal now continues by itself, so no reply may say that it has failed.
         loop {
-            let now = self.shared.peer_directory().newest().clone();
+            let now = self.members.peer_directory().newest().clone();
             if node == self.me.node {
                 // This node stops when it is removed, which may be at any moment.
                 return Ok(Managed::Leaving(now.to_string()));
@@ -280,7 +277,7 @@ impl AdminService {
 
     /// Cancels a removal.
     async fn keep(&self, node: NodeId) -> Result<Managed, Managed> {
-        let now = self.shared.peer_directory().newest().clone();
+        let now = self.members.peer_directory().newest().clone();
         if now.member_at(node).is_none() {
             return Err(Managed::Refused(format!("{node} is not a member; the members are {now}")));
         }
@@ -294,7 +291,7 @@ impl AdminService {
                 ))),
             }
         };
-        Ok(match self.is_divided() && self.revise(cancel).await? {
+        Ok(match self.is_placed() && self.revise(cancel).await? {
             true => Managed::Done(now.to_string()),
             false => Managed::AlreadySo(now.to_string()),
         })
@@ -337,14 +334,15 @@ impl AdminService {
     async fn unfinished(&self, call: &Manage) -> Managed {
         let nodes = self.progress().await.unwrap_or_default().nodes;
         match nodes.iter().any(|one| one.leaving && *call == Manage::Remove(NodeId(one.node))) {
-            true => Managed::Leaving(self.shared.peer_directory().newest().to_string()),
+            true => Managed::Leaving(self.members.peer_directory().newest().to_string()),
             false => Managed::Unknown,
         }
     }
 
     /// The placement for an operator. It is settled only if it covers all members that this node knows.
     async fn placement(&self) -> Option<Progress> {
-        let members = self.shared.peer_directory().newest().clone();
+        self.members.flush(self.me).await;
+        let members = self.members.peer_directory().newest().clone();
         let read = move |placer: &Placer| {
             let now = placer.progress()?;
             Some(Progress { settled: now.settled && placer.has_seen(&members), ..now })
@@ -374,7 +372,14 @@ impl AdminService {
     /// Performs a linearizable read, so that this node has all earlier decisions. Returns false
     /// without a majority.
     async fn catch_up(&self) -> bool {
-        if self.is_divided() {
+        let has_majority = self.read().await;
+        self.members.flush(self.me).await;
+        has_majority
+    }
+
+    /// Reads from the group whose members are the cluster's nodes. Returns whether it has answered.
+    async fn read(&self) -> bool {
+        if self.is_placed() {
             return matches!(
                 self.administer(Command::Query { number: None }).await,
                 Some(Outcome::Done(_))
@@ -391,7 +396,7 @@ impl AdminService {
 
     /// The change that a call asks for.
     fn change(&self, call: &Manage) -> Result<Change, Managed> {
-        let peer_directory = self.shared.peer_directory();
+        let peer_directory = self.members.peer_directory();
         let now = peer_directory.newest();
         let refused = |text: String| Err(Managed::Refused(text));
         let (own, wanted) = match call {
@@ -403,7 +408,7 @@ impl AdminService {
         // Of two nodes that swap addresses, the first takes an address that is still registered.
         let has_left = |other: NodeId, peer: &str| {
             let Manage::Replace(node, _) = call else { return false };
-            let is_up = other == self.me.node || self.reachable.all().contains(&other);
+            let is_up = other == self.me.node || self.reachable.get().contains(&other);
             !is_up || self.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
         };
         if let Some(Address { peer, .. }) = wanted
@@ -455,7 +460,11 @@ impl AdminService {
             )));
         };
         let change = change.clone();
-        match ask(|reply| membership.send(self.me, ToMembership::Manage { change, reply })).await {
+        let outcome =
+            ask(|reply| membership.send(self.me, ToMembership::Manage { change, reply })).await;
+        // The reply to the operator may need the addresses that the change has brought.
+        self.members.flush(self.me).await;
+        match outcome {
             Some(ChangeOutcome::Done(now)) => Ok((now, false)),
             Some(ChangeOutcome::AlreadySo(now)) => Ok((now, true)),
             Some(ChangeOutcome::Refused(why)) => Err(Managed::Refused(why)),
@@ -475,7 +484,7 @@ impl AdminService {
 
     /// The answer to a node that joins under this number.
     fn joined(&self, number: Option<NodeId>) -> Managed {
-        let known = self.shared.peer_directory();
+        let known = self.members.peer_directory();
         match number.map(|number| (number, known.settings(&self.config, number).to_toml())) {
             Some((number, Ok(settings))) => Managed::Joined(number, settings),
             _ => Managed::Unknown,
@@ -483,15 +492,14 @@ impl AdminService {
     }
 
     async fn list(&self) -> Vec<GroupMembers> {
-        let status = self.replicas.ask(self.me);
-        let status: Vec<GroupStatus> =
-            ask(|reply| status.send(self.me, reply)).await.unwrap_or_default();
+        let status = status::collect(&self.replicas, self.me).await.unwrap_or_default();
         let known = self.replicas.members();
+        self.members.flush(self.me).await;
         let (up, peer_directory, me) =
-            (self.reachable.all(), self.shared.peer_directory(), self.me.node);
+            (self.reachable.get(), self.members.peer_directory(), self.me.node);
         let groups = known.into_iter().map(|(group, (own, now))| {
             let status = status.iter().find(|status| status.group == group.0);
-            let now = if now.voters.is_empty() && self.shared.directory() == Some(group) {
+            let now = if now.voters.is_empty() && self.members.cluster_group() == Some(group) {
                 peer_directory.newest()
             } else {
                 &now
@@ -522,7 +530,7 @@ impl AdminService {
         groups.collect()
     }
 
-    fn is_divided(&self) -> bool {
-        self.shared.directory() == Some(MASTERS)
+    fn is_placed(&self) -> bool {
+        self.members.sharding().is_placed()
     }
 }

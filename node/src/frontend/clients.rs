@@ -1,9 +1,6 @@
-//! The cluster information that clients see: nodes, shards and leaders.
+//! Gives the gateway what clients see of the cluster: nodes, shards, leaders and changes of keys.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{
@@ -23,9 +20,10 @@ use crate::{
     members::{
         peer_directory::PeerDirectory,
         reachable::Reachable,
-        tracker::{Describe, Shared},
+        tracker::{Describe, Members},
     },
-    replicas::set::Replicas,
+    published::{Published, Publisher},
+    replicas::{set::Replicas, status},
 };
 
 /// Returns the node id that clients see: 40 hexadecimal digits that never change.
@@ -48,7 +46,7 @@ pub(crate) fn describe(config: &NodeConfig, reachable: &Reachable) -> Describe {
             host: host.trim_matches(['[', ']']).to_string(),
             port: port.parse().unwrap_or_default(),
             peer_port: port_of(peer).unwrap_or_default(),
-            alive: node.0 == own || reachable.all().contains(&node),
+            alive: node.0 == own || reachable.get().contains(&node),
         }
     })
 }
@@ -69,18 +67,7 @@ pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> 
 }
 
 /// The latest shard configuration that the clerk has seen, cached for a restarted gateway.
-#[derive(Clone, Default)]
-pub(crate) struct ConfigurationCache(Arc<Mutex<Option<Arc<Configuration>>>>);
-
-impl ConfigurationCache {
-    pub(crate) fn set(&self, configuration: Arc<Configuration>) {
-        *self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(configuration);
-    }
-
-    pub(crate) fn get(&self) -> Option<Arc<Configuration>> {
-        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
-    }
-}
+pub(crate) type ConfigurationCache = Published<Option<Arc<Configuration>>>;
 
 fn held(figures: &BTreeMap<String, u64>) -> Held {
     let figure = |name: &str| figures.get(name).copied().unwrap_or_default();
@@ -110,7 +97,12 @@ fn persistence(status: &Status) -> Persistence {
 }
 
 /// Returns a sender that turns the replicas' change notifications to the gateway on or off.
-pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Name) -> Sender<bool> {
+pub(crate) fn changes(
+    owner: Publisher<Option<Sender<Changed>>>,
+    replicas: &Replicas,
+    gateway: &Mailbox<ToGateway>,
+    me: Name,
+) -> Sender<bool> {
     let (replicas, gateway) = (replicas.clone(), gateway.clone());
     Sender::from_fn(move |_, wants: bool| {
         let gateway = gateway.clone();
@@ -118,7 +110,8 @@ pub(crate) fn changes(replicas: &Replicas, gateway: &Mailbox<ToGateway>, me: Nam
             let changes = changes.and_then(|changes| changes.downcast::<Changes>().ok());
             gateway.send(from, ToGateway::Changed(changes.map(|changes| *changes)));
         });
-        replicas.listen(wants.then_some(listener), me);
+        owner.set(wants.then_some(listener));
+        replicas.tell_listener(me);
     })
 }
 
@@ -127,13 +120,13 @@ pub(crate) fn look(
     replicas: &Replicas,
     newest: &ConfigurationCache,
     gateway: &Mailbox<ToGateway>,
-    (me, shared): (Name, &Shared),
+    (me, members): (Name, &Members),
 ) -> Sender<()> {
-    let (ask, gateway, newest) = (replicas.ask(me), gateway.clone(), newest.clone());
-    let (shared, replicas) = (shared.clone(), replicas.clone());
+    let (gateway, newest) = (gateway.clone(), newest.clone());
+    let (members, replicas) = (members.clone(), replicas.clone());
     Sender::from_fn(move |from, ()| {
-        shared.tell_gateway(from);
-        if let Some(configuration) = newest.get() {
+        members.tell_gateway(from);
+        if let Some(configuration) = Option::clone(&newest.get()) {
             gateway.send(from, ToGateway::Configured(configuration));
         }
         let counts = replicas.key_counts();
@@ -168,6 +161,6 @@ pub(crate) fn look(
             let groups = stores.map(summary).collect();
             gateway.send(from, ToGateway::Status(ClusterStatus { groups }));
         });
-        ask.send(from, reply);
+        status::request(&replicas, me, reply);
     })
 }

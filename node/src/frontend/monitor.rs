@@ -14,8 +14,8 @@ use tokio::time::timeout;
 use crate::{
     ask::ask,
     host::{links::Links, usage::usage},
-    members::tracker::Shared,
-    replicas::set::Replicas,
+    members::tracker::Members,
+    replicas::{set::Replicas, status},
 };
 
 /// The reply timeout for the replicas and the journal. Late figures are omitted.
@@ -33,14 +33,14 @@ pub(crate) struct Meters {
 /// Builds the monitor's configuration.
 pub(crate) fn config(
     monitor: Mailbox<Message>,
-    (links, shared): (&Links, &Shared),
+    (links, members): (&Links, &Members),
     meters: Meters,
 ) -> MonitorConfig {
     let me = monitor.name().node;
     let transport: Arc<dyn Transport> = Arc::new(links.clone());
-    let (links, shared, meters) = (links.clone(), shared.clone(), Rc::new(meters));
+    let (links, members, meters) = (links.clone(), members.clone(), Rc::new(meters));
     let others: Rc<dyn Fn() -> Vec<NodeLink>> = Rc::new(move || {
-        let machines = shared.peer_directory().machines().into_iter();
+        let machines = members.peer_directory().machines().into_iter();
         let protocol = |node: NodeId| links.get()?.counters().of(node).protocol();
         machines.filter(|node| *node != me).map(|node| (node, protocol(node))).collect()
     });
@@ -66,8 +66,8 @@ impl Meters {
     }
 
     async fn measure(&self, others: &[NodeLink]) -> Figures {
-        let (me, status) = (self.name(), self.replicas.ask(self.name()));
-        let status = timeout(LIMIT, ask(|reply| status.send(me, reply)));
+        let me = self.name();
+        let status = timeout(LIMIT, status::collect(&self.replicas, me));
         let room =
             timeout(LIMIT, ask(|reply| self.journal.send(me, JournalMessage::Look { reply })));
         let (status, _) = tokio::join!(status, room);

@@ -1,4 +1,4 @@
-//! One replica of one group: its engine, its snapshot transfer, its rsm, its server, wired together.
+//! Wires the actors of one replica together: its engine, snapshot transfer, rsm and server.
 
 use std::sync::Arc;
 
@@ -48,7 +48,7 @@ pub struct Group<M: ReplicatedMachine> {
 
 /// Routes engine events: state machine events to the rsm, membership events to the membership
 /// actor.
-fn sorted<M: ReplicatedMachine>(
+fn route_events<M: ReplicatedMachine>(
     rsm: Mailbox<ToRsm<M>>,
     configured: Option<Sender<Configuration>>,
     testified: Option<Sender<Testimony>>,
@@ -107,7 +107,7 @@ fn replica<M: ReplicatedMachine>(
     let (rsm, snapshots) = (rsm_actor.mailbox(), snapshots_actor.mailbox());
     let reply = config.room.clone().unwrap_or_else(|| rsm.sender());
     journal.send(rsm.name(), JournalMessage::Watch { group: config.group, reply });
-    let events = sorted(rsm.clone(), config.configured.clone(), config.testified.clone());
+    let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
     let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } =
         engine(node, config, transport, journal, events);
     let (raised, shared) = (rsm.clone(), journal.clone());
@@ -203,19 +203,19 @@ pub struct KvGroup {
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
-    let sharded = !config.migrator.masters.is_empty();
-    let migrator_actor =
-        sharded.then(|| PendingActor::<MigratorActor>::new(node, config.name(Role::Migrator)));
+    let has_shardmaster = !config.migrator.masters.is_empty();
+    let migrator_actor = has_shardmaster
+        .then(|| PendingActor::<MigratorActor>::new(node, config.name(Role::Migrator)));
     let migrator = migrator_actor.as_ref().map(|pending| pending.mailbox());
     let id = config.group;
-    let empty: Empty<Machine> = match sharded && !config.began_whole {
+    let empty: Empty<Machine> = match has_shardmaster && !config.began_whole {
         true => Arc::new(move || Machine::of_group(id)),
         false => Arc::new(Machine::whole),
     };
     let watcher = migrator.as_ref().map(Mailbox::sender);
     let server_actor = PendingActor::<KvServer>::new(node, config.name(Role::KvServer));
     let server = server_actor.mailbox();
-    let outbox = sharded.then(|| server.sender());
+    let outbox = has_shardmaster.then(|| server.sender());
     let mut group = replica(node, config, empty, (watcher, outbox), transport, journal, files);
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
@@ -229,7 +229,7 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
         }
     };
     let (rsm, servers) = (group.rsm.clone(), directories.servers.clone());
-    let relay = sharded.then(|| RelayConfig {
+    let relay = has_shardmaster.then(|| RelayConfig {
         me: config.migrator.me,
         own: Peer { group: id, nodes: config.migrator.nodes.clone() },
         retry: config.migrator.retry,

@@ -35,7 +35,7 @@ pub struct GroupConfig {
     pub engine: Kind,
     /// The nodes of the group when it was formed.
     pub nodes: Vec<NodeId>,
-    /// Their generations at that time. Only a group that was made while the cluster ran has any.
+    /// Their generations at that time. It is empty unless the group was created in a running cluster.
     pub generations: BTreeMap<NodeId, Generation>,
     /// Whether the group began with all keys, although it may get a shardmaster.
     pub began_whole: bool,
@@ -69,7 +69,7 @@ pub struct GroupConfig {
     pub agreed_level_max: FeatureLevel,
     /// The feature level that all nodes supported when the group was made.
     pub level_min: FeatureLevel,
-    /// Timeouts and bounds of the migrator. Where no shardmaster is named, there is none.
+    /// Timeouts and bounds of the migrator. A group gets a migrator only if this names a shardmaster.
     pub migrator: MigratorConfig,
     /// How long an operation may wait for lent keys, or for keys of other groups.
     pub loan_patience: Duration,

@@ -1,18 +1,14 @@
-//! The groups of the cluster, as its configuration names them.
+//! Derives the groups and their configurations from a node's settings.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use quorate_clerk::{Administered, Message as ToClerk, Outcome};
 use quorate_persistence::DataDir;
-use quorate_protocol::{FeatureLevel, GroupId, Member, Name, NodeId};
-use quorate_runtime::Mailbox;
-use quorate_shardmaster::{Command, Reply};
+use quorate_protocol::{FeatureLevel, GroupId, Member, NodeId, ShardingStage};
 
 use crate::{
-    ask::ask,
     config::{NodeConfig, Reads, Sharding},
     group::config::GroupConfig,
 };
@@ -22,6 +18,11 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 
 /// The shardmaster's group.
 pub(crate) const MASTERS: GroupId = GroupId(0);
+
+/// Returns the stage that the store began with.
+pub(crate) fn first_stage(config: &NodeConfig) -> ShardingStage {
+    ShardingStage::of_settings(config.sharding.is_some())
+}
 
 /// Returns the configured groups, or none for an unsharded store.
 pub(crate) fn groups(sharding: Option<&Sharding>) -> BTreeMap<GroupId, Vec<NodeId>> {
@@ -36,7 +37,7 @@ pub(crate) fn masters(config: &NodeConfig) -> Vec<NodeId> {
     nodes.copied().map(NodeId).collect()
 }
 
-/// The number of shards that an undivided store is divided into. They split further when needed.
+/// The number of shards that an unsharded store is split into. They split further when needed.
 pub(crate) const SHARDS: u16 = 64;
 
 /// Returns the groups that the store began with, and their founders. A sharded store has the shardmaster's too.
@@ -51,7 +52,7 @@ pub(crate) fn first_groups(config: &NodeConfig) -> BTreeMap<GroupId, Vec<NodeId>
     groups
 }
 
-/// Returns the configuration of this node's replica of a group, which these machines have founded.
+/// Returns the configuration of this node's replica of a group, given the group's founders.
 pub(crate) fn group_config(
     (settings, dir, me): (&NodeConfig, &DataDir, Member),
     group: GroupId,
@@ -64,39 +65,9 @@ pub(crate) fn group_config(
     // The client learns before its deadline that the operation was not executed.
     config.loan_patience = Duration::from_millis(settings.request_deadline_ms) * 3 / 4;
     config.agreed_level_max = settings.feature_level_max.unwrap_or(FeatureLevel::NEWEST);
-    config.began_whole = settings.sharding.is_none() && group == GROUP;
-    // A store that is divided later has a shardmaster on every node.
-    config.migrator.masters =
-        if settings.sharding.is_some() { masters(settings) } else { vec![me.node] };
+    let is_sharded = first_stage(settings).is_sharded();
+    config.began_whole = !is_sharded && group == GROUP;
+    // A store that is sharded later has a shardmaster on every node.
+    config.migrator.masters = if is_sharded { masters(settings) } else { vec![me.node] };
     config
-}
-
-/// The retry delay while setting up the shards.
-const FORM_PAUSE: Duration = Duration::from_millis(200);
-
-/// Initializes the shards, and assigns them to all groups if they were never assigned. Every node
-/// runs this at startup. It is idempotent.
-pub(crate) async fn form(clerk: Mailbox<ToClerk>, sharding: Sharding, me: Name) {
-    let call = async |command: Command| {
-        let calls = vec![(0, command)];
-        let asked = |reply| clerk.send(me, ToClerk::Administer { calls, reply });
-        let outcomes: Administered = ask(asked).await?;
-        match outcomes.into_iter().next() {
-            Some((_, Outcome::Done(reply))) => Some(reply),
-            _ => None,
-        }
-    };
-    let groups = groups(Some(&sharding));
-    loop {
-        match call(Command::Query { number: None }).await {
-            Some(Reply::Configuration(newest)) if newest.number > 0 => return,
-            Some(Reply::Configuration(newest)) if newest.shards() == 0 => {
-                call(Command::Form { shards: sharding.shards }).await;
-            }
-            Some(Reply::Configuration(_)) => {
-                call(Command::Join { groups: groups.clone() }).await;
-            }
-            _ => tokio::time::sleep(FORM_PAUSE).await,
-        }
-    }
 }

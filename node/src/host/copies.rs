@@ -1,24 +1,22 @@
-//! Detects copied data directories, and forks a copy into a separate cluster.
+//! Records the lineage of a data directory, by which the links detect its copies.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_cluster::{CopyCheck, lineage::Lineage};
 use quorate_persistence::{
-    DataDir, Disk, Expected, FileError, FileEvent, FilesMessage, Identity, JournalError, RealDisk,
-    Writer, read_atomic, write_atomic,
+    DataDir, Disk, FileError, FileEvent, FilesMessage, JournalError, Writer, read_atomic,
+    write_atomic,
 };
 use quorate_protocol::{Name, Role};
 use quorate_runtime::Sender;
 
 use crate::{
-    config::{Engine, NodeConfig},
     error::NodeError,
     host::{
         resources::{Resources, random},
         threads::Host,
     },
-    members::peer_directory,
 };
 
 /// The retry delay after a lineage save fails or gets no reply.
@@ -76,46 +74,4 @@ pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
     let journals = host.subscribers.clone();
     let commits = Arc::new(move || journals.commits());
     CopyCheck { lineage: resources.lineage.clone(), commits, save, expelled }
-}
-
-/// Reassigns a stopped node's copied directory to the cluster in `config`. Returns the previous
-/// cluster id.
-///
-/// # Errors
-/// The directory cannot be forked and is unchanged. The message explains the fix.
-pub fn fork(config: &NodeConfig) -> Result<String, String> {
-    let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), config.dir.display());
-    let identity = Identity::read(disk.as_ref(), &config.dir).map_err(|error| error.to_string())?;
-    let former = identity
-        .ok_or_else(|| format!("{path} holds no data: copy a node's directory there first"))?
-        .cluster_id;
-    if former == config.cluster() {
-        return Err(format!(
-            "{path} belongs to cluster `{}` already. To fork it, first write a new `cluster_id` into the configuration",
-            config.cluster_id
-        ));
-    }
-    let (engine, name) = match former.strip_suffix(" on raft") {
-        Some(name) => (Engine::Raft, name.to_string()),
-        None => (Engine::Paxos, former.clone()),
-    };
-    if engine != config.engine {
-        return Err(format!(
-            "{path} was written by {engine}: set `engine = \"{engine}\"` in the configuration"
-        ));
-    }
-    let expected =
-        Expected { cluster_id: former, node: config.node, incarnation: 0, initial: false };
-    let dir = DataDir::open(&disk, &config.dir, &expected).map_err(|error| error.to_string())?;
-    let members = peer_directory::read(disk.as_ref(), &dir.members())?.unwrap_or_default();
-    let mut machines = members.members().into_iter().map(|member| member.home());
-    if let Some(node) = machines.find(|node| config.nodes.iter().all(|peer| peer.node != node.0)) {
-        return Err(format!(
-            "{node} is a member, and the configuration has no address for its copy: add it to `nodes`, with `joined = true`"
-        ));
-    }
-    let addresses = members.lives.into_values().filter_map(|life| life.address);
-    let foreign = addresses.map(|address| address.peer).collect();
-    dir.fork(disk.as_ref(), config.cluster(), foreign).map_err(|error| error.to_string())?;
-    Ok(name)
 }

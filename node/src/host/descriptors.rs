@@ -4,7 +4,7 @@
 
 use std::io;
 
-use crate::error::NodeError;
+use crate::error::{FileLimitError, NodeError};
 
 /// Descriptors reserved for the disk, peer links, debug endpoints and backups.
 const RESERVED: u64 = 256;
@@ -24,7 +24,7 @@ pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), Node
         Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((wanted, None)),
         Err(error) => return Err(NodeError::FileLimit(error)),
     };
-    share(wanted, limit).map_err(NodeError::Text)
+    Ok(clients_within(wanted, limit)?)
 }
 
 /// Returns how many of `wanted` clients fit within `limit` open files, and a warning if that is
@@ -32,14 +32,13 @@ pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), Node
 ///
 /// # Errors
 /// The limit is too low to run a node.
-pub fn share(wanted: usize, limit: u64) -> Result<(usize, Option<String>), String> {
+pub fn clients_within(
+    wanted: usize,
+    limit: u64,
+) -> Result<(usize, Option<String>), FileLimitError> {
     let left = limit.saturating_sub(RESERVED);
     if left < CLIENTS_MIN {
-        return Err(format!(
-            "this process may open {limit} files, and a node needs {} at least: raise the hard limit \
-             (`ulimit -Hn`, or LimitNOFILE= of its service)",
-            RESERVED + CLIENTS_MIN
-        ));
+        return Err(FileLimitError { limit, needed: RESERVED + CLIENTS_MIN });
     }
     if left >= wanted as u64 {
         return Ok((wanted, None));
@@ -57,10 +56,12 @@ mod tests {
 
     #[test]
     fn descriptor_budget_reserves_enough_for_the_disk_and_the_links() {
-        assert_eq!(share(10_000, 524_288), Ok((10_000, None)));
-        let (clients, note) = share(10_000, 1024).unwrap();
+        assert_eq!(clients_within(10_000, 524_288), Ok((10_000, None)));
+        let (clients, note) = clients_within(10_000, 1024).unwrap();
         assert_eq!(clients, 768);
         assert!(note.unwrap().starts_with("at most 768 clients"));
-        assert!(share(10_000, 100).unwrap_err().contains("needs 272 at least"));
+        assert!(
+            clients_within(10_000, 100).unwrap_err().to_string().contains("needs 272 at least")
+        );
     }
 }

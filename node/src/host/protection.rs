@@ -15,7 +15,7 @@ use quorate_runtime::{Mailbox, Sender};
 
 use crate::{
     config::{NodeConfig, TlsMode},
-    error::NodeError,
+    error::{NodeError, OpenPort},
 };
 
 /// Returns whether the directory is marked as protected, and whether it is about to be. With
@@ -42,45 +42,48 @@ pub(crate) fn is_protected(
     Ok(config.protected_mode.unwrap_or(is_marked || forms))
 }
 
-/// Describes the ports that other machines reach without authentication, with advice. Also returns
-/// whether they prevent startup. Changes nothing.
-pub fn exposure(config: &NodeConfig) -> (Vec<String>, bool) {
-    let marks = marks(&RealDisk, config, config.bootstrap);
-    let is_protected = marks.is_ok_and(|(is_marked, forms)| is_marked || forms);
-    let openings = openings(config);
-    let is_refused = !openings.is_empty() && config.protected_mode.unwrap_or(is_protected);
-    (openings, is_refused)
+/// The ports of a node that other machines would reach without authentication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Exposure {
+    /// The unprotected ports.
+    pub ports: Vec<OpenPort>,
+    /// Whether protected mode keeps the node from starting because of them.
+    pub is_refused: bool,
 }
 
-/// Describes the ports that other machines reach without authentication, with advice.
-fn openings(config: &NodeConfig) -> Vec<String> {
+impl Exposure {
+    /// Examines a node's configuration and data directory. Changes nothing.
+    pub fn of(config: &NodeConfig) -> Exposure {
+        let marks = marks(&RealDisk, config, config.bootstrap);
+        let is_protected = marks.is_ok_and(|(is_marked, forms)| is_marked || forms);
+        let ports = open_ports(config);
+        let is_refused = !ports.is_empty() && config.protected_mode.unwrap_or(is_protected);
+        Exposure { ports, is_refused }
+    }
+}
+
+fn open_ports(config: &NodeConfig) -> Vec<OpenPort> {
     let is_open = |address: SocketAddr| !address.ip().is_loopback();
     let encrypts = config.tls.as_ref().is_some_and(|tls| tls.nodes == TlsMode::Require);
-    let mut openings = vec![];
+    let mut ports = vec![];
     if is_open(config.listen_peer) && !encrypts {
-        openings.push(format!(
-            "any program that reaches listen_peer {} can take part as a node: encrypt the links, [tls] with nodes = \"require\" \
-             (`quorate certs` creates the certificates)",
-            config.listen_peer
-        ));
+        ports.push(OpenPort::Peer(config.listen_peer));
     }
     if is_open(config.listen_debug) && config.debug_token.is_none() {
-        openings.push(format!(
-            "any program that reaches listen_debug {} can read all stored data: set `debug_token`, or listen on loopback",
-            config.listen_debug
-        ));
+        ports.push(OpenPort::Debug(config.listen_debug));
     }
-    openings
+    ports
 }
 
 /// Fails if a protected node would expose a port. An unprotected node only warns.
 pub(crate) fn check(config: &NodeConfig, is_protected: bool) -> Result<(), NodeError> {
-    let openings = openings(config);
-    if is_protected && let Some(opening) = openings.first() {
-        return Err(NodeError::Exposed(opening.clone()));
+    let ports = open_ports(config);
+    if is_protected && let Some(port) = ports.first() {
+        return Err(NodeError::Exposed(*port));
     }
     if config.protected_mode.is_none() {
-        openings.iter().for_each(|opening| tracing::warn!("{opening}"));
+        ports.iter().for_each(|port| tracing::warn!("{port}"));
     }
     Ok(())
 }
@@ -152,7 +155,7 @@ mod tests {
         let open = "protected_mode = false";
         assert!(!protected(&of("lost", ""), false), "a disk was lost, of whatever cluster");
         let founder = NodeConfig { bootstrap: true, ..of("refused", "") };
-        assert!(exposure(&founder).1 && !exposure(&of("refused", "")).1);
+        assert!(Exposure::of(&founder).is_refused && !Exposure::of(&of("refused", "")).is_refused);
         assert!(protected(&of("refused", ""), true));
         assert!(
             !home.path().join("refused").exists(),

@@ -152,7 +152,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
     let me = Member { node: NodeId(config.node), incarnation };
     let pins = read_pins(disk.as_ref(), &dir.peers())?;
     let pins = pins.into_iter().map(|pin| (pin.node, pin.incarnation)).collect();
-    let members = peer_directory::read(disk.as_ref(), &dir.members()).map_err(NodeError::Text)?;
+    let members = peer_directory::load(disk.as_ref(), &dir.members())?;
     let peer = bind(config.listen_peer, "listen_peer")?;
     if is_protected {
         // Set it explicitly, so that joining nodes inherit it.

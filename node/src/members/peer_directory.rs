@@ -1,4 +1,4 @@
-//! Tracks and persists the addresses of the group's machines.
+//! The addresses of the cluster's machines, and the file that keeps them.
 //!
 //! Each node's settings list the founders' addresses. The log holds the addresses of later members
 //! and of founders that moved, as part of the configuration. A starting node must reach a peer
@@ -15,7 +15,10 @@ use quorate_persistence::{Disk, FileError, read_atomic};
 use quorate_protocol::{Address, Configuration, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::config::NodeConfig;
+use crate::{
+    config::NodeConfig,
+    error::{FormatError, StateFileError},
+};
 
 /// The format of the file that this version writes, and the newest that it reads.
 pub const PEER_DIRECTORY_FORMAT: u32 = 1;
@@ -38,18 +41,16 @@ pub fn encode(configuration: &Configuration) -> Vec<u8> {
 ///
 /// # Errors
 /// The content is malformed or has a newer format.
-pub fn decode(bytes: &[u8]) -> Result<Configuration, String> {
+pub fn from_bytes(bytes: &[u8]) -> Result<Configuration, FormatError> {
     /// The field common to all formats.
     #[derive(Deserialize)]
     struct Format {
         format: u32,
     }
-    let unreadable = |error| format!("no members can be read from it: {error}");
+    let unreadable = |error| FormatError::Malformed { what: "members", error };
     let Format { format } = rmp_serde::from_slice(bytes).map_err(unreadable)?;
     if format > PEER_DIRECTORY_FORMAT {
-        return Err(format!(
-            "it has format {format}, this version knows formats up to {PEER_DIRECTORY_FORMAT}: use the newer version"
-        ));
+        return Err(FormatError::Newer { format, newest: PEER_DIRECTORY_FORMAT });
     }
     let found: Remembered = rmp_serde::from_slice(bytes).map_err(unreadable)?;
     Ok(found.configuration)
@@ -60,16 +61,16 @@ pub fn decode(bytes: &[u8]) -> Result<Configuration, String> {
 ///
 /// # Errors
 /// The file cannot be read or decoded.
-pub fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, String> {
+pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, StateFileError> {
     let bytes = match read_atomic(disk, path) {
         Err(error @ FileError::Corrupt { .. }) => {
             tracing::warn!("{error}; asking the other nodes for the members");
             None
         }
-        read => read.map_err(|error| error.to_string())?,
+        read => read?,
     };
-    let read = |bytes: Vec<u8>| decode(&bytes).map_err(|why| format!("{}: {why}", path.display()));
-    bytes.map(read).transpose()
+    let members = bytes.map(|bytes| from_bytes(&bytes)).transpose();
+    members.map_err(|error| StateFileError::Format(path.into(), error))
 }
 
 /// The machines of the cluster, as far as this node knows.
@@ -144,8 +145,8 @@ impl PeerDirectory {
     /// Returns a machine's addresses.
     pub(crate) fn address(&self, machine: NodeId) -> Address {
         let configured = self.configured.get(&machine).cloned().unwrap_or_default();
-        let life = self.newest.lives.get(&machine);
-        let address = life.and_then(|life| life.address.clone());
+        let generation = self.newest.lives.get(&machine);
+        let address = generation.and_then(|generation| generation.address.clone());
         match address.filter(|address| !self.foreign.contains(&address.peer)) {
             // The client address may be known only to the machine itself.
             Some(Address { peer, client }) if client.is_empty() => {
@@ -158,7 +159,8 @@ impl PeerDirectory {
 
     /// Returns all known machines, including removed ones.
     fn all(&self) -> BTreeSet<NodeId> {
-        let located = self.newest.lives.iter().filter(|(_, life)| life.address.is_some());
+        let located =
+            self.newest.lives.iter().filter(|(_, generation)| generation.address.is_some());
         let members = self.newest.members().into_iter().map(NodeId::home);
         self.configured
             .keys()
@@ -169,7 +171,7 @@ impl PeerDirectory {
     }
 
     /// Whether a machine is a member or is expected to join.
-    pub(crate) fn is_here(&self, machine: NodeId) -> bool {
+    pub(crate) fn is_current(&self, machine: NodeId) -> bool {
         self.newest.voters.is_empty()
             || self.newest.member_at(machine).is_some()
             || self.newest.is_expected(machine)
@@ -177,7 +179,7 @@ impl PeerDirectory {
 
     /// Returns the members and expected machines, excluding removed ones.
     pub(crate) fn machines(&self) -> Vec<NodeId> {
-        self.all().into_iter().filter(|machine| self.is_here(*machine)).collect()
+        self.all().into_iter().filter(|machine| self.is_current(*machine)).collect()
     }
 
     /// The node with this peer address.
@@ -195,7 +197,7 @@ impl PeerDirectory {
             addresses.extend(configured);
             addresses.retain(|address| !address.is_empty());
             addresses.dedup();
-            Peer { node, addresses, removed: !self.is_here(node) }
+            Peer { node, addresses, removed: !self.is_current(node) }
         };
         others.map(peer).filter(|peer| !peer.addresses.is_empty()).collect()
     }
@@ -325,15 +327,15 @@ mod tests {
             settings.nodes.iter().map(|peer| (peer.node, peer.joined)).collect();
         assert_eq!(numbers, [(1, false), (2, false), (3, false), (4, true)]);
         // The saved configuration survives a restart.
-        let remembered = decode(&encode(peer_directory.newest())).unwrap();
+        let remembered = from_bytes(&encode(peer_directory.newest())).unwrap();
         let again = PeerDirectory::new(&config(1, &[1, 2, 3]), Some(remembered));
         assert_eq!(
             (again.peers(), again.machines()),
             (peer_directory.peers(), peer_directory.machines())
         );
-        assert!(decode(b"garbage").is_err());
+        assert!(from_bytes(b"garbage").is_err());
         let newer = Remembered { format: 2, configuration: without };
         let newer = rmp_serde::to_vec_named(&newer).unwrap();
-        assert!(decode(&newer).unwrap_err().contains("format 2"));
+        assert!(from_bytes(&newer).unwrap_err().to_string().contains("format 2"));
     }
 }

@@ -1,28 +1,21 @@
-//! Tracks which nodes are reachable.
+//! Publishes which nodes the links reach.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use std::collections::BTreeSet;
 
 use quorate_protocol::NodeId;
+use quorate_runtime::Sender;
 
-/// The set of reachable nodes. The links report only changes, but a restarted gateway needs the
-/// whole set.
-#[derive(Clone, Default)]
-pub(crate) struct Reachable(Arc<Mutex<BTreeSet<NodeId>>>);
+use crate::published::{Published, Publisher};
 
-impl Reachable {
-    pub(crate) fn set(&self, node: NodeId, up: bool) {
-        let mut nodes = self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if up {
-            nodes.insert(node);
-        } else {
-            nodes.remove(&node);
-        }
-    }
+/// The reachable nodes. The links report only changes, but an actor that starts needs the whole set.
+pub(crate) type Reachable = Published<BTreeSet<NodeId>>;
 
-    pub(crate) fn all(&self) -> BTreeSet<NodeId> {
-        self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).clone()
-    }
+/// Returns the sender that owns the set, and the set. The sender takes the events of the links.
+pub(crate) fn track() -> (Sender<(NodeId, bool)>, Reachable) {
+    let nodes = Publisher::<BTreeSet<NodeId>>::default();
+    let reachable = nodes.reader();
+    let events = Sender::from_fn(move |_, (node, is_up): (NodeId, bool)| {
+        nodes.update(|nodes| _ = if is_up { nodes.insert(node) } else { nodes.remove(&node) });
+    });
+    (events, reachable)
 }

@@ -1,28 +1,29 @@
-//! Follows the cluster's nodes, and announces changes within the node.
+//! The task that owns the list of the cluster's nodes, saves it, and announces its changes.
 //!
 //! The members of one group are the cluster's nodes: those of the only group, and those of the shardmaster once the store
-//! is divided.
+//! places its groups.
 //!
 //! ```text
-//!   engine -- Configured --> here --> links, gateway, clerk, and the members file
+//!   engines, hosting -- Request --> tracker --> snapshot, links, clerk, gateway, members file
 //! ```
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{path::PathBuf, sync::Arc};
 
 use quorate_clerk::Message as ToClerk;
 use quorate_cluster::{ClusterHandle, Message as ToCluster};
 use quorate_gateway::{Member as ClientMember, Message as ToGateway};
 use quorate_persistence::{FileEvent, FilesMessage, Writer};
-use quorate_protocol::{Address, Configuration, Division, GroupId, Name, NodeId};
+use quorate_protocol::{Address, Configuration, Division, GroupId, Name, NodeId, ShardingStage};
 use quorate_runtime::{Mailbox, Sender};
+use tokio::sync::{
+    mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+    oneshot,
+};
 
 use crate::{
     group::settings::{GROUP, MASTERS},
     members::peer_directory::{self, PeerDirectory},
-    replicas::set::Replicas,
+    published::{Published, Publisher},
 };
 
 /// Describes a node to clients, by its addresses.
@@ -38,87 +39,156 @@ pub(crate) struct Subscribers {
     pub(crate) describe: Describe,
 }
 
-/// The peer directory of a node, its subscribers, and the group that it follows.
 #[derive(Clone)]
-pub(crate) struct Shared(Arc<(Mutex<PeerDirectory>, Subscribers, Mutex<Option<GroupId>>)>);
+struct Snapshot {
+    directory: Arc<PeerDirectory>,
+    /// The stage that the cluster has chosen. The data directory may not have recorded it yet.
+    sharding: ShardingStage,
+}
 
-impl Shared {
-    pub(crate) fn new(
-        peer_directory: PeerDirectory,
-        is_sharded: bool,
-        subscribers: Subscribers,
-    ) -> Self {
-        let directory = Mutex::new((!is_sharded).then_some(GROUP));
-        Shared(Arc::new((Mutex::new(peer_directory), subscribers, directory)))
-    }
+enum Request {
+    /// A group has chosen these members.
+    Configured(GroupId, Configuration),
+    /// The data directory has recorded this division.
+    Recorded(Division),
+    /// Save the members file, and report that.
+    Save(Sender<FileEvent>),
+    /// Drop this sender, to show that all earlier requests are handled.
+    Flush(oneshot::Sender<()>),
+}
 
-    /// Locks and returns the peer directory.
-    pub(crate) fn peer_directory(&self) -> MutexGuard<'_, PeerDirectory> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+/// A handle to the tracker. It reads the latest snapshot, and sends requests.
+#[derive(Clone)]
+pub(crate) struct Members {
+    snapshot: Published<Snapshot>,
+    subscribers: Arc<Subscribers>,
+    requests: UnboundedSender<(Name, Request)>,
+}
 
-    /// The group whose members are the cluster's nodes. A store that began with shards has none until it is divided.
-    pub(crate) fn directory(&self) -> Option<GroupId> {
-        *self.0.2.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+struct Tracker {
+    snapshot: Publisher<Snapshot>,
+    members: Members,
+}
 
-    /// Each group's engine and peers report configurations here. New ones go to the subscribers.
-    pub(crate) fn heard(&self) -> Sender<(GroupId, Configuration)> {
-        let shared = self.clone();
-        Sender::from_fn(move |from, (group, configuration): (GroupId, Configuration)| {
-            configuration.division.iter().for_each(|division| shared.divide(division, from));
-            if shared.directory() == Some(group) {
-                shared.learn(&configuration, from);
+/// Starts the tracker. The first snapshot already includes `division`, which the data directory has recorded.
+pub(crate) fn start(
+    directory: PeerDirectory,
+    sharding: ShardingStage,
+    division: Option<&Division>,
+    subscribers: Subscribers,
+    me: Name,
+) -> Members {
+    let snapshot = Publisher::new(Snapshot { directory: Arc::new(directory), sharding });
+    let (requests, received) = unbounded_channel();
+    let subscribers = Arc::new(subscribers);
+    let members = Members { snapshot: snapshot.reader(), subscribers, requests };
+    let tracker = Tracker { snapshot, members: members.clone() };
+    division.into_iter().for_each(|division| tracker.on_division(division, me));
+    actix_rt::spawn(tracker.run(received));
+    members
+}
+
+impl Tracker {
+    async fn run(self, mut requests: UnboundedReceiver<(Name, Request)>) {
+        while let Some((from, request)) = requests.recv().await {
+            match request {
+                Request::Configured(group, members) => {
+                    members.division.iter().for_each(|division| self.on_division(division, from));
+                    if self.members.cluster_group() == Some(group) {
+                        self.learn(&members, from);
+                    }
+                }
+                Request::Recorded(division) => self.on_division(&division, from),
+                Request::Save(reply) => self.save(from, reply),
+                Request::Flush(done) => drop(done),
             }
-        })
-    }
-
-    /// The node reports its division here.
-    pub(crate) fn divided(&self) -> Sender<Division> {
-        let shared = self.clone();
-        Sender::from_fn(move |from, division| shared.divide(&division, from))
-    }
-
-    fn divide(&self, division: &Division, me: Name) {
-        let former = self.0.2.lock().unwrap_or_else(PoisonError::into_inner).replace(MASTERS);
-        if former != Some(MASTERS) {
-            // The members file may be newer.
-            if division.members().changes() > self.peer_directory().newest().changes() {
-                self.learn(&division.members(), me);
-            }
-            self.tell_clerk(me);
         }
     }
 
-    /// Whether the cluster has ended the membership of this node's directory. Its vote may still be needed.
-    pub(crate) fn is_removed(&self, replicas: &Replicas) -> bool {
-        let name = self.directory().and_then(|group| replicas.members().get(&group)?.0);
-        name.is_some_and(|name| self.peer_directory().newest().last_life(name) > name.life())
+    fn on_division(&self, division: &Division, me: Name) {
+        if self.members.sharding().is_placed() {
+            return;
+        }
+        self.snapshot.update(|now| now.sharding = ShardingStage::of_division(Some(division)));
+        // The members file may be newer.
+        if division.members().changes() > self.members.peer_directory().newest().changes() {
+            self.learn(&division.members(), me);
+        }
+        self.members.tell_clerk(me);
     }
 
     fn learn(&self, configuration: &Configuration, me: Name) {
-        if self.peer_directory().learn(configuration) {
-            self.tell(me);
+        let mut directory = PeerDirectory::clone(&self.members.peer_directory());
+        if directory.learn(configuration) {
+            self.snapshot.update(|now| now.directory = Arc::new(directory));
+            self.members.tell(me);
             // The save is best effort: without the file, the node finds its peers a little later.
             self.save(me, Sender::from_fn(|_, _| {}));
         }
     }
 
-    /// Saves the members file. Drops `reply` if the settings say as much.
-    pub(crate) fn save(&self, me: Name, reply: Sender<FileEvent>) {
-        let known = self.peer_directory();
+    fn save(&self, me: Name, reply: Sender<FileEvent>) {
+        let known = self.members.peer_directory();
         if known.is_worth_a_file() {
-            let Subscribers { files, file, .. } = &self.0.1;
+            let Subscribers { files, file, .. } = &*self.members.subscribers;
             let (path, writer) = (file.clone(), Writer::of(peer_directory::encode(known.newest())));
             files.send(me, FilesMessage::Save { path, id: 0, writer, reply });
         }
     }
+}
+
+impl Members {
+    /// The latest snapshot of the cluster's nodes.
+    pub(crate) fn peer_directory(&self) -> Arc<PeerDirectory> {
+        self.snapshot.get().directory.clone()
+    }
+
+    /// How far the store is sharded, as far as any group has reported.
+    pub(crate) fn sharding(&self) -> ShardingStage {
+        self.snapshot.get().sharding
+    }
+
+    /// The group whose members are the cluster's nodes. A store that began with shards has none until it places its groups.
+    pub(crate) fn cluster_group(&self) -> Option<GroupId> {
+        let stage = self.sharding();
+        if stage.is_placed() { Some(MASTERS) } else { (!stage.is_sharded()).then_some(GROUP) }
+    }
+
+    fn request(&self, from: Name, request: Request) {
+        // The receiver is gone only during shutdown.
+        let _ = self.requests.send((from, request));
+    }
+
+    /// Returns the sender on which each group's engine and peers report its members.
+    pub(crate) fn configurations(&self) -> Sender<(GroupId, Configuration)> {
+        let members = self.clone();
+        Sender::from_fn(move |from, (group, configuration)| {
+            members.request(from, Request::Configured(group, configuration));
+        })
+    }
+
+    /// Returns the sender on which the node reports the division that it has recorded.
+    pub(crate) fn divisions(&self) -> Sender<Division> {
+        let members = self.clone();
+        Sender::from_fn(move |from, division| members.request(from, Request::Recorded(division)))
+    }
+
+    /// Saves the members file. Drops `reply` instead if the node's settings hold the same.
+    pub(crate) fn save(&self, me: Name, reply: Sender<FileEvent>) {
+        self.request(me, Request::Save(reply));
+    }
+
+    /// Waits until the snapshot includes everything that was reported before this call.
+    pub(crate) async fn flush(&self, me: Name) {
+        let (done, is_done) = oneshot::channel();
+        self.request(me, Request::Flush(done));
+        let _ = is_done.await;
+    }
 
     /// Sends the current members to the links, the clerk and the gateway.
     pub(crate) fn tell(&self, me: Name) {
-        let peers = self.peer_directory().peers();
-        if let Some(links) = (self.0.1.links)() {
-            links.mailbox().send(me, ToCluster::Peers(peers));
+        if let Some(links) = (self.subscribers.links)() {
+            links.mailbox().send(me, ToCluster::Peers(self.peer_directory().peers()));
         }
         self.tell_clerk(me);
         self.tell_gateway(me);
@@ -127,14 +197,14 @@ impl Shared {
     /// Sends the current servers to the clerk. A restarted clerk needs them again.
     pub(crate) fn tell_clerk(&self, me: Name) {
         let servers = self.peer_directory().servers();
-        if let Some(group) = self.directory().filter(|_| !servers.is_empty()) {
-            self.0.1.clerk.send(me, ToClerk::Nodes(group, servers));
+        if let Some(group) = self.cluster_group().filter(|_| !servers.is_empty()) {
+            self.subscribers.clerk.send(me, ToClerk::Nodes(group, servers));
         }
     }
 
     /// Sends the current members to the gateway. A restarted gateway needs them again.
     pub(crate) fn tell_gateway(&self, me: Name) {
-        let Subscribers { gateway, describe, .. } = &self.0.1;
+        let Subscribers { gateway, describe, .. } = &*self.subscribers;
         let (own, peers) = self.peer_directory().clients(|node, address| describe(node, address));
         gateway.send(me, ToGateway::Members { own, peers });
     }

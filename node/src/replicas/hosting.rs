@@ -1,4 +1,5 @@
-//! Starts and stops the replicas of a node. A node's process and the simulator both run this.
+//! The task that decides which replicas a node has, and keeps their list durable. A node's process and the simulator both
+//! run it.
 //!
 //! ```text
 //!   placement ── Add ──▶ list saved ──▶ membership actor ── founder, or admitted ──▶ the replica starts
@@ -13,7 +14,7 @@ use quorate_persistence::{
 };
 use quorate_placement::{Config as PlacementConfig, Message as ToPlacement, Order};
 use quorate_protocol::{
-    Configuration, Division, FeatureLevel, GroupId, Incarnation, Name, NodeId, Role,
+    Configuration, Division, FeatureLevel, GroupId, Incarnation, Name, NodeId, Role, ShardingStage,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Mailbox, Sender};
@@ -24,17 +25,20 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    error::NodeError,
+    error::HostingError,
     group::{
         actors::Services,
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
+    members::{reachable::Reachable, tracker::Members},
+    published::Publisher,
     replicas::{
         list::ReplicaList,
         membership::{Begin, GroupReplica},
         placement,
-        set::Replicas,
+        runner::Runner,
+        set::{Listener, Replicas},
     },
 };
 
@@ -42,11 +46,11 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(100);
-/// A directory's incarnation in a group has the number of its stay in the bits from here on.
-pub const STAY_SHIFT: u32 = 48;
+/// A directory's incarnation in a group holds the replica epoch from this bit upward.
+pub const REPLICA_EPOCH_SHIFT: u32 = 48;
 
-/// What a node's replicas need from their surroundings.
-pub struct Surroundings {
+/// The disk, the settings and the callbacks that a node needs to host replicas.
+pub struct HostingConfig {
     /// The disk of the data directory.
     pub disk: Arc<dyn Disk>,
     /// The data directory.
@@ -55,7 +59,7 @@ pub struct Surroundings {
     pub is_founder: bool,
     /// The groups that the store began with, and their founders. A store that began with shards has group 0.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// The number of shards that an undivided store is divided into.
+    /// The number of shards that an unsharded store is split into.
     pub shards: u16,
     /// The number of threads for the groups; 0 runs them on this thread.
     pub threads: usize,
@@ -63,17 +67,17 @@ pub struct Surroundings {
     pub config: Box<dyn Fn(GroupId, Vec<NodeId>) -> GroupConfig>,
     /// Lets other nodes reach these actors.
     pub open: Box<dyn Fn(NamedInboxes)>,
-    /// Ends that for the actors of a group.
+    /// Stops other nodes from reaching the actors of a group.
     pub close: Box<dyn Fn(GroupId)>,
     /// Gets each group's members, as its engine and its peers report them.
     pub heard: Sender<(GroupId, Configuration)>,
-    /// Gets the division, once the directory has recorded it.
+    /// Gets the division that shards the store, once the directory has recorded it.
     pub divided: Sender<Division>,
     /// Gets the reason when the node is no longer a member of the cluster.
     pub removed: Sender<(GroupId, String)>,
 }
 
-/// The running parts that [`start`] leaves behind.
+/// The running parts that [`spawn`] returns.
 #[derive(Clone)]
 pub struct Hosted {
     /// The node's replicas.
@@ -82,17 +86,27 @@ pub struct Hosted {
     pub placement: Mailbox<ToPlacement>,
 }
 
+/// The state of a whole node that hosting reads. The simulator has none of it.
+#[derive(Default)]
+pub(crate) struct NodeState {
+    pub(crate) members: Option<Members>,
+    pub(crate) reachable: Reachable,
+    pub(crate) listener: Listener,
+}
+
 enum Event {
     Order(Order),
-    /// A group has removed the node during this stay, for this reason.
+    /// A group has removed the node in this replica epoch, for this reason.
     Gone(GroupId, u32, String),
 }
 
 struct Hosting {
     services: Services,
-    around: Surroundings,
-    hosted: Hosted,
-    /// As it is on disk, or about to be.
+    settings: HostingConfig,
+    members: Option<Members>,
+    runner: Runner,
+    placement: Mailbox<ToPlacement>,
+    /// The list as it is on disk, or is about to be.
     list: ReplicaList,
     /// The replicas that await admission.
     awaited: BTreeMap<GroupId, GroupReplica>,
@@ -104,35 +118,54 @@ struct Hosting {
 ///
 /// # Errors
 /// A file of the directory is unreadable, or a replica cannot start.
-pub fn start(services: Services, around: Surroundings) -> Result<Hosted, String> {
+pub fn spawn(services: Services, config: HostingConfig) -> Result<Hosted, HostingError> {
+    let list = ReplicaList::load(config.disk.as_ref(), &config.dir)?;
+    spawn_in_node(services, config, list, NodeState::default())
+}
+
+/// Like [`spawn`], with the list that the caller has read from the data directory.
+pub(crate) fn spawn_in_node(
+    services: Services,
+    settings: HostingConfig,
+    list: Option<ReplicaList>,
+    NodeState { members, reachable, listener }: NodeState,
+) -> Result<Hosted, HostingError> {
     let me = services.node.id();
-    let is_sharded = around.groups.contains_key(&MASTERS);
-    let list = ReplicaList::read(around.disk.as_ref(), &around.dir)?.unwrap_or_else(|| {
-        let own = around.groups.iter().filter(|(_, nodes)| !is_sharded || nodes.contains(&me));
+    let sharding = ShardingStage::of_settings(settings.groups.contains_key(&MASTERS));
+    let is_sharded = sharding.is_sharded();
+    let list = list.unwrap_or_else(|| {
+        let own = settings.groups.iter().filter(|(_, nodes)| !is_sharded || nodes.contains(&me));
         let groups = own.map(|(group, nodes)| (*group, Configuration::of(nodes.clone())));
         ReplicaList { groups: groups.collect(), ..ReplicaList::default() }
     });
     let ((events, pending), (admissions, admitted)) = (unbounded_channel(), unbounded_channel());
-    let replicas = Replicas::new(around.threads, is_sharded, list.division.clone());
-    let mut groups = around.groups.clone();
+    let division = list.division.clone();
+    let runner = Runner::new(settings.threads, sharding, division, reachable, listener.clone());
+    let routing = Publisher::default();
+    let mut replicas = Replicas::new(runner.reader(), routing.reader(), listener);
+    let mut groups = settings.groups.clone();
     groups.remove(&MASTERS);
-    let config = PlacementConfig { me, groups, is_sharded, shards: around.shards };
+    let config = PlacementConfig { me, groups, is_sharded, shards: settings.shards };
     let orders = events.clone();
     // The receiver is gone only during shutdown.
     let orders = Sender::from_fn(move |_, order| _ = orders.send(Event::Order(order)));
-    let placement = placement::start(&services, &replicas, config, orders);
-    (around.open)([(placement.name(), placement.inbox())].into());
-    let hosted = Hosted { replicas, placement };
-    let awaited = BTreeMap::new();
-    let mut hosting =
-        Hosting { services, around, hosted: hosted.clone(), list, awaited, events, admissions };
-    let begun = hosting.resume();
-    if begun.is_err() {
-        hosted.replicas.abort();
-    }
-    begun?;
-    hosted.replicas.own(actix_rt::spawn(hosting.run(pending, admitted)).abort_handle());
-    Ok(hosted)
+    let (placement, tasks) = placement::start(&services, &replicas, routing, config, orders);
+    replicas.adopt(tasks);
+    (settings.open)([(placement.name(), placement.inbox())].into());
+    let mut hosting = Hosting {
+        services,
+        settings,
+        members,
+        runner,
+        placement: placement.clone(),
+        list,
+        awaited: BTreeMap::new(),
+        events,
+        admissions,
+    };
+    hosting.resume().inspect_err(|_| replicas.abort())?;
+    replicas.adopt([actix_rt::spawn(hosting.run(pending, admitted)).abort_handle()]);
+    Ok(Hosted { replicas, placement })
 }
 
 impl Hosting {
@@ -140,13 +173,13 @@ impl Hosting {
         Name::of_node(self.services.node.id(), Role::Outside)
     }
 
-    fn resume(&mut self) -> Result<(), NodeError> {
+    fn resume(&mut self) -> Result<(), HostingError> {
         if let Some(division) = &self.list.division {
-            self.around.divided.send(self.name(), division.clone());
+            self.settings.divided.send(self.name(), division.clone());
         }
         let groups: Vec<GroupId> = self.list.groups.keys().copied().collect();
-        let own: Result<Vec<GroupReplica>, NodeError> =
-            groups.into_iter().map(|group| self.take(group)).collect();
+        let own: Result<Vec<GroupReplica>, HostingError> =
+            groups.into_iter().map(|group| self.open(group)).collect();
         own?.into_iter().try_for_each(|replica| self.begin(replica))
     }
 
@@ -172,25 +205,30 @@ impl Hosting {
         }
     }
 
-    async fn on_event(&mut self, event: Event) -> Result<(), NodeError> {
+    async fn on_event(&mut self, event: Event) -> Result<(), HostingError> {
+        let is_placed = self.runner.sharding().is_placed();
         match event {
-            Event::Order(Order::Divide(division)) if self.list.division.is_none() => {
-                return self.divide(division).await;
+            Event::Order(Order::Divide(division)) if !is_placed => {
+                return self.record_division(division).await;
             }
             Event::Order(Order::Add(group, formation))
                 if !self.list.groups.contains_key(&group) =>
             {
                 self.list.groups.insert(group, formation);
                 self.save().await;
-                return self.take(group).and_then(|replica| self.begin(replica));
+                return self.open(group).and_then(|replica| self.begin(replica));
             }
-            Event::Gone(group, _, why) if group == MASTERS || self.list.division.is_none() => {
-                self.around.removed.send(self.name(), (group, why));
+            Event::Gone(group, _, why) if group == MASTERS || !is_placed => {
+                self.settings.removed.send(self.name(), (group, why));
             }
             Event::Order(Order::Withdraw(group, _)) if !self.awaited.contains_key(&group) => {}
-            Event::Order(Order::Drop(group, stay) | Order::Withdraw(group, stay))
-            | Event::Gone(group, stay, _) => {
-                if stay == self.list.stay(group) && self.list.groups.contains_key(&group) {
+            Event::Order(
+                Order::Drop(group, replica_epoch) | Order::Withdraw(group, replica_epoch),
+            )
+            | Event::Gone(group, replica_epoch, _) => {
+                if replica_epoch == self.list.replica_epoch(group)
+                    && self.list.groups.contains_key(&group)
+                {
                     self.discard(group).await;
                 }
             }
@@ -199,28 +237,33 @@ impl Hosting {
         Ok(())
     }
 
-    async fn divide(&mut self, division: Division) -> Result<(), NodeError> {
-        let founders = self.around.groups.get(&MASTERS).cloned();
+    /// Makes the division durable, and then starts the shardmaster's group and the placement.
+    async fn record_division(&mut self, division: Division) -> Result<(), HostingError> {
+        let founders = self.settings.groups.get(&MASTERS).cloned();
         let formation = founders.map_or_else(|| division.members(), Configuration::of);
         let is_new = self.list.groups.insert(MASTERS, formation).is_none();
         self.list.division = Some(division.clone());
         self.save().await;
         tracing::info!("the store is divided, and places its groups by itself");
-        self.around.divided.send(self.name(), division.clone());
-        self.hosted.replicas.divide(division.clone(), self.name());
-        if is_new {
-            self.take(MASTERS).and_then(|replica| self.begin(replica))?;
+        self.settings.divided.send(self.name(), division.clone());
+        if let Some(members) = &self.members {
+            // The shardmaster's replica takes its peers from the members.
+            members.flush(self.name()).await;
         }
-        self.hosted.placement.send(self.name(), ToPlacement::Divided(division));
+        self.runner.hand_to_placement(division.clone(), self.name());
+        if is_new {
+            self.open(MASTERS).and_then(|replica| self.begin(replica))?;
+        }
+        self.placement.send(self.name(), ToPlacement::Divided(division));
         Ok(())
     }
 
     fn config(&self, group: GroupId, formation: &Configuration) -> GroupConfig {
         let mut machines: Vec<NodeId> = formation.voters.iter().map(|node| node.home()).collect();
         // The order of the settings decides which migrator acts first.
-        machines = self.around.groups.get(&group).cloned().unwrap_or(machines);
-        let mut config = (self.around.config)(group, machines);
-        if !self.around.groups.contains_key(&group) {
+        machines = self.settings.groups.get(&group).cloned().unwrap_or(machines);
+        let mut config = (self.settings.config)(group, machines);
+        if !self.settings.groups.contains_key(&group) {
             config.level_min = FeatureLevel::GROWTH;
         }
         if !formation.lives.is_empty() {
@@ -231,17 +274,19 @@ impl Hosting {
     }
 
     /// Starts the membership actor of a listed group.
-    fn take(&self, group: GroupId) -> Result<GroupReplica, NodeError> {
-        let (formation, stay) = (&self.list.groups[&group], self.list.stay(group));
+    fn open(&mut self, group: GroupId) -> Result<GroupReplica, HostingError> {
+        let (formation, replica_epoch) =
+            (&self.list.groups[&group], self.list.replica_epoch(group));
         let mut config = self.config(group, formation);
         // PLACEMENT-5.
-        let earlier = if is_planted(Bug::ReturningReplicaVotes) { 0 } else { u64::from(stay) };
+        let epoch =
+            if is_planted(Bug::ReturningReplicaVotes) { 0 } else { u64::from(replica_epoch) };
         config.me.incarnation =
-            Incarnation(config.me.incarnation.0.wrapping_add(earlier << STAY_SHIFT));
-        let is_first = self.around.is_founder && earlier == 0 && formation.votes(config.me.node);
+            Incarnation(config.me.incarnation.0.wrapping_add(epoch << REPLICA_EPOCH_SHIFT));
+        let is_first = self.settings.is_founder && epoch == 0 && formation.votes(config.me.node);
         let name = formation.admitted(config.me).or(is_first.then_some(config.me.node));
         config.me.node = name.unwrap_or(config.me.node);
-        let (heard, events) = (self.around.heard.clone(), self.events.clone());
+        let (heard, events) = (self.settings.heard.clone(), self.events.clone());
         config.configured = Some(Sender::from_fn(move |from, members: Configuration| {
             if let Some(division) = &members.division {
                 // The receiver is gone only during shutdown.
@@ -249,28 +294,28 @@ impl Hosting {
             }
             heard.send(from, (group, members));
         }));
-        let placement = self.hosted.placement.clone();
+        let placement = self.placement.clone();
         config.revised =
             Some(Sender::from_fn(move |from, ()| placement.send(from, ToPlacement::Revised)));
         let events = self.events.clone();
-        let gone =
-            Sender::from_fn(move |_, (group, why)| _ = events.send(Event::Gone(group, stay, why)));
-        let record = (self.around.disk.as_ref(), config.rsm.checkpoints.with_file_name("member"));
-        let replica = GroupReplica::take(
+        let gone = Sender::from_fn(move |_, (group, why)| {
+            _ = events.send(Event::Gone(group, replica_epoch, why))
+        });
+        let record = (self.settings.disk.as_ref(), config.rsm.checkpoints.with_file_name("member"));
+        let replica = GroupReplica::open(
             &self.services,
             record,
             name.is_some(),
             config,
             (&self.admissions, &gone),
-        )
-        .map_err(NodeError::Text)?;
-        self.hosted.replicas.add(&replica, stay, self.name());
-        (self.around.open)([replica.inbox()].into());
+        )?;
+        self.runner.add(&replica, replica_epoch, self.name());
+        (self.settings.open)([replica.inbox()].into());
         Ok(replica)
     }
 
     /// Starts a replica, or lets it await its admission.
-    fn begin(&mut self, replica: GroupReplica) -> Result<(), NodeError> {
+    fn begin(&mut self, replica: GroupReplica) -> Result<(), HostingError> {
         if replica.is_awaited() {
             self.awaited.insert(replica.group(), replica);
             return Ok(());
@@ -278,14 +323,17 @@ impl Hosting {
         replica.begin(|config| self.start_replica(config))
     }
 
-    fn start_replica(&self, config: GroupConfig) -> Result<quorate_membership::Replica, NodeError> {
-        let (inboxes, replica) = self.hosted.replicas.begin(&self.services, config)?;
-        (self.around.open)(inboxes);
+    fn start_replica(
+        &mut self,
+        config: GroupConfig,
+    ) -> Result<quorate_membership::Replica, HostingError> {
+        let (inboxes, replica) = self.runner.start(&self.services, config)?;
+        (self.settings.open)(inboxes);
         Ok(replica)
     }
 
-    fn on_admitted(&mut self, (group, node, members): Begin) -> Result<(), NodeError> {
-        // A restarted membership actor may report twice, and that of an earlier stay may report late.
+    fn on_admitted(&mut self, (group, node, members): Begin) -> Result<(), HostingError> {
+        // A restarted membership actor may report twice, and that of an earlier replica epoch may report late.
         if !self.awaited.get(&group).is_some_and(|replica| replica.is_named(node, &members)) {
             return Ok(());
         }
@@ -296,8 +344,8 @@ impl Hosting {
     /// Stops a replica for good, and deletes its files.
     async fn discard(&mut self, group: GroupId) {
         self.awaited.remove(&group);
-        (self.around.close)(group);
-        self.hosted.replicas.remove(&self.services, group);
+        (self.settings.close)(group);
+        self.runner.remove(&self.services, group);
         self.list.groups.remove(&group);
         *self.list.stays.entry(group).or_default() += 1;
         self.list.discarded.insert(group);
@@ -327,7 +375,7 @@ impl Hosting {
     /// Returns once the list is durable. On a full disk that takes until there is room.
     async fn save(&self) {
         let (me, path, bytes) =
-            (self.name(), self.around.dir.join(REPLICAS_FILE), self.list.encode());
+            (self.name(), self.settings.dir.join(REPLICAS_FILE), self.list.encode());
         let save = |reply| {
             let (path, writer) = (path.clone(), Writer::of(bytes.clone()));
             self.services.files.send(me, FilesMessage::Save { path, id: 0, writer, reply });

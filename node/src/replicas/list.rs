@@ -1,4 +1,4 @@
-//! The file that lists a node's replicas, once the store is divided. Before, the node's settings name them.
+//! The file that lists a node's replicas, once the store places its groups. Until then, the node's settings name them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,6 +8,8 @@ use std::{
 use quorate_persistence::{Disk, layout::REPLICAS_FILE, read_atomic};
 use quorate_protocol::{Configuration, Division, GroupId};
 use serde::{Deserialize, Serialize};
+
+use crate::error::{FormatError, StateFileError};
 
 /// The format of the file that this version writes, and the newest that it reads.
 pub const REPLICA_LIST_FORMAT: u32 = 1;
@@ -19,7 +21,7 @@ pub struct ReplicaList {
     pub division: Option<Division>,
     /// Each group with its first members.
     pub groups: BTreeMap<GroupId, Configuration>,
-    /// How often the directory has left each group (PLACEMENT-5).
+    /// The replica epoch of each group: how often the directory has left it (PLACEMENT-5).
     pub stays: BTreeMap<GroupId, u32>,
     /// The groups that it has left, and may still have files of.
     pub discarded: BTreeSet<GroupId>,
@@ -32,8 +34,8 @@ struct Content<T> {
 }
 
 impl ReplicaList {
-    /// How often the directory has left a group.
-    pub fn stay(&self, group: GroupId) -> u32 {
+    /// The replica epoch of a group: how often the directory has left it.
+    pub fn replica_epoch(&self, group: GroupId) -> u32 {
         self.stays.get(&group).copied().unwrap_or_default()
     }
 
@@ -47,14 +49,12 @@ impl ReplicaList {
     ///
     /// # Errors
     /// The content is malformed or has a newer format.
-    pub fn decode(bytes: &[u8]) -> Result<ReplicaList, String> {
-        let unreadable = |error| format!("no replicas can be read from it: {error}");
+    pub fn from_bytes(bytes: &[u8]) -> Result<ReplicaList, FormatError> {
+        let unreadable = |error| FormatError::Malformed { what: "replicas", error };
         let Content::<serde::de::IgnoredAny> { format, .. } =
             rmp_serde::from_slice(bytes).map_err(unreadable)?;
         if format > REPLICA_LIST_FORMAT {
-            return Err(format!(
-                "it has format {format}, this version knows formats up to {REPLICA_LIST_FORMAT}: use the newer version"
-            ));
+            return Err(FormatError::Newer { format, newest: REPLICA_LIST_FORMAT });
         }
         rmp_serde::from_slice(bytes).map(|Content { list, .. }| list).map_err(unreadable)
     }
@@ -63,10 +63,10 @@ impl ReplicaList {
     ///
     /// # Errors
     /// The file cannot be read or decoded.
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaList>, String> {
+    pub fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaList>, StateFileError> {
         let path = dir.join(REPLICAS_FILE);
-        let bytes = read_atomic(disk, &path).map_err(|error| error.to_string())?;
-        let list = bytes.map(|bytes| ReplicaList::decode(&bytes)).transpose();
-        list.map_err(|why| format!("{}: {why}", path.display()))
+        let bytes = read_atomic(disk, &path)?;
+        let list = bytes.map(|bytes| ReplicaList::from_bytes(&bytes)).transpose();
+        list.map_err(|error| StateFileError::Format(path, error))
     }
 }

@@ -1,11 +1,6 @@
-//! The groups of this node: a membership actor for each, and a replica for each that the node is a member of.
+//! Runs the membership actor of one group, and starts the group's replica once the node is a member.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fmt::Display, path::PathBuf, sync::Arc, time::Duration};
 
 use quorate_membership::{
     Config, Membership, MembershipActor, MembershipRecord, MembershipState,
@@ -22,7 +17,12 @@ use tokio::{
     task::AbortHandle,
 };
 
-use crate::group::{actors::Services, config::GroupConfig};
+use crate::{
+    error::StateFileError,
+    group::{actors::Services, config::GroupConfig},
+    members::reachable::{self, Reachable},
+    published::{Published, Publisher},
+};
 
 /// The retry interval of admission requests.
 const RETRY: Duration = Duration::from_millis(100);
@@ -33,45 +33,42 @@ pub type Begin = (GroupId, NodeId, Configuration);
 /// The receivers of membership events: admission, and removal with its reason.
 pub type JoinEvents<'a> = (&'a UnboundedSender<Begin>, &'a Sender<(GroupId, String)>);
 
-/// State that survives a crash of the membership actor.
+/// Whether the node is a member, and the actors of its replica once that runs.
 #[derive(Clone)]
-struct Shared(Arc<Mutex<State>>);
-
-struct State {
-    membership: MembershipState,
+struct Admission {
+    state: MembershipState,
     replica: Option<Replica>,
-    configuration: Option<Configuration>,
-    up: BTreeSet<NodeId>,
-    /// Whether the placement decides about the group.
-    is_placed: bool,
 }
 
-/// A read-only view of the membership in one group.
+/// A read-only view of the membership in one group. A restarted membership actor reads it too.
+///
+/// Each part has one owner, which publishes a change before it tells the actor. So a restart misses no change.
 #[derive(Clone)]
-pub struct MembershipView(Shared);
+pub struct MembershipView {
+    /// The [`GroupReplica`] owns it.
+    admission: Published<Admission>,
+    /// The group's engine owns it.
+    configuration: Published<Option<Configuration>>,
+    /// The links own it.
+    reachable: Reachable,
+}
 
 impl MembershipView {
     /// Returns this node's member id and the latest configuration known to be chosen.
     pub fn members(&self) -> (Option<NodeId>, Configuration) {
-        let state = self.0.lock();
-        let me = match &state.membership {
+        // The id is published first, so this order never pairs a configuration with a missing id.
+        let configuration = Option::clone(&self.configuration.get()).unwrap_or_default();
+        let me = match &self.admission.get().state {
             MembershipState::Member(node) | MembershipState::Named(node, _) => Some(*node),
             MembershipState::Blank | MembershipState::Gone => None,
         };
-        (me, state.configuration.clone().unwrap_or_default())
+        (me, configuration)
     }
 
     /// Whether a majority of the voters can be reached, this node included.
     pub fn reaches_majority(&self) -> bool {
-        let (me, now) = self.members();
-        let up = self.0.lock().up.clone();
+        let ((me, now), up) = (self.members(), self.reachable.get());
         now.has_quorum(|node| Some(node) == me || up.contains(&node.home()))
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -79,14 +76,17 @@ impl Shared {
 pub struct GroupReplica {
     config: GroupConfig,
     membership: Mailbox<ToMembership>,
-    shared: Shared,
+    admission: Publisher<Admission>,
+    view: MembershipView,
+    links: Sender<(NodeId, bool)>,
+    placer: Sender<FeatureLevel>,
     abort: AbortHandle,
 }
 
 impl GroupReplica {
     /// Whether the node has to join the group first.
     pub fn is_awaited(&self) -> bool {
-        self.shared.lock().membership == MembershipState::Blank
+        self.admission.get().state == MembershipState::Blank
     }
 
     /// Returns the group's id.
@@ -96,30 +96,17 @@ impl GroupReplica {
 
     /// A view of the membership.
     pub fn view(&self) -> MembershipView {
-        MembershipView(self.shared.clone())
+        self.view.clone()
     }
 
     /// Returns a sender for changes in peer reachability.
     pub fn links(&self) -> Sender<(NodeId, bool)> {
-        let (to, shared) = (self.membership.clone(), self.shared.clone());
-        Sender::from_fn(move |from, (node, up): (NodeId, bool)| {
-            let nodes = &mut shared.lock().up;
-            if up {
-                nodes.insert(node)
-            } else {
-                nodes.remove(&node)
-            };
-            to.send(from, ToMembership::Reached(node, up));
-        })
+        self.links.clone()
     }
 
     /// Returns a sender that hands the group to the placement, with a level that all nodes support.
     pub(crate) fn placer(&self) -> Sender<FeatureLevel> {
-        let (to, shared) = (self.membership.clone(), self.shared.clone());
-        Sender::from_fn(move |from, level| {
-            shared.lock().is_placed = true;
-            to.send(from, ToMembership::Placed(level));
-        })
+        self.placer.clone()
     }
 
     /// The inbox of the membership actor, for messages from other nodes.
@@ -137,37 +124,36 @@ impl GroupReplica {
     ///
     /// # Errors
     /// The record is unreadable or invalid.
-    pub fn take(
+    pub fn open(
         services: &Services,
         (disk, record): (&dyn Disk, PathBuf),
         founder: bool,
         mut config: GroupConfig,
         (begin, gone): JoinEvents<'_>,
-    ) -> Result<GroupReplica, String> {
+    ) -> Result<GroupReplica, StateFileError> {
         let me = Member { node: config.me.node.home(), ..config.me };
-        let member_state = match founder || is_planted(Bug::BlankKeepsItsName) {
+        let state = match founder || is_planted(Bug::BlankKeepsItsName) {
             true => MembershipState::Member(config.me.node),
-            false => match read_atomic(disk, &record).map_err(|error| error.to_string())? {
+            false => match read_atomic(disk, &record)? {
                 None => MembershipState::Blank,
                 Some(bytes) => {
-                    let read = MembershipRecord::decode(&bytes);
+                    let read = MembershipRecord::from_bytes(&bytes);
                     let MembershipRecord { node, configuration, .. } =
-                        read.map_err(|why| format!("{}: {why}", record.display()))?;
+                        read.map_err(|error| StateFileError::Record(record.clone(), error))?;
                     config.me.node = node;
                     config.admitted = Some(configuration);
                     MembershipState::Member(node)
                 }
             },
         };
-        let up = BTreeSet::new();
-        let shared = State {
-            membership: member_state,
-            replica: None,
-            configuration: None,
-            up,
-            is_placed: false,
+        let admission = Publisher::new(Admission { state, replica: None });
+        let (chosen, is_placed) = (Publisher::new(None), Publisher::new(false));
+        let (link_events, reachable) = reachable::track();
+        let view = MembershipView {
+            admission: admission.reader(),
+            configuration: chosen.reader(),
+            reachable,
         };
-        let shared = Shared(Arc::new(Mutex::new(shared)));
         let pending =
             PendingActor::<MembershipActor>::new(&services.node, config.name(Role::Membership));
         let membership = pending.mailbox();
@@ -183,24 +169,10 @@ impl GroupReplica {
             heard: config.configured.clone().unwrap_or_else(|| Sender::from_fn(|_, _| {})),
         };
         services.directories.memberships.add(membership.clone());
-        let (nodes, lives) = (config.machines(), shared.clone());
-        let supports = config.rsm.supports.min(config.agreed_level_max);
-        let level_min = config.level_min;
-        let abort = pending.spawn(move |ctx| {
-            let state = lives.lock();
-            // Must be nonzero, since 0 means "no request".
-            let life = ctx.rng().number() | 1;
-            let config = Config { me, nodes: nodes.clone(), retry: RETRY, supports, life };
-            let membership = Membership::new(config, state.membership.clone()).at_least(level_min);
-            let (replica, configuration) = (state.replica.clone(), state.configuration.clone());
-            let membership = membership.knowing(replica, configuration, state.up.clone());
-            let membership = if state.is_placed { membership.placed() } else { membership };
-            MembershipActor::new(membership, wiring.clone())
-        });
-        let (to, known) = (membership.clone(), shared.clone());
-        let others = config.configured.take();
+        let abort = spawn(pending, me, &config, wiring, view.clone(), is_placed.reader());
+        let (to, others) = (membership.clone(), config.configured.take());
         config.configured = Some(Sender::from_fn(move |from, configuration: Configuration| {
-            known.lock().configuration = Some(configuration.clone());
+            chosen.set(Some(configuration.clone()));
             if let Some(others) = &others {
                 others.send(from, configuration.clone());
             }
@@ -211,15 +183,25 @@ impl GroupReplica {
         config.testified = Some(Sender::from_fn(move |from, testimony| {
             to.send(from, ToMembership::Testified(testimony));
         }));
-        Ok(GroupReplica { config, membership, shared, abort })
+        let to = membership.clone();
+        let links = Sender::from_fn(move |from, (node, is_up)| {
+            link_events.send(from, (node, is_up));
+            to.send(from, ToMembership::Reached(node, is_up));
+        });
+        let to = membership.clone();
+        let placer = Sender::from_fn(move |from, level| {
+            is_placed.set(true);
+            to.send(from, ToMembership::Placed(level));
+        });
+        Ok(GroupReplica { config, membership, admission, view, links, placer, abort })
     }
 
-    /// Whether these members give this name to this replica.
+    /// Whether `members` admit this replica under the member id `node`.
     pub(crate) fn is_named(&self, node: NodeId, members: &Configuration) -> bool {
         members.admitted(self.config.me) == Some(node)
     }
 
-    /// Takes the name under which the group has admitted the node.
+    /// Takes the member id under which the group has admitted the node.
     pub(crate) fn admitted(mut self, node: NodeId, members: Configuration) -> Self {
         tracing::info!(group = %self.config.group, %node, "joined: {members}");
         (self.config.me.node, self.config.admitted) = (node, Some(members));
@@ -231,42 +213,63 @@ impl GroupReplica {
         self,
         start: impl FnOnce(GroupConfig) -> Result<Replica, E>,
     ) -> Result<(), E> {
-        let GroupReplica { config, membership, shared, .. } = self;
-        shared.lock().membership = MembershipState::Member(config.me.node);
+        let GroupReplica { config, membership, admission, .. } = self;
+        admission.update(|now| now.state = MembershipState::Member(config.me.node));
         let replica = start(config)?;
-        shared.lock().replica = Some(replica.clone());
+        admission.update(|now| now.replica = Some(replica.clone()));
         membership.send(membership.name(), ToMembership::Begun(replica));
         Ok(())
     }
 }
 
-/// Starts a replica and returns the actors that its membership actor sends to.
-pub type Start<'a> = dyn FnMut(GroupConfig) -> Result<Replica, String> + 'a;
+/// Spawns a membership actor. After each crash it starts from the published state.
+fn spawn(
+    pending: PendingActor<MembershipActor>,
+    me: Member,
+    config: &GroupConfig,
+    wiring: Wiring,
+    view: MembershipView,
+    is_placed: Published<bool>,
+) -> AbortHandle {
+    let (nodes, level_min) = (config.machines(), config.level_min);
+    let supports = config.rsm.supports.min(config.agreed_level_max);
+    pending.spawn(move |ctx| {
+        // Must be nonzero, since 0 means "no request".
+        let run_id = ctx.rng().number() | 1;
+        let config = Config { me, nodes: nodes.clone(), retry: RETRY, supports, life: run_id };
+        let Admission { state, replica } = Admission::clone(&view.admission.get());
+        let configuration = Option::clone(&view.configuration.get());
+        let up = view.reachable.get().as_ref().clone();
+        let core = Membership::new(config, state).at_least(level_min);
+        let core = core.knowing(replica, configuration, up);
+        MembershipActor::new(if *is_placed.get() { core.placed() } else { core }, wiring.clone())
+    })
+}
 
 /// Starts the replicas of the groups that the node is a member of. Returns the replicas that await
 /// admission.
 ///
 /// # Errors
 /// A replica cannot start.
-pub fn begin(
+pub fn start_members<E>(
     replicas: Vec<GroupReplica>,
-    start: &mut Start<'_>,
-) -> Result<BTreeMap<GroupId, GroupReplica>, String> {
+    mut start: impl FnMut(GroupConfig) -> Result<Replica, E>,
+) -> Result<BTreeMap<GroupId, GroupReplica>, E> {
     let mut awaited = BTreeMap::new();
     for replica in replicas {
         match replica.is_awaited() {
             true => _ = awaited.insert(replica.group(), replica),
-            false => replica.begin(&mut *start)?,
+            false => replica.begin(&mut start)?,
         }
     }
     Ok(awaited)
 }
 
 /// Starts each remaining replica when its group admits the node.
-pub async fn wait(
+pub async fn start_on_admission<E: Display>(
     mut awaited: BTreeMap<GroupId, GroupReplica>,
     mut begun: UnboundedReceiver<Begin>,
-    mut start: Box<Start<'static>>,
+    mut start: impl FnMut(GroupConfig) -> Result<Replica, E>,
 ) {
     while let Some((group, node, configuration)) = begun.recv().await {
         // A restarted membership actor may report the admission twice.

@@ -1,8 +1,19 @@
 //! Decides which replicas run on this node, and starts and stops them.
+//!
+//! ```text
+//!   state                                    owner                    file
+//!   the list on disk, the running replicas   the hosting task         hosting.rs, runner.rs
+//!   the groups that serve, the key counts    the placement actor      placement.rs
+//!   the member id and members of a group     see `MembershipView`     membership.rs
+//! ```
+//!
+//! Everything else reads their snapshots through `set.rs`.
 
-pub(crate) mod capture;
-pub mod hosting;
-pub mod list;
-pub mod membership;
+mod capture;
+pub(crate) mod hosting;
+pub(crate) mod list;
+pub(crate) mod membership;
 pub(crate) mod placement;
+mod runner;
 pub(crate) mod set;
+pub(crate) mod status;

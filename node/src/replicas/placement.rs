@@ -1,4 +1,4 @@
-//! Connects the placement actor to the node's replicas.
+//! Runs the placement actor: surveys the node's replicas for it, and carries out its messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ use quorate_placement::{
 };
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_rsm::{
-    Answers, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
+    Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
 };
 use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender};
 use quorate_shardmaster::{Command, Reply, Setting};
@@ -24,6 +24,7 @@ use tokio::{
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
         oneshot::{Receiver, error::TryRecvError},
     },
+    task::AbortHandle,
     time::{Instant, timeout_at},
 };
 
@@ -33,7 +34,8 @@ use crate::{
         actors::{KvGroup, Services},
         settings::MASTERS,
     },
-    replicas::set::Replicas,
+    published::Publisher,
+    replicas::set::{Replicas, Routing},
 };
 
 /// A survey omits the answers that take longer.
@@ -46,6 +48,8 @@ const LARGE_KEYS_MAX: usize = 8;
 struct Wiring {
     services: Services,
     replicas: Replicas,
+    /// Each run of the actor continues with it.
+    routing: Arc<Publisher<Routing>>,
     peers: Peers<Message>,
     orders: Sender<Order>,
     surveys: UnboundedSender<BTreeSet<GroupId>>,
@@ -53,13 +57,14 @@ struct Wiring {
     shares: UnboundedSender<(GroupId, ToStore)>,
 }
 
-/// Starts the placement actor, and the tasks that ask the replicas on its behalf.
-pub(crate) fn start(
+/// Starts the placement actor, and the tasks that ask the replicas on its behalf. Returns their abort handles too.
+pub(super) fn start(
     services: &Services,
     replicas: &Replicas,
+    routing: Publisher<Routing>,
     config: Config,
     orders: Sender<Order>,
-) -> Mailbox<Message> {
+) -> (Mailbox<Message>, [AbortHandle; 4]) {
     let name = Name::of_node(config.me, Role::Placement);
     let pending = PendingActor::<PlacementActor<Wiring>>::new(&services.node, name);
     let mailbox = pending.mailbox();
@@ -69,6 +74,7 @@ pub(crate) fn start(
     let wiring = Wiring {
         services: services.clone(),
         replicas: replicas.clone(),
+        routing: Arc::new(routing),
         peers,
         orders,
         surveys,
@@ -76,17 +82,17 @@ pub(crate) fn start(
         shares,
     };
     let surveying = survey_all(services.clone(), replicas.clone(), mailbox.clone(), asked);
-    replicas.own(actix_rt::spawn(surveying).abort_handle());
-    // A command counts once by its number, or is repeated until it shows. So a reused client id does no harm.
+    let surveying = actix_rt::spawn(surveying).abort_handle();
+    // A reused client id does no harm: each command has its own number, or is repeated until it takes effect.
     let client_id = services.node.wall_ms() << 16 | u64::from(config.me.0);
     let sharing = share_all(replicas.clone(), name, client_id, told);
-    replicas.own(actix_rt::spawn(sharing).abort_handle());
+    let sharing = actix_rt::spawn(sharing).abort_handle();
     let revising = revise_all(replicas.clone(), name, client_id, proposed);
-    replicas.own(actix_rt::spawn(revising).abort_handle());
-    replicas.own(pending.spawn(move |_| {
+    let revising = actix_rt::spawn(revising).abort_handle();
+    let actor = pending.spawn(move |_| {
         PlacementActor::new(Placer::new(config.clone(), wiring.replicas.division()), wiring.clone())
-    }));
-    mailbox
+    });
+    (mailbox, [surveying, sharing, revising, actor])
 }
 
 /// Returns a sender that asks for the progress, as JSON.
@@ -111,6 +117,19 @@ pub(crate) fn pause(clerk: &Mailbox<ToClerk>) -> Sender<(bool, Sender<bool>)> {
         });
         clerk.send(from, ToClerk::Administer { calls, reply });
     })
+}
+
+impl Wiring {
+    /// Sets the groups whose clients the replicas serve. The status omits the others.
+    fn serve(&self, groups: BTreeSet<GroupId>, me: Name) {
+        let has_lost_one =
+            self.routing.get().serving.as_ref().is_some_and(|before| !before.is_subset(&groups));
+        self.routing.update(|now| now.serving = Some(groups));
+        if has_lost_one && let Some(listener) = self.replicas.listener() {
+            // Clients may have cached keys whose changes this node no longer sees.
+            listener.send(me, Changed(None));
+        }
+    }
 }
 
 impl Effects<Placer> for Wiring {
@@ -139,12 +158,12 @@ impl Effects<Placer> for Wiring {
                     membership.send(me.on(from), ToMembership::Members { configuration });
                 }
             }
-            Outbound::Counted(keys) => self.replicas.set_key_counts(keys),
+            Outbound::Counted(keys) => self.routing.update(|now| now.key_counts = keys),
             Outbound::Located { nodes, serving } => {
                 directories.servers.locate(nodes.clone());
                 directories.migrators.locate(nodes.clone());
                 directories.masters.locate(nodes);
-                self.replicas.serve(serving, me);
+                self.serve(serving, me);
             }
         }
     }
@@ -198,7 +217,7 @@ async fn revise_all(
         if let Some([(_, Outcome::Done(Reply::Done { .. }))]) = answers.as_deref() {
             tracing::info!("{text}");
         }
-        // They were computed before this one was decided.
+        // The queued revisions are stale, since they were computed before this one was decided.
         while proposed.try_recv().is_ok() {}
     }
 }
@@ -246,7 +265,7 @@ fn request<A: Send + 'static>(
 async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
     let (deadline, mut survey) = (Instant::now() + SURVEY, Survey::default());
     let mut states: BTreeMap<GroupId, (Status, Option<ShardsReport>)> = BTreeMap::new();
-    let (stays, stores) = (replicas.stays(), replicas.stores());
+    let set = replicas.set();
     let ask_store = |(group, store): (&GroupId, &Arc<KvGroup>)| {
         let (rsm, commands) =
             (store.group.rsm.clone(), vec![(0, ToStore::View), (1, ToStore::Holdings)]);
@@ -260,7 +279,7 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
             request(deadline, move |reply| rsm.send(me, ToRsm::Peek { commands, reply })),
         )
     };
-    for (group, status, peeked) in stores.iter().map(ask_store).collect::<Vec<_>>() {
+    for (group, status, peeked) in set.stores.iter().map(ask_store).collect::<Vec<_>>() {
         if let (Some(status), Some(answers)) = (status.await, peeked.await) {
             states.insert(group, (status, shards(answers)));
         }
@@ -281,11 +300,11 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
         survey.load =
             request(deadline, |reply| Clerk::ask_load(clerk, reply)).await.unwrap_or_default();
     }
-    for (group, (stay, view)) in stays {
+    for (&group, membership) in &set.memberships {
         let ((name, members), (status, shards)) =
-            (view.members(), states.remove(&group).unwrap_or_default());
+            (membership.view.members(), states.remove(&group).unwrap_or_default());
         let report = ReplicaReport {
-            stay,
+            stay: membership.replica_epoch,
             name,
             members,
             leads: status.leader == Some(me.node.0),

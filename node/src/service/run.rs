@@ -134,12 +134,12 @@ fn begin<M: ReplicatedMachine>(
     let take = |config: GroupConfig| {
         let record = (resources.disk.as_ref(), resources.dir.member(config.group.0));
         let founder = resources.dir.identity().founder;
-        GroupReplica::take(&services, record, founder, config, (&taken_in, gone))
+        GroupReplica::open(&services, record, founder, config, (&taken_in, gone))
     };
     let node_parts = (&resources.config, &*resources.dir, resources.me);
     let mut config = group_config(node_parts, GROUP, peer_directory.founders());
     config.joined = peer_directory.machines();
-    let own = vec![take(config).map_err(NodeError::Text)?];
+    let own = vec![take(config)?];
     let inboxes = Inboxes::default();
     inboxes.open(own.iter().map(GroupReplica::inbox));
     let memberships: Vec<_> = own.iter().map(GroupReplica::links).collect();
@@ -151,11 +151,11 @@ fn begin<M: ReplicatedMachine>(
         let group = replicated(node, &config, empty.clone(), None, transport, journal, files);
         opened.open(group.inboxes.clone());
         let begun = group.replica.clone();
-        place.set(group).map_err(|_| "the replica begins once")?;
-        Ok(begun)
+        place.set(group).map_err(|_| NodeError::ReplicaStartedTwice)?;
+        Ok::<_, NodeError>(begun)
     };
-    let waiting = membership::begin(own, &mut start).map_err(NodeError::Text)?;
-    actix_rt::spawn(membership::wait(waiting, begun, Box::new(start)));
+    let waiting = membership::start_members(own, &mut start)?;
+    actix_rt::spawn(membership::start_on_admission(waiting, begun, start));
 
     let engine = replica.clone();
     let peer_events = Sender::from_fn(move |from, event: (NodeId, bool)| {

@@ -9,8 +9,8 @@
 use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
 use quorate_node::{
-    Directories, Group, GroupConfig, KvGroup, Library, NamedInboxes, Services,
-    hosting::{self, Hosted, Surroundings},
+    Directories, Group, GroupConfig, HostingError, KvGroup, Library, NamedInboxes, Services,
+    hosting::{self, Hosted, HostingConfig},
 };
 use quorate_persistence::{
     Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
@@ -265,7 +265,7 @@ impl World {
         let node = services.node.id();
         let (world, net, closing, trace) =
             (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
-        let around = Surroundings {
+        let config = HostingConfig {
             disk: Arc::new(self.disk(node)),
             dir: DATA.into(),
             is_founder: self.is_founder(node),
@@ -283,8 +283,9 @@ impl World {
             removed: self.gone(&services.node),
         };
         let ctx = services.node.clone();
-        let fail = |why| ctx.fatal(Name::of_node(node, Role::Membership), why);
-        hosting::start(services, around).map_err(fail).ok()
+        let fail =
+            |why: HostingError| ctx.fatal(Name::of_node(node, Role::Membership), why.to_string());
+        hosting::spawn(services, config).map_err(fail).ok()
     }
 
     /// Starts every server.

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use quorate_node::config::NodeConfig;
-use quorate_node::{Room, memory, share};
+use quorate_node::{Room, clients_within, memory};
 
 use super::finding::Finding;
 
@@ -40,7 +40,7 @@ fn of_limits(limits: &str) -> Option<u64> {
 fn judge_files(clients_max: usize, limit: u64, is_of_node: bool) -> Finding {
     let of = if is_of_node { "the node" } else { "a node that is started from here" };
     let raise = "raise the hard limit: LimitNOFILE= of its service, or `ulimit -Hn`";
-    match share(clients_max, limit) {
+    match clients_within(clients_max, limit) {
         Ok((clients, None)) => Finding::well(FILES, format!("enough for {clients} clients")),
         Ok((clients, Some(_))) => Finding::look(
             FILES,

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use quorate_node::config::{ConfigError, NodeConfig};
-use quorate_node::exposure;
+use quorate_node::{Exposure, OpenPort};
 
 use super::finding::Finding;
 use crate::{formed_marker, log_filter};
@@ -31,7 +31,7 @@ pub(super) fn examine(file: &Path, config: &NodeConfig, is_up: bool) -> Vec<Find
     });
     let ports: Vec<Port> = ports.collect();
     findings.extend(judge_ports(&ports, is_up));
-    let (openings, is_refused) = exposure(config);
+    let Exposure { ports: openings, is_refused, .. } = Exposure::of(config);
     findings.extend(judge_exposure(openings, is_refused, config.protected_mode));
     findings
 }
@@ -140,7 +140,7 @@ fn judge_ports(ports: &[Port], is_up: bool) -> Vec<Finding> {
 }
 
 fn judge_exposure(
-    openings: Vec<String>,
+    openings: Vec<OpenPort>,
     is_refused: bool,
     protected_mode: Option<bool>,
 ) -> Vec<Finding> {
@@ -150,10 +150,8 @@ fn judge_exposure(
             "links and debug endpoints are protected, or on loopback",
         )];
     }
-    let judge = |opening: String| {
-        // The text after the colon is the advice.
-        let (text, advice) =
-            opening.split_once(": ").unwrap_or((opening.as_str(), "see the page on users"));
+    let judge = |port: OpenPort| {
+        let (text, advice) = (port.risk(), port.advice());
         match (is_refused, protected_mode) {
             (true, _) => {
                 Finding::wrong(PROTECTION, format!("the node does not start, since {text}"), advice)
@@ -209,10 +207,10 @@ mod tests {
 
     #[test]
     fn exposed_port_is_an_error_only_in_protected_mode() {
-        let openings =
-            || vec!["any program that reaches listen_peer can take part: encrypt".to_string()];
+        let port = OpenPort::Peer(([10, 0, 0, 1], 7101).into());
+        let openings = || vec![port];
         let refused = &judge_exposure(openings(), true, None)[0];
-        assert_eq!((refused.state, refused.advice.as_deref()), (State::Wrong, Some("encrypt")));
+        assert_eq!((refused.state, refused.advice.as_deref()), (State::Wrong, Some(port.advice())));
         assert_eq!(states(&judge_exposure(openings(), false, None)), [State::Look]);
         assert_eq!(states(&judge_exposure(openings(), false, Some(false))), [State::Well]);
         assert_eq!(states(&judge_exposure(vec![], false, None)), [State::Well]);

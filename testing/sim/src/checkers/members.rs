@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_node::hosting::STAY_SHIFT;
+use quorate_node::hosting::REPLICA_EPOCH_SHIFT;
 use quorate_protocol::{Configuration, Incarnation, NodeId};
 use quorate_raft::{LogIndex, Term};
 
@@ -77,9 +77,10 @@ impl Members {
         let directory = incarnation.map_or(node.machine().0.into(), |incarnation| incarnation.0);
         match node.generation() {
             0 => incarnation.is_none(),
-            _ => {
-                self.given.get(&node).is_some_and(|given| given.0 % (1 << STAY_SHIFT) == directory)
-            }
+            _ => self
+                .given
+                .get(&node)
+                .is_some_and(|given| given.0 % (1 << REPLICA_EPOCH_SHIFT) == directory),
         }
     }
 

@@ -1,0 +1,141 @@
+//! Starts and stops the actors of replicas on their threads, and publishes the set of those that run.
+
+use std::sync::{Arc, mpsc};
+
+use actix_rt::{Arbiter, ArbiterHandle};
+use quorate_membership::Replica;
+use quorate_protocol::{Division, FeatureLevel, GroupId, Name, ShardingStage};
+use quorate_rsm::Message as ToRsm;
+use tokio::task::AbortHandle;
+
+use crate::{
+    error::HostingError,
+    group::{
+        actors::{Directories, Services, kv_group, master_group},
+        config::{GroupConfig, NamedInboxes},
+        settings::MASTERS,
+    },
+    members::reachable::Reachable,
+    published::{Published, Publisher},
+    replicas::{
+        membership::GroupReplica,
+        set::{Listener, Membership, ReplicaSet},
+    },
+};
+
+/// The only writer of the [`ReplicaSet`]. It is a part of the hosting task.
+///
+/// The links and the gateway run on the thread of that task. So a new replica either finds their change in `reachable` or
+/// `listener`, or is in the set when they announce it.
+pub(super) struct Runner {
+    set: Publisher<ReplicaSet>,
+    /// The threads that run the groups, assigned round-robin. If empty, the groups run on this thread.
+    threads: Vec<ArbiterHandle>,
+    reachable: Reachable,
+    listener: Listener,
+}
+
+impl Runner {
+    /// Starts with no replica. `sharding` is the stage that the node's settings prove.
+    pub(super) fn new(
+        threads: usize,
+        sharding: ShardingStage,
+        division: Option<Division>,
+        reachable: Reachable,
+        listener: Listener,
+    ) -> Runner {
+        let sharding = sharding.max(ShardingStage::of_division(division.as_ref()));
+        let set = Publisher::new(ReplicaSet { division, sharding, ..ReplicaSet::default() });
+        let threads = (0..threads).map(|_| Arbiter::new().handle()).collect();
+        Runner { set, threads, reachable, listener }
+    }
+
+    pub(super) fn reader(&self) -> Published<ReplicaSet> {
+        self.set.reader()
+    }
+
+    pub(super) fn sharding(&self) -> ShardingStage {
+        self.set.get().sharding
+    }
+
+    /// Hands the groups to the placement, once the division is durable.
+    pub(super) fn hand_to_placement(&mut self, division: Division, me: Name) {
+        self.set.update(|set| {
+            set.sharding = ShardingStage::of_division(Some(&division));
+            set.division = Some(division);
+        });
+        let set = self.set.get();
+        for (_, membership) in set.memberships.iter().filter(|(group, _)| **group != MASTERS) {
+            membership.placer.send(me, FeatureLevel::FIRST);
+        }
+    }
+
+    /// Adds a group whose membership actor runs. Its replica is not ready until it starts.
+    pub(super) fn add(&mut self, replica: &GroupReplica, replica_epoch: u32, me: Name) {
+        let (links, placer) = (replica.links(), replica.placer());
+        self.reachable.get().iter().for_each(|node| links.send(me, (*node, true)));
+        if self.sharding().is_placed() && replica.group() != MASTERS {
+            placer.send(me, FeatureLevel::FIRST);
+        }
+        let (view, abort) = (replica.view(), replica.abort());
+        let membership = Membership { view, links, placer, abort, replica_epoch };
+        self.set.update(|set| _ = set.memberships.insert(replica.group(), membership));
+    }
+
+    /// Starts a replica. Returns its inboxes for peer messages, and the actors that its membership
+    /// actor sends to.
+    pub(super) fn start(
+        &mut self,
+        services: &Services,
+        config: GroupConfig,
+    ) -> Result<(NamedInboxes, Replica), HostingError> {
+        let group = config.group;
+        if group == MASTERS {
+            let (master, _) = master_group(services, &config);
+            let started = (master.inboxes.clone(), master.replica.clone());
+            self.set.update(|set| set.master = Some(Arc::new(master)));
+            return Ok(started);
+        }
+        let services = services.clone();
+        let store = self.on_thread_of(group, move || kv_group(&services, &config))?;
+        let started = (store.group.inboxes.clone(), store.group.replica.clone());
+        if let Some(listener) = Option::clone(&self.listener.get()) {
+            let rsm = &store.group.rsm;
+            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)));
+        }
+        self.set.update(|set| _ = set.stores.insert(group, Arc::new(store)));
+        Ok(started)
+    }
+
+    /// Stops all actors of a group. None of them takes another step.
+    pub(super) fn remove(&mut self, services: &Services, group: GroupId) {
+        let (mut membership, mut store) = (None, None);
+        self.set.update(|set| {
+            (membership, store) = (set.memberships.remove(&group), set.stores.remove(&group));
+        });
+        membership.inspect(|membership| membership.abort.abort());
+        let aborts = store.map(|store| store.group.aborts.clone()).unwrap_or_default();
+        // A thread that is gone runs no actors either.
+        let _ = self.on_thread_of(group, move || aborts.iter().for_each(AbortHandle::abort));
+        let Directories { servers, migrators, memberships, .. } = &services.directories;
+        servers.remove(group);
+        migrators.remove(group);
+        memberships.remove(group);
+        services.node.unregister(group);
+    }
+
+    /// Runs `work` on the thread of a group, and waits for its result.
+    fn on_thread_of<T: Send + 'static>(
+        &self,
+        group: GroupId,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HostingError> {
+        let Some(thread) = self.threads.get(group.0 as usize % self.threads.len().max(1)) else {
+            return Ok(work());
+        };
+        let (done, result) = mpsc::channel();
+        // The receiver is gone only if the node has stopped.
+        let is_running = thread.spawn_fn(move || _ = done.send(work()));
+        result.recv().ok().filter(|_| is_running).ok_or(HostingError::NoThread)
+    }
+}
