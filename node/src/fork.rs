@@ -65,7 +65,7 @@ pub fn fork_directory(config: &NodeConfig) -> Result<String, ForkError> {
         Expected { cluster_id: former, node: config.node, incarnation: 0, initial: false };
     let dir = DataDir::open(&disk, path, &expected)?;
     let members = peer_directory::load(disk.as_ref(), &dir.members())?.unwrap_or_default();
-    let mut machines = members.members().into_iter().map(|member| member.home());
+    let mut machines = members.members().into_iter().map(|member| member.machine());
     if let Some(node) = machines.find(|node| config.nodes.iter().all(|peer| peer.node != node.0)) {
         return Err(ForkError::UnlistedMember(node));
     }

@@ -525,7 +525,7 @@ impl LiveNode<'_> {
 /// Whether the cluster has ended the membership of this node's directory. Its vote may still be needed.
 fn is_removed(members: &Members, replicas: &Replicas) -> bool {
     let id = members.cluster_group().and_then(|group| replicas.members().get(&group)?.0);
-    id.is_some_and(|id| members.peer_directory().newest().last_life(id) > id.life())
+    id.is_some_and(|id| members.peer_directory().newest().last_generation(id) > id.generation())
 }
 
 fn duplicate(listener: &TcpListener) -> Result<TcpListener, NodeError> {

@@ -194,7 +194,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
     fn is_joiner(&self) -> bool {
         match self.state {
             MembershipState::Blank | MembershipState::Named(..) => true,
-            MembershipState::Member(node) => node.life() > 0,
+            MembershipState::Member(node) => node.generation() > 0,
             MembershipState::Gone => false,
         }
     }
@@ -211,7 +211,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         let wants = self.is_joiner().then(|| match self.state {
             // MEMBERSHIP-2. It repeats the request that gave it its name.
             MembershipState::Named(node, _) | MembershipState::Member(node) => {
-                node.life().saturating_sub(1)
+                node.generation().saturating_sub(1)
             }
             MembershipState::Blank | MembershipState::Gone => self.last_generation,
         });
@@ -255,7 +255,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         let replaces = wants.is_some() && has_voter;
         self.testimonies.note_join_request(Member { node: from, incarnation }, replaces);
         if let (Some(generation), Some(replica)) = (wants, &self.replica) {
-            let member = Member { node: from.in_life(generation), incarnation };
+            let member = Member { node: from.in_generation(generation), incarnation };
             let change = match self.configuration.member_at(from) {
                 // MEMBERSHIP-7.
                 _ if !has_voter && self.levels.has_learners() => Some(Change::Learn(member)),
@@ -277,7 +277,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
     /// Updates the membership state from a chosen configuration.
     fn on_configuration(&mut self, configuration: &Configuration, out: &mut Out<Self>) {
         let me = self.config.me;
-        let last = configuration.last_life(me.node);
+        let last = configuration.last_generation(me.node);
         let is_news = last > self.last_generation;
         self.last_generation = self.last_generation.max(last);
         match &self.state {
@@ -307,7 +307,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
             MembershipState::Named(..) | MembershipState::Gone => {}
             // MEMBERSHIP-3. A generation never returns, so any report of its replacement remains true.
             MembershipState::Member(node)
-                if last > node.life()
+                if last > node.generation()
                     && (configuration.member_at(*node).is_some_and(|next| next != *node)
                         || self.peers.is_dispensable(*node, configuration)) =>
             {
@@ -360,11 +360,14 @@ impl<R: Clone, O> MembershipCore<R, O> {
             return refused("this node is not an up-to-date member: ask another one".into());
         }
         if let Change::Remove(node) = change {
-            let is_unknown = !now.lives.contains_key(&node.home());
+            let is_unknown = !now.lives.contains_key(&node.machine());
             if now.member_at(*node).is_none() && is_unknown {
-                return refused(format!("{} is not a member; the members are {now}", node.home()));
+                return refused(format!(
+                    "{} is not a member; the members are {now}",
+                    node.machine()
+                ));
             }
-            if let Some(why) = self.peers.danger_without(node.home(), now) {
+            if let Some(why) = self.peers.danger_without(node.machine(), now) {
                 return refused(why);
             }
         }
@@ -446,7 +449,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
 
     /// Notifies removed members, since they no longer get the log.
     fn notify_removed(&mut self, former: &Configuration, out: &mut Out<Self>) {
-        let me = self.config.me.node.home();
+        let me = self.config.me.node.machine();
         let now = &self.configuration;
         if self.removal_notices.on_change(me, former, now) {
             self.repeat_removal_notices(out);
@@ -462,7 +465,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
     }
 
     fn on_reached(&mut self, node: NodeId, up: bool, out: &mut Out<Self>) {
-        let machine = node.home();
+        let machine = node.machine();
         self.peers.on_reached(machine, up);
         if !up {
             self.removal_notices.forget(machine);
@@ -545,7 +548,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         (level, run_id, question): (FeatureLevel, u64, u64),
         out: &mut Out<Self>,
     ) {
-        let machine = node.home();
+        let machine = node.machine();
         let news = self.levels.note(machine, level, run_id, question);
         if !self.is_configured || !self.levels.can_rise() {
             return;
@@ -587,8 +590,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
     }
 
     fn other_members(&self) -> Vec<NodeId> {
-        let members = self.configuration.members().into_iter().map(NodeId::home);
-        members.filter(|node| *node != self.config.me.node.home()).collect()
+        let members = self.configuration.members().into_iter().map(NodeId::machine);
+        members.filter(|node| *node != self.config.me.node.machine()).collect()
     }
 
     /// Relays the collected testimonies and periodically requests new ones. Called after each join
@@ -638,8 +641,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
     /// Stores a testimony about this machine's previous generation. Passes any other, which a
     /// newcomer has relayed, to the engine.
     fn on_testimony(&mut self, testimony: Testimony, out: &mut Out<Self>) {
-        let me = self.config.me.node.home();
-        if testimony.lost.home() == me {
+        let me = self.config.me.node.machine();
+        if testimony.lost.machine() == me {
             self.testimonies.keep(testimony);
         } else if let Some(replica) = &self.replica {
             out.send(Outbound::Engine(replica.clone(), Request::TakeTestimony(testimony)));
@@ -689,12 +692,15 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             Inbound::Reached(node, up) => self.on_reached(node, up, out),
             Inbound::ChangeRequest { change } => self.on_change_request(from.node, &change, out),
             Inbound::Testify { incarnation, life: generation } => {
-                self.on_testify(Member { node: from.node.in_life(generation), incarnation }, out);
+                self.on_testify(
+                    Member { node: from.node.in_generation(generation), incarnation },
+                    out,
+                );
             }
             Inbound::Testimony(testimony) => self.on_testimony(testimony, out),
             Inbound::Testified(testimony) => {
                 self.testimonies.fence(testimony.lost);
-                let newcomer = vec![testimony.lost.home()];
+                let newcomer = vec![testimony.lost.machine()];
                 out.send(Outbound::Peers(newcomer, Inbound::Testimony(testimony)));
             }
             Inbound::Room { is_full } => self.on_room(is_full, out),
@@ -703,7 +709,7 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
                 self.on_supports(from.node, (level, run_id, question), out);
             }
             Inbound::AskSupport { question } => {
-                self.report_support_to(from.node.home(), question, out);
+                self.report_support_to(from.node.machine(), question, out);
             }
             Inbound::Level(level) => self.levels.on_group_level(level),
             Inbound::Placed(level) => {

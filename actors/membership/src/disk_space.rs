@@ -21,9 +21,9 @@ impl FullDisks {
 
     pub(crate) fn note(&mut self, node: NodeId, is_full: bool) {
         if is_full {
-            self.0.insert(node.home(), true);
+            self.0.insert(node.machine(), true);
         } else {
-            self.0.remove(&node.home());
+            self.0.remove(&node.machine());
         }
     }
 
@@ -36,7 +36,8 @@ impl FullDisks {
         // A silent node counts as full, since it cannot help to form a majority with free space.
         let all_count = peers.reachable().is_empty() || self.is_empty();
         let answers = |node: NodeId| all_count || peers.answers(node);
-        let has_room = |node: NodeId| !self.0.contains_key(&node.home()) && answers(node.home());
+        let has_room =
+            |node: NodeId| !self.0.contains_key(&node.machine()) && answers(node.machine());
         // An outgoing member may be gone for good.
         let voters = &now.voters;
         match voters.is_empty() {

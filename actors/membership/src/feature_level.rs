@@ -145,7 +145,7 @@ impl Levels {
 
     /// Whether this node raises the level. Only one member does, so the log gets a single entry.
     fn raises(&self, others: &[NodeId]) -> bool {
-        others.iter().all(|node| *node > self.me.home())
+        others.iter().all(|node| *node > self.me.machine())
     }
 
     /// The level that this node should request.

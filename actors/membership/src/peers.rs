@@ -19,7 +19,7 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(me: NodeId) -> Self {
         let (reported_members, reported, up) = Default::default();
-        Peers { me: me.home(), reported_members, reported, up }
+        Peers { me: me.machine(), reported_members, reported, up }
     }
 
     pub(crate) fn reaching(self, up: BTreeSet<NodeId>) -> Self {
@@ -45,13 +45,13 @@ impl Peers {
 
     /// Whether a node is on this machine or can be reached.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
-        node.home() == self.me || self.up.contains(&node.home())
+        node.machine() == self.me || self.up.contains(&node.machine())
     }
 
     /// Records a peer's `Members` message.
     pub(crate) fn on_members(&mut self, from: NodeId, configuration: &Configuration) {
         // The leader may be a member that this node did not know yet.
-        let members = configuration.members().into_iter().map(NodeId::home);
+        let members = configuration.members().into_iter().map(NodeId::machine);
         self.reported_members = members.collect();
         self.note(from, configuration);
     }
@@ -60,7 +60,7 @@ impl Peers {
     pub(crate) fn others(&self, at_startup: &[NodeId], now: &Configuration) -> Vec<NodeId> {
         let members = now.members();
         let machines = at_startup.iter().chain(&self.reported_members).copied().chain(members);
-        let machines: BTreeSet<NodeId> = machines.map(NodeId::home).collect();
+        let machines: BTreeSet<NodeId> = machines.map(NodeId::machine).collect();
         let me = self.me;
         machines.into_iter().filter(|node| *node != me).collect()
     }
@@ -68,7 +68,7 @@ impl Peers {
     /// Records the configuration that a node's engine reports. The node may be this one.
     pub(crate) fn note(&mut self, machine: NodeId, configuration: &Configuration) {
         if !configuration.is_joint() {
-            self.reported.insert(machine.home(), configuration.clone());
+            self.reported.insert(machine.machine(), configuration.clone());
         }
     }
 
@@ -76,10 +76,10 @@ impl Peers {
     pub(crate) fn is_dispensable(&self, machine: NodeId, now: &Configuration) -> bool {
         let knows = |reported: &Configuration| {
             reported.member_at(machine).is_none()
-                && reported.last_life(machine) >= now.last_life(machine)
+                && reported.last_generation(machine) >= now.last_generation(machine)
         };
         now.member_at(machine).is_none()
-            && now.has_quorum(|node| self.reported.get(&node.home()).is_some_and(knows))
+            && now.has_quorum(|node| self.reported.get(&node.machine()).is_some_and(knows))
     }
 
     /// Returns why removing a machine is unsafe now: the reachable nodes are not a majority of the
@@ -87,7 +87,7 @@ impl Peers {
     pub(crate) fn danger_without(&self, machine: NodeId, now: &Configuration) -> Option<String> {
         let me = self.me;
         let answers = |node: NodeId| self.answers(node);
-        let rest = now.voters.iter().copied().filter(|node| node.home() != machine);
+        let rest = now.voters.iter().copied().filter(|node| node.machine() != machine);
         let rest = Configuration::of(rest);
         if rest.voters.is_empty() || now.member_at(machine).is_none() {
             // Removing the last voter has a more specific error.

@@ -45,7 +45,7 @@ impl MembershipRecord {
         let found: MembershipRecord =
             quorate_protocol::decode(bytes).map_err(RecordError::Malformed)?;
         match found.format {
-            FORMAT if found.node.life() > 0 => Ok(found),
+            FORMAT if found.node.generation() > 0 => Ok(found),
             FORMAT => Err(RecordError::FirstGeneration),
             newer => Err(RecordError::Newer(newer)),
         }

@@ -19,7 +19,7 @@ impl RemovalNotices {
         former: &Configuration,
         now: &Configuration,
     ) -> bool {
-        let gone = former.members().into_iter().map(NodeId::home);
+        let gone = former.members().into_iter().map(NodeId::machine);
         let gone: Vec<NodeId> =
             gone.filter(|machine| *machine != me && now.member_at(*machine).is_none()).collect();
         self.0.retain(|machine, _| now.member_at(*machine).is_none());

@@ -35,7 +35,7 @@ impl Testimonies {
     }
 
     pub(crate) fn keep(&mut self, testimony: Testimony) {
-        self.collected.insert(testimony.by.home(), testimony);
+        self.collected.insert(testimony.by.machine(), testimony);
     }
 
     pub(crate) fn collected(&self) -> &BTreeMap<NodeId, Testimony> {
@@ -59,7 +59,7 @@ impl Testimonies {
     /// Returns the voter that `member` replaces, if this node may testify that it is lost.
     pub(crate) fn lost_voter(&self, member: Member, now: &Configuration) -> Option<NodeId> {
         let voters = now.voters.union(&now.outgoing).copied();
-        let lost = voters.filter(|node| node.home() == member.node.home()).min();
+        let lost = voters.filter(|node| node.machine() == member.node.machine()).min();
         // A request from a directory that was lost since is stale, like its join request.
         let takes_its_place =
             now.after(&Change::Replace(member)).is_ok() && now.admitted(member) != lost;
@@ -67,7 +67,7 @@ impl Testimonies {
         // the disks helps, so neither may be fenced.
         let is_blank = |(node, incarnation): (&NodeId, &Incarnation)| {
             let other = Member { node: *node, incarnation: *incarnation };
-            let is_missed = *node != member.node.home() && now.has_voter_at(*node);
+            let is_missed = *node != member.node.machine() && now.has_voter_at(*node);
             is_missed && now.admitted(other).is_none()
         };
         lost.filter(|_| takes_its_place && !self.newcomers.iter().any(is_blank))

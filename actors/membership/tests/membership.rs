@@ -35,7 +35,7 @@ fn replaced(incarnation: u64) -> Configuration {
 
 /// The change that replaces the given generation of n3 with this incarnation.
 fn in_place_of(generation: u16, incarnation: u64) -> Change {
-    Change::Replace(Member { node: NodeId(3).in_life(generation), ..member(3, incarnation) })
+    Change::Replace(Member { node: NodeId(3).in_generation(generation), ..member(3, incarnation) })
 }
 
 fn membership(me: Member, state: MembershipState) -> Membership {
@@ -99,7 +99,7 @@ fn blank_node_persists_its_assigned_id_before_starting_its_replica() {
     let [Outbound::Peers(_, Message::JoinRequest { wants: Some(1), .. })] = &outbound[..] else {
         panic!("another directory is, which it has to come after: {outbound:?}")
     };
-    let third = NodeId(3).in_life(1);
+    let third = NodeId(3).in_generation(1);
     let outbound = receive(&mut blank, 2, members_message(replaced(7)));
     assert!(matches!(&outbound[..], [Outbound::Record(node, _)] if *node == third), "{outbound:?}");
     assert!(receive(&mut blank, 1, members_message(replaced(7))).is_empty(), "once");
@@ -113,14 +113,14 @@ fn blank_node_persists_its_assigned_id_before_starting_its_replica() {
 
 #[test]
 fn joining_node_repeats_its_request_until_it_is_a_voter() {
-    let mut blank = membership(member(3, 7), MembershipState::Member(NodeId(3).in_life(1)));
+    let mut blank = membership(member(3, 7), MembershipState::Member(NodeId(3).in_generation(1)));
     let asks = |membership: &mut Membership| {
         let outbound = step(membership, |membership, out| membership.on_timer(Timer::Again, out));
         matches!(outbound[..], [Outbound::Peers(_, Message::JoinRequest { wants: Some(_), .. })])
     };
     assert!(asks(&mut blank));
     let target = replaced(7);
-    let learners = [NodeId(3).in_life(1)].into();
+    let learners = [NodeId(3).in_generation(1)].into();
     let half_way = Configuration { learners, lives: target.lives.clone(), ..formed() };
     receive(&mut blank, 1, members_message(half_way));
     assert!(asks(&mut blank), "it has no vote yet");
@@ -197,7 +197,8 @@ fn delayed_join_request_of_a_lost_directory_replaces_no_member() {
 /// MEMBERSHIP-3.
 #[test]
 fn replaced_or_removed_member_stops_once_it_is_notified() {
-    for state in [MembershipState::Member(NodeId(3)), MembershipState::Member(NodeId(3).in_life(1))]
+    for state in
+        [MembershipState::Member(NodeId(3)), MembershipState::Member(NodeId(3).in_generation(1))]
     {
         let mut dead = membership(member(3, 7), state);
         let next = replaced(7).after(&in_place_of(1, 8)).unwrap();
@@ -311,7 +312,7 @@ fn a_removed_directory_is_not_admitted_when_its_machine_is_added_again() {
     let joined = formed().after(&join(7)).unwrap().after(&Change::Add(member(4, 7))).unwrap();
     let removed = joined.after(&Change::Remove(NodeId(4))).unwrap();
     let expecting = removed.after(&removed.locate(NodeId(4), address(4))).unwrap();
-    let mut old = membership(member(4, 7), MembershipState::Member(NodeId(4).in_life(1)));
+    let mut old = membership(member(4, 7), MembershipState::Member(NodeId(4).in_generation(1)));
     step(&mut old, Membership::start);
     // One report is no majority, so it does not stop yet.
     assert!(receive(&mut old, 1, members_message(expecting.clone())).is_empty());
@@ -631,7 +632,7 @@ fn voter_does_not_testify_that_a_live_member_is_lost() {
         let incarnation = Incarnation(incarnation);
         Message::Testify { incarnation, life }
     };
-    let lost = |generation| [Request::Testify { lost: NodeId(3).in_life(generation) }];
+    let lost = |generation| [Request::Testify { lost: NodeId(3).in_generation(generation) }];
     let mut one = knowing(1, &formed());
     assert_eq!(asked(&receive(&mut one, 3, testify(7, 0))), lost(0));
     assert!(asked(&receive(&mut one, 4, testify(7, 0))).is_empty(), "it never was a member");

@@ -187,7 +187,7 @@ impl Placer {
                 continue;
             };
             let is_news = match own.name {
-                Some(name) => members.last_life(me) > name.life(),
+                Some(name) => members.last_generation(me) > name.generation(),
                 None => members.awaits(me),
             };
             if is_news {
@@ -256,7 +256,7 @@ impl Placer {
         let expected =
             self.cluster.lives.keys().copied().filter(|node| self.cluster.is_expected(*node));
         let machines: BTreeSet<NodeId> =
-            self.cluster.members().into_iter().map(NodeId::home).chain(expected).collect();
+            self.cluster.members().into_iter().map(NodeId::machine).chain(expected).collect();
         machines.iter().for_each(|node| _ = self.nodes.entry(*node).or_default());
         self.nodes.values_mut().for_each(|heard| heard.silence += elapsed);
         // A node that still reports may be newer than this node's list, or may have to learn of its removal.
@@ -347,7 +347,7 @@ impl Placer {
         let serving = own.filter(|(_, at)| at.stage != Stage::Forming && at.nodes.contains(&me));
         // A node that still copies the state could not answer.
         let nodes = plan.groups.iter().map(|(group, at)| (*group, at.nodes.clone()));
-        let masters = self.cluster.voters.iter().map(|node| node.home()).collect();
+        let masters = self.cluster.voters.iter().map(|node| node.machine()).collect();
         out.send(Outbound::Located {
             nodes: nodes.chain([(MASTERS, masters)]).collect(),
             serving: serving.map(|(group, _)| *group).collect(),
@@ -373,7 +373,7 @@ impl Placer {
                 out.send(Outbound::Engine(group, Request::Reconfigure(change)));
             }
             let successor = members::successor(self.view(), group);
-            if let Some(node) = successor.filter(|node| own.leads || node.home() == me)
+            if let Some(node) = successor.filter(|node| own.leads || node.machine() == me)
                 && !self.handovers.contains_key(&group)
             {
                 self.handovers.insert(group, out.now);
@@ -421,7 +421,7 @@ impl Core for Placer {
 
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
         match message {
-            Message::Report(report) => self.on_report(from.node.home(), report, out),
+            Message::Report(report) => self.on_report(from.node.machine(), report, out),
             Message::Divided(division) => {
                 if self.division.replace(division).is_none() {
                     self.ask_survey(out);

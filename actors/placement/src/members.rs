@@ -28,13 +28,13 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
     }
     let is_extra = |node: &NodeId| placement.hosts().all(|host| host != *node);
     let has_learned = |learner: &NodeId| {
-        placement.nodes.contains(&learner.home())
-            && view.has_learned(group, learner.home())
-            && view.replica(group, learner.home()).is_some_and(|one| one.name == Some(*learner))
+        placement.nodes.contains(&learner.machine())
+            && view.has_learned(group, learner.machine())
+            && view.replica(group, learner.machine()).is_some_and(|one| one.name == Some(*learner))
     };
     if let Some(learner) = now.learners.iter().copied().find(has_learned) {
         let leads = |node: NodeId| node == me && own.leads;
-        let extra = now.voters.iter().map(|voter| voter.home()).filter(is_extra);
+        let extra = now.voters.iter().map(|voter| voter.machine()).filter(is_extra);
         return match extra.min_by_key(|node| (view.is_live(*node), leads(*node))) {
             // A leader hands over first, which spares the group an election. It may need the learner for that.
             Some(node) if leads(node) => {
@@ -46,7 +46,7 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
         };
     }
     let expected = now.lives.keys().copied().filter(|node| now.is_expected(*node));
-    let machines = now.members().into_iter().map(NodeId::home).chain(expected);
+    let machines = now.members().into_iter().map(NodeId::machine).chain(expected);
     // PLACEMENT-2.
     let may_go = |node: &NodeId| {
         !now.has_voter_at(*node)
@@ -81,10 +81,10 @@ fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
 fn does_without(view: Overview<'_>, group: GroupId, node: NodeId) -> bool {
     let Some(now) = view.furthest(group).map(|furthest| &furthest.members) else { return false };
     let confirms = |voter: NodeId| {
-        view.replica(group, voter.home()).is_some_and(|one| {
+        view.replica(group, voter.machine()).is_some_and(|one| {
             one.name == Some(voter)
                 && one.members.member_at(node).is_none()
-                && one.members.last_life(node) >= now.last_life(node)
+                && one.members.last_generation(node) >= now.last_generation(node)
         })
     };
     now.member_at(node).is_none() && now.has_quorum(confirms)
@@ -92,8 +92,8 @@ fn does_without(view: Overview<'_>, group: GroupId, node: NodeId) -> bool {
 
 /// Whether a majority of the voters without `gone` answers.
 fn keeps_majority(view: Overview<'_>, group: GroupId, now: &Members, gone: NodeId) -> bool {
-    let rest = Members::of(now.voters.iter().copied().filter(|voter| voter.home() != gone));
-    rest.has_quorum(|voter| view.votes(group, voter.home(), now))
+    let rest = Members::of(now.voters.iter().copied().filter(|voter| voter.machine() != gone));
+    rest.has_quorum(|voter| view.votes(group, voter.machine(), now))
 }
 
 /// Whether each group has a leader, and that leader may stay.

@@ -51,19 +51,21 @@ impl<'a> Overview<'a> {
     /// PLACEMENT-4.
     pub(crate) fn is_lost(self, node: NodeId) -> bool {
         let agrees = |other: NodeId| {
-            self.is_live(other.home()) && self.nodes[&other.home()].report.lost.contains(&node)
+            self.is_live(other.machine())
+                && self.nodes[&other.machine()].report.lost.contains(&node)
         };
         !self.is_live(node) && self.cluster.has_quorum(agrees)
     }
 
     /// Whether a node is a member of the cluster, and is to remain one.
     pub(crate) fn stays(self, node: NodeId) -> bool {
-        self.cluster.voters.iter().any(|voter| voter.home() == node)
+        self.cluster.voters.iter().any(|voter| voter.machine() == node)
             && !self.plan.leaving.contains(&node)
     }
 
     pub(crate) fn staying(self) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = self.cluster.voters.iter().map(|node| node.home()).collect();
+        let mut nodes: Vec<NodeId> =
+            self.cluster.voters.iter().map(|node| node.machine()).collect();
         nodes.sort_unstable();
         nodes.retain(|node| self.stays(*node));
         nodes
@@ -145,7 +147,7 @@ impl<'a> Overview<'a> {
         placement.moving.is_none()
             && members == furthest.members.voters
             && members.len() == placement.nodes.len()
-            && members.iter().all(|member| placement.nodes.contains(&member.home()))
+            && members.iter().all(|member| placement.nodes.contains(&member.machine()))
     }
 
     /// Whether a group has adopted the cluster's feature level and the newest configuration, and has no shard in transit.

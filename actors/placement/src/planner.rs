@@ -105,7 +105,7 @@ impl Planner<'_> {
             return None;
         }
         let members = division.members();
-        let voters: Vec<NodeId> = members.voters.iter().map(|node| node.home()).collect();
+        let voters: Vec<NodeId> = members.voters.iter().map(|node| node.machine()).collect();
         let placement = |founders: &Vec<NodeId>| Placement {
             formation: Members::of(founders.iter().copied()),
             nodes: if *is_sharded { founders.clone() } else { voters.clone() },
@@ -144,7 +144,7 @@ impl Planner<'_> {
     fn give_up_lost(&self) -> Option<Step> {
         let (view, staying) = (self.view, self.view.staying());
         let live = staying.iter().filter(|node| view.is_live(**node)).count();
-        let mut members = view.cluster.members().into_iter().map(NodeId::home);
+        let mut members = view.cluster.members().into_iter().map(NodeId::machine);
         let node = members.find(|node| !view.plan.leaving.contains(node) && view.is_lost(*node))?;
         let text =
             format!("{node} has been silent for {} s, and has to leave", view.plan.lost_after_s);
@@ -183,7 +183,7 @@ impl Planner<'_> {
                 !members.has_voter_at(*node) && (view.is_absent(*node) || view.is_lost(*node))
             };
             let place = placement.nodes.iter().position(is_gone).filter(|_| !members.is_joint())?;
-            let mut voters = members.voters.iter().map(|voter| voter.home());
+            let mut voters = members.voters.iter().map(|voter| voter.machine());
             let former = voters.find(|voter| placement.hosts().all(|host| host != *voter));
             let silent = placement.nodes[place];
             let text = format!("{silent} gets no replica of {group}, since it is silent");
@@ -204,7 +204,7 @@ impl Planner<'_> {
             }
             Stage::Forming => {
                 let is_gone = |voter: &NodeId| {
-                    !view.cluster.voters.contains(voter) || view.is_absent(voter.home())
+                    !view.cluster.voters.contains(voter) || view.is_absent(voter.machine())
                 };
                 let text = format!("{group} is given up, since it has lost a founder");
                 placement.formation.voters.iter().any(is_gone).then(|| delete(group, text))

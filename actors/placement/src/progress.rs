@@ -165,7 +165,7 @@ impl Progress {
             }
         };
         let mut nodes: Vec<NodeLoad> =
-            cluster.members().into_iter().map(NodeId::home).map(node).collect();
+            cluster.members().into_iter().map(NodeId::machine).map(node).collect();
         nodes.sort_by_key(|node| node.node);
         nodes.dedup();
         let memory = Memory::of(view);

@@ -164,7 +164,7 @@ impl AdminService {
         if let Change::Remove(node) = change
             && self.members.peer_directory().newest().member_at(node).is_some()
         {
-            return self.drain(node.home()).await;
+            return self.drain(node.machine()).await;
         }
         let (now, before) = self.make(MASTERS, &change).await?;
         Ok(self.made(&change, &now, before))
@@ -505,10 +505,13 @@ impl AdminService {
                 &now
             };
             let view = |node: NodeId, role: &'static str| {
-                let address = peer_directory.address(node.home());
+                let address = peer_directory.address(node.machine());
                 // An earlier member on this machine, whose directory was lost, is unreachable.
-                let reachable =
-                    if node.home() == me { own == Some(node) } else { up.contains(&node.home()) };
+                let reachable = if node.machine() == me {
+                    own == Some(node)
+                } else {
+                    up.contains(&node.machine())
+                };
                 MemberView { node, role, peer: address.peer, client: address.client, reachable }
             };
             let role = |node: &NodeId| match (now.voters.contains(node), now.votes(*node)) {

@@ -67,8 +67,8 @@ fn route_events<M: ReplicatedMachine>(
                 }
                 return;
             }
-            Event::Role { leader } => Event::Role { leader: leader.map(NodeId::home) },
-            Event::Behind { ask, index } => Event::Behind { ask: ask.home(), index },
+            Event::Role { leader } => Event::Role { leader: leader.map(NodeId::machine) },
+            Event::Behind { ask, index } => Event::Behind { ask: ask.machine(), index },
             event => event,
         };
         rsm.send(from, ToRsm::Engine(event));
@@ -132,7 +132,7 @@ fn replica<M: ReplicatedMachine>(
         peers: Peers::new(snapshots, transport.clone()),
         application: rsm.sender(),
     };
-    let (me, nodes, bounds) = (config.me.node.home(), config.machines(), config.snapshots);
+    let (me, nodes, bounds) = (config.me.node.machine(), config.machines(), config.snapshots);
     aborts.push(snapshots_actor.spawn(move |ctx| {
         let core = SnapshotTransfer::new(me, nodes.clone(), bounds, ctx.rng().number());
         SnapshotTransferActor::new(core, snapshots_wiring.clone())

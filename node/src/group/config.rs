@@ -94,7 +94,7 @@ impl GroupConfig {
         };
         let rsm = RsmConfig::new(checkpoints);
         let migrator = MigratorConfig {
-            me: me.node.home(),
+            me: me.node.machine(),
             group,
             masters: vec![],
             retry: times.migrator_retry,
@@ -140,14 +140,15 @@ impl GroupConfig {
     /// Returns the group's machines known at startup.
     pub(crate) fn machines(&self) -> Vec<NodeId> {
         let admitted = self.admitted.iter().flat_map(Configuration::members);
-        let all = self.nodes.iter().chain(&self.joined).copied().chain(admitted).map(NodeId::home);
+        let all =
+            self.nodes.iter().chain(&self.joined).copied().chain(admitted).map(NodeId::machine);
         all.collect::<BTreeSet<NodeId>>().into_iter().collect()
     }
 
     /// Returns the name of one of this replica's actors. Engine actors are named by the member's
     /// generation, the others by the machine.
     pub(crate) fn name(&self, role: Role) -> Name {
-        let node = if role.is_of_engine() { self.me.node } else { self.me.node.home() };
+        let node = if role.is_of_engine() { self.me.node } else { self.me.node.machine() };
         Name::new(node, self.group, role)
     }
 }

@@ -91,12 +91,12 @@ fn roles(
     inboxes.insert(proposer.name(), proposer.inbox());
     inboxes.insert(learner.name(), learner.inbox());
     // A node that lags may not know this member's generation.
-    inboxes.insert(learner.name().on(config.me.node.home()), learner.inbox());
+    inboxes.insert(learner.name().on(config.me.node.machine()), learner.inbox());
 
     let (group, me) = (config.group, acceptor.name());
     let wiring = AcceptorWiring { proposers: proposers.sender(), learner: learner.sender() };
     let (journal, durability) = (journal.clone(), acceptor.sender());
-    let newcomer = config.me.node.life() > 0 && !config.formation().votes(config.me.node);
+    let newcomer = config.me.node.generation() > 0 && !config.formation().votes(config.me.node);
     let mut aborts = vec![acceptor_actor.spawn(move |_| {
         let journal = GroupJournal::new(group, journal.clone(), durability.clone());
         AcceptorActor::new(me, newcomer, journal, wiring.clone())

@@ -161,7 +161,7 @@ impl PeerDirectory {
     fn all(&self) -> BTreeSet<NodeId> {
         let located =
             self.newest.lives.iter().filter(|(_, generation)| generation.address.is_some());
-        let members = self.newest.members().into_iter().map(NodeId::home);
+        let members = self.newest.members().into_iter().map(NodeId::machine);
         self.configured
             .keys()
             .copied()
@@ -204,7 +204,7 @@ impl PeerDirectory {
 
     /// The nodes that serve the group, for clerks: the voters.
     pub(crate) fn servers(&self) -> Vec<NodeId> {
-        self.newest.voters.iter().map(|node| node.home()).collect()
+        self.newest.voters.iter().map(|node| node.machine()).collect()
     }
 
     /// This node and the others as clients see them: `member` describes one by its addresses.
@@ -275,8 +275,9 @@ mod tests {
     }
 
     fn taken_in(known: &Configuration, node: u32) -> Configuration {
-        let last = known.last_life(NodeId(node));
-        let member = OfGroup { node: NodeId(node).in_life(last), incarnation: Incarnation(7) };
+        let last = known.last_generation(NodeId(node));
+        let member =
+            OfGroup { node: NodeId(node).in_generation(last), incarnation: Incarnation(7) };
         known.after(&Change::Add(member)).unwrap()
     }
 

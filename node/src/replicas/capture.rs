@@ -8,9 +8,9 @@ use quorate_runtime::{Mailbox, Sender};
 
 type Rsm = Mailbox<ToRsm<Machine>>;
 
-/// Captures a group's state as of now, or as of the cut with this id, which all groups make together.
-pub(crate) fn ask(rsm: &Rsm, cut: Option<u64>, reply: Sender<Captured>, me: Name) {
-    let Some(id) = cut else { return read(rsm, Command::Capture, reply, me) };
+/// Captures a group's state as of now, or as of the consistent snapshot with this id, which all groups take together.
+pub(crate) fn ask(rsm: &Rsm, snapshot_id: Option<u64>, reply: Sender<Captured>, me: Name) {
+    let Some(id) = snapshot_id else { return read(rsm, Command::Capture, reply, me) };
     let replica = rsm.clone();
     submit(rsm, id, Command::Cut(id), me, move |outcome| match outcome {
         Outcome::Done(Reply::Count(1)) => read(&replica, Command::CaptureOf(id), reply.clone(), me),

@@ -259,7 +259,8 @@ impl Hosting {
     }
 
     fn config(&self, group: GroupId, formation: &Configuration) -> GroupConfig {
-        let mut machines: Vec<NodeId> = formation.voters.iter().map(|node| node.home()).collect();
+        let mut machines: Vec<NodeId> =
+            formation.voters.iter().map(|node| node.machine()).collect();
         // The order of the settings decides which migrator acts first.
         machines = self.settings.groups.get(&group).cloned().unwrap_or(machines);
         let mut config = (self.settings.config)(group, machines);

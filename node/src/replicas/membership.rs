@@ -68,7 +68,7 @@ impl MembershipView {
     /// Whether a majority of the voters can be reached, this node included.
     pub fn reaches_majority(&self) -> bool {
         let ((me, now), up) = (self.members(), self.reachable.get());
-        now.has_quorum(|node| Some(node) == me || up.contains(&node.home()))
+        now.has_quorum(|node| Some(node) == me || up.contains(&node.machine()))
     }
 }
 
@@ -131,7 +131,7 @@ impl GroupReplica {
         mut config: GroupConfig,
         (begin, gone): JoinEvents<'_>,
     ) -> Result<GroupReplica, StateFileError> {
-        let me = Member { node: config.me.node.home(), ..config.me };
+        let me = Member { node: config.me.node.machine(), ..config.me };
         let state = match founder || is_planted(Bug::BlankKeepsItsName) {
             true => MembershipState::Member(config.me.node),
             false => match read_atomic(disk, &record)? {
