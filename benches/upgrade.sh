@@ -24,7 +24,7 @@ esac
 systems=${SYSTEMS:-paxos raft}
 clients=${CLIENTS:-32}
 
-[ -n "${SKIP_BUILD:-}" ] || cargo build --profile optimized --bin quorate >&2
+[ -n "${SKIP_BUILD:-}" ] || cargo build --release --bin quorate >&2
 make_work
 new=$quorate
 old=${OLD:-}

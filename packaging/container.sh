@@ -49,9 +49,9 @@ network_config_dir = "$work/networks"
 CONF
 export CONTAINERS_STORAGE_CONF=$work/storage.conf CONTAINERS_CONF=$work/containers.conf BUILDAH_ISOLATION=chroot
 # Commands of the page are for the root of the project.
-mkdir -p "$work/project/target/optimized"
+mkdir -p "$work/project/target/release"
 ln -s "$here" "$work/project/packaging"
-ln -s "$binary" "$work/project/target/optimized/quorate"
+ln -s "$binary" "$work/project/target/release/quorate"
 cd "$work/project"
 
 # follow PAGE START: does what the page tells, and is heard only when it fails.
@@ -69,7 +69,7 @@ answers() { [ "$(ask "${@:2}")" = "$1" ]; }
 make_clean
 podman import --quiet "$clean" debian:stable-slim >/dev/null
 follow operate/packages.md 'mkdir '
-follow operate/packages.md 'packaging/debian.sh target/optimized/quorate target/image' >/dev/null
+follow operate/packages.md 'packaging/debian.sh target/release/quorate target/image' >/dev/null
 follow operate/packages.md 'podman build' >/dev/null
 ok 'an image is built'
 follow operate/packages.md 'podman run' >/dev/null

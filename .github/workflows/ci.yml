@@ -48,8 +48,8 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo build --locked --profile optimized
-      - run: packaging/debian.sh target/optimized/quorate target
+      - run: cargo build --locked --release
+      - run: packaging/debian.sh target/release/quorate target
       - uses: actions/upload-artifact@v4
         with:
           name: package

@@ -4,6 +4,7 @@
 //! Each subcommand has its own file. Output is text by default, or JSON with `--json`. The import,
 //! the doctor and the benchmark are in `quorate_tools`, with the modules that all subcommands share.
 
+mod allocator;
 mod backup;
 mod bench;
 mod certs;
@@ -44,11 +45,6 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use quorate_tools::{clock, encryption, formed_marker, http, output, pipe, progress, remote, tcp};
-use tikv_jemallocator::Jemalloc;
-
-/// Nodes allocate many small messages and free most of them on another thread.
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// The version, and the commit of a release.
 fn version() -> String {

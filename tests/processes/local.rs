@@ -309,3 +309,13 @@ fn a_cluster_that_redirects_becomes_ready_and_serves_the_command_line() {
     }
     local.stop();
 }
+
+/// `cargo install --git` ignores `.cargo/config.toml`, so the settings must come from the source.
+#[test]
+fn binary_gives_jemalloc_its_settings() {
+    let (_, _, said) =
+        run(quorate().arg("--version").env("_RJEM_MALLOC_CONF", "confirm_conf:true"));
+    let from_source = said.lines().find(|line| line.contains("global variable malloc_conf)"));
+    assert!(from_source.is_some_and(|line| line.contains("dirty_decay_ms:1000")), "{said}");
+    assert!(!said.contains("Invalid conf"), "{said}");
+}
