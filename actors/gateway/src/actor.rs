@@ -751,6 +751,8 @@ impl Actor for Gateway {
         self.began_us = (node.wall_ms() * 1000).saturating_sub(node.uptime().as_micros() as u64);
         self.info.replicas.on_started(self.began_us);
         self.update_time(ctx);
+        let peers = self.info.topology.peers().to_vec();
+        self.info.topology.expect_links(&peers, self.info.now_us);
         if let Err(error) = self.listeners.start(&self.config, ctx.mailbox()) {
             ctx.fatal(format!("cannot listen for clients: {error}"));
         }

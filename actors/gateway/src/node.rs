@@ -88,6 +88,9 @@ impl NodeInfo {
 
     /// See [`Topology::on_members`].
     pub fn on_members(&mut self, own: Member, peers: Vec<Member>) {
+        let known: BTreeSet<NodeId> = self.members().map(|member| member.node).collect();
+        let new = peers.iter().filter(|peer| !known.contains(&peer.node));
+        self.topology.expect_links(new, self.now_us);
         self.topology.on_members(own, peers);
     }
 
@@ -118,9 +121,9 @@ impl NodeInfo {
         self.is_sharded()
     }
 
-    /// See [`Topology::reaches`].
+    /// Like [`Topology::reaches`], but a new peer does not count as down before its link is due.
     pub fn reaches(&self, op: &Op) -> bool {
-        self.topology.reaches(op)
+        self.topology.reaches(op) || self.topology.awaits_links(self.now_us)
     }
 
     /// The local groups that have no known leader.
@@ -178,5 +181,51 @@ impl NodeInfo {
     pub(crate) fn pauses(&self, is_read: bool) -> bool {
         let pause = self.pause.filter(|pause| pause.until_us > self.now_us);
         pause.is_some_and(|pause| pause.is_for_all || !is_read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_kvserver::RedisCall;
+
+    use super::*;
+
+    fn member(node: u32, alive: bool) -> Member {
+        Member { node: NodeId(node), alive, ..Member::default() }
+    }
+
+    /// Node 4 knows only node 1, and hears that the only group is on these nodes.
+    fn node_4_with_group(nodes: [u32; 3]) -> (NodeInfo, Op) {
+        let topology = Topology::new(member(4, true), vec![member(1, true)]);
+        let mut node = NodeInfo { topology, ..NodeInfo::default() };
+        let groups = [(GroupId(2), nodes.map(NodeId).into())].into();
+        let owners = vec![GroupId(2)];
+        node.on_configured(Arc::new(Configuration { number: 1, owners, groups, splits: 0 }));
+        (node, Op::Redis(RedisCall { slots: vec![(0, 0)], ..RedisCall::default() }))
+    }
+
+    #[test]
+    fn new_peers_count_as_down_only_when_their_links_are_overdue() {
+        let (mut node, op) = node_4_with_group([4, 5, 6]);
+        node.on_members(member(4, true), vec![member(1, true), member(5, false), member(6, false)]);
+        assert!(node.reaches(&op));
+        node.now_us += 2_000_000;
+        assert!(!node.reaches(&op));
+    }
+
+    #[test]
+    fn new_peers_count_as_down_as_soon_as_their_links_break() {
+        let (mut node, op) = node_4_with_group([4, 5, 6]);
+        node.on_members(member(4, true), vec![member(1, true), member(5, false), member(6, false)]);
+        for (peer, up) in [(5, true), (6, true), (5, false), (6, false)] {
+            node.on_peer(NodeId(peer), up);
+        }
+        assert!(!node.reaches(&op));
+    }
+
+    #[test]
+    fn group_on_nodes_that_are_not_known_yet_is_not_refused() {
+        let (node, op) = node_4_with_group([5, 6, 7]);
+        assert!(node.reaches(&op));
     }
 }

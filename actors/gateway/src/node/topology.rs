@@ -15,6 +15,9 @@ use crate::slots::{Row, SlotMap, View};
 /// every second.
 const HANDOVER_US: u64 = 2_000_000;
 
+/// How long the first link to a peer may take, in microseconds. A node dials at least once a second.
+const FIRST_LINK_US: u64 = 2_000_000;
+
 /// A node as clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
@@ -51,6 +54,8 @@ pub struct Topology {
     claims: BTreeMap<GroupId, NodeId>,
     /// The hash slot ranges that this node led recently, each with the last time that it led them.
     led: BTreeMap<(u16, u16), u64>,
+    /// The peers that have had no link yet, each with the time until which that is normal.
+    unlinked: BTreeMap<NodeId, u64>,
     /// The master reported to Sentinel clients.
     master: NodeId,
     /// The node for each hash slot. [`Topology::remap`] derives it from the other fields.
@@ -131,6 +136,7 @@ impl Topology {
     /// Marks a peer as up or down. A peer that is down no longer counts as a leader, since another
     /// node may lead when it returns.
     pub fn on_peer(&mut self, node: NodeId, up: bool) {
+        self.unlinked.retain(|peer, _| !up || *peer != node);
         if let Some(member) = self.peers.iter_mut().find(|member| member.node == node)
             && std::mem::replace(&mut member.alive, up) != up
         {
@@ -146,6 +152,25 @@ impl Topology {
             (self.own, self.peers) = (own, peers);
             self.remap();
         }
+    }
+
+    /// Expects a first link to those of these peers that are down.
+    pub(crate) fn expect_links<'a>(
+        &mut self,
+        peers: impl IntoIterator<Item = &'a Member>,
+        now_us: u64,
+    ) {
+        self.unlinked.retain(|_, until_us| now_us < *until_us);
+        let down = peers.into_iter().filter(|peer| !peer.alive);
+        self.unlinked.extend(down.map(|peer| (peer.node, now_us + FIRST_LINK_US)));
+    }
+
+    /// Whether a group may seem unreachable only because one of its nodes is new to this one.
+    pub(super) fn awaits_links(&self, now_us: u64) -> bool {
+        let mut placed = self.configuration.groups.values().flatten();
+        self.peers.iter().any(|peer| peer.alive)
+            && (self.unlinked.values().any(|until_us| now_us < *until_us)
+                || placed.any(|node| self.members().all(|member| member.node != *node)))
     }
 
     /// Adopts a configuration, unless it is older than the current one.
