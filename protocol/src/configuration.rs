@@ -219,6 +219,7 @@ impl Configuration {
     }
 
     /// The former name of [`Configuration::last_generation`].
+    #[deprecated(note = "use `last_generation`")]
     pub fn last_life(&self, machine: NodeId) -> u16 {
         self.last_generation(machine)
     }

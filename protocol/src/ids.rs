@@ -37,16 +37,19 @@ impl NodeId {
     }
 
     /// The former name of [`NodeId::machine`].
+    #[deprecated(note = "use `machine`")]
     pub fn home(self) -> NodeId {
         self.machine()
     }
 
     /// The former name of [`NodeId::generation`].
+    #[deprecated(note = "use `generation`")]
     pub fn life(self) -> u16 {
         self.generation()
     }
 
     /// The former name of [`NodeId::in_generation`].
+    #[deprecated(note = "use `in_generation`")]
     pub fn in_life(self, generation: u16) -> NodeId {
         self.in_generation(generation)
     }
