@@ -211,7 +211,7 @@ pub(super) fn machines() -> Target {
         match (&whole, &in_pieces) {
             (Ok(whole), Ok(in_pieces)) => assert_eq!(whole, in_pieces),
             (whole, in_pieces) => {
-                assert_eq!(whole.is_some(), in_pieces.is_some(), "pieces make a difference");
+                assert_eq!(whole.is_ok(), in_pieces.is_ok(), "pieces make a difference");
             }
         }
         let Ok(store) = whole else { return false };
