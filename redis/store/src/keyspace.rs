@@ -29,7 +29,7 @@ impl Version {
         Version(ABSENT_SINCE | lost.0)
     }
 
-    /// The inverse of [`Version::absent_since`].
+    /// Decodes the condition that a key is absent, and returns its highest deleted version.
     pub fn as_absent_since(self) -> Option<Version> {
         self.0.checked_sub(ABSENT_SINCE).map(Version)
     }

@@ -31,6 +31,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "Assigns a number to a joining node and returns this node's settings",
     ),
     sub("members|keep", 3, keep)
+        .since("0.1.1")
         .says("number", "Cancels the removal of a node that still has replicas"),
     sub("members|list", 2, list).says("", "Lists the members of each group on this node"),
     sub("members|remove", 3, remove).says("number", "Removes a node from the cluster permanently"),
