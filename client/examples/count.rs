@@ -1,4 +1,4 @@
-//! Counts visits from several tasks. Each visit counts once, even if nodes or connections fail.
+//! Counts visits from several tasks. Each counts once, whatever happens to nodes and connections meanwhile.
 //!
 //! ```sh
 //! cargo run --example counter -- 127.0.0.1:7001,127.0.0.1:7002
@@ -6,7 +6,7 @@
 
 use quorate_client::{Client, Result};
 
-/// Counts `visits` visits from each of `tasks` tasks. Returns the total so far.
+/// Counts `visits` visits from each of `tasks` tasks. Gives the number of all there have been.
 pub(crate) async fn count(client: &Client, tasks: usize, visits: usize) -> Result<i64> {
     let tasks: Vec<_> = (0..tasks).map(|_| tokio::spawn(visit(client.clone(), visits))).collect();
     for task in tasks {

@@ -1,4 +1,4 @@
-//! Runs a job on one machine only, even if many machines start it at the same time.
+//! Runs a job on one machine only, however many of them begin at the same time.
 //!
 //! ```sh
 //! cargo run --example job -- 127.0.0.1:7001,127.0.0.1:7002 2026-12-21
@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use quorate_client::{Client, Only, Result, SetOptions};
 
-/// How long the store remembers that a job has run.
+/// For how long it is remembered that a job was run.
 const REMEMBERED: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
-/// Runs a job unless it has been started before. Returns whether it ran here.
+/// Runs a job unless it was begun before. Tells whether it was run here.
 ///
-/// The result is correct even if the request is retried. A retried plain `SET .. NX` would find its
-/// own key, and no machine would run the job.
+/// The answer is right also when it had to be asked for twice: then a plain `SET .. NX` would find its own key, and
+/// nobody would run the job.
 pub(crate) async fn run_once(client: &Client, job: &str, run: impl FnOnce()) -> Result<bool> {
     let options = SetOptions { ttl: Some(REMEMBERED), only: Some(Only::IfAbsent) };
     let is_first = client.set_with(format!("job:{job}"), "begun", options).await?;

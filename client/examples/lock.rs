@@ -8,18 +8,17 @@ use std::time::Duration;
 
 use quorate_client::{Client, Error, Result, Value};
 
-/// Stores the report, unless a later lock holder has already stored one. The hash tag keeps all
-/// three keys in one shard.
+/// Stores the report, unless somebody has who took the lock later. The braces keep all three keys in one shard.
 const STORE: &str = "if tonumber(redis.call('GET', KEYS[2]) or 0) > tonumber(ARGV[2]) then return 0 end \
                      redis.call('MSET', KEYS[1], ARGV[1], KEYS[2], ARGV[2]) return 1";
 
-/// Adds a line. Returns the fencing token that was used.
+/// Adds a line. Gives the fencing token under which that was done.
 pub(crate) async fn add_line(client: &Client, line: &str) -> Result<u64> {
     let lock = client.lock("{report}:lock", Duration::from_secs(10)).await?;
     let mut report = client.get("{report}").await?.unwrap_or_default();
     report.extend_from_slice(line.as_bytes());
     report.push(b'\n');
-    // This process may have been paused until its lock expired. The token lets the store detect that.
+    // This process may have stood still for longer than it had the lock: the token tells.
     let token = lock.token();
     let (keys, newest): ([&[u8]; 2], _) = ([b"{report}", b"{report}:token"], token.to_string());
     let stored = client.eval(STORE, &keys, &[&report, newest.as_bytes()]).await?;

@@ -295,16 +295,16 @@ fn binary_accepts_the_command_lines_of_every_release() {
     }
 }
 
-/// Other tests compile and run the examples: one is a doctest, and `tests/processes/` runs the
-/// client and service examples.
+/// Other tests compile and run these files: the rsm's liveness tests the counter, and
+/// `tests/processes/` the others.
 #[test]
 fn example_programs_are_unchanged_since_their_release() {
     let examples = [
-        "actors/rsm/examples/counter.rs",
+        "tests/released/78ae6e7/counter.rs",
         "client/examples/count.rs",
         "client/examples/job.rs",
         "client/examples/lock.rs",
-        "node/examples/service.rs",
+        "tests/released/78ae6e7/service.rs",
     ];
     for release in releases() {
         let is_program = |path: &PathBuf| path.extension().is_some_and(|end| end == "rs");

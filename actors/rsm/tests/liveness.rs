@@ -14,8 +14,9 @@ use quorate_sim::{
 };
 use tokio::task::JoinHandle;
 
+// The released example implements `StateMachine`, so these tests also cover its adapter.
 #[expect(dead_code, reason = "the example's own main")]
-#[path = "../examples/counter.rs"]
+#[path = "../../../tests/released/78ae6e7/counter.rs"]
 mod counter;
 
 use counter::{Command, Counter};
