@@ -32,17 +32,25 @@ fn spec_of(command: &StoreCommand) -> Spec {
 /// Returns the hash slots that whole-keyspace commands cover in a sharded store. With redirects,
 /// each leader covers the slots that it leads, and clients combine the results. A node that leads
 /// no slots covers all of them.
-pub(super) fn own_slots(node: &NodeInfo) -> Vec<(u16, u16)> {
+///
+/// A node that knows no leader of a local group names itself in its slot map, and may just have
+/// become the leader. A read there covers those slots, since a client would count the others twice.
+fn own_slots(node: &NodeInfo, is_read: bool) -> Vec<(u16, u16)> {
     if !node.is_sharded() {
         return vec![];
     }
-    let runs = node.topology.map().runs(|row| row.first == 0 && row.leads).into_iter();
-    let own = runs.filter(|(_, is_own)| *is_own).map(|(slots, _)| (*slots.start(), *slots.end()));
-    let own: Vec<(u16, u16)> = own.collect();
-    match node.redirect {
-        Redirect::Always if !own.is_empty() => own,
-        _ => vec![ALL_SLOTS],
-    }
+    let named = |leads: bool| {
+        let map = node.topology.map();
+        let runs = map.runs(|row| row.first == 0 && row.leads == leads && (leads || row.reachable));
+        let own = runs.into_iter().filter(|(_, is_own)| *is_own);
+        let own: Vec<(u16, u16)> = own.map(|(slots, _)| (*slots.start(), *slots.end())).collect();
+        (!own.is_empty()).then_some(own)
+    };
+    let own = match node.redirect {
+        Redirect::Always => named(true).or_else(|| named(false).filter(|_| is_read)),
+        Redirect::Never => None,
+    };
+    own.unwrap_or_else(|| vec![ALL_SLOTS])
 }
 
 /// Returns the next slots for SCAN, or `None` at the end. They belong to one shard, because a
@@ -72,7 +80,7 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     // All groups share this data, so any group can answer.
     let is_alike = command.is_some_and(|command| is_read && command.group == "scripting");
     let mut slots = match (is_whole, is_alike && call.node.is_sharded()) {
-        (true, false) => own_slots(call.node),
+        (true, false) => own_slots(call.node, is_read),
         (true, true) => vec![(0, 0)],
         (false, _) => vec![],
     };

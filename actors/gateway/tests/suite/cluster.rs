@@ -122,6 +122,21 @@ fn cluster_subcommands_describe_a_sharded_store() {
     assert!(info.contains(expected), "{info}");
 }
 
+/// A new leader's gateway learns of its election up to a second late.
+#[test]
+fn node_that_knows_no_leader_counts_the_slots_that_its_map_gives_it() {
+    let mut server = Server::sharded(4);
+    server.transcript(&[("SHARDS JOIN g2 g3", ":2\n"), ("SHARDS MOVE s0 g3", ":3\n")]);
+    server.configure();
+    server.node.on_status(&status(&[]));
+    // Only g1 has a replica here. It has `c` and `g`.
+    server.transcript(&[("MSET c 1 g 2 b 3 foo 4", "+OK\n")]);
+    server.node.redirect = Redirect::Always;
+    server.transcript(&[("DBSIZE", ":2\n"), ("FLUSHALL", "+OK\n")]);
+    server.node.redirect = Redirect::Never;
+    server.transcript(&[("DBSIZE", ":0\n")]);
+}
+
 /// Cluster clients query all leaders and combine the results.
 #[test]
 fn keyspace_commands_cover_only_the_led_groups_in_redirect_mode() {
