@@ -227,7 +227,15 @@ fn disk_space(engine: Engine, appends: bool) {
         println!("{engine:?}: {bytes} of {most} bytes {when}");
         assert!(bytes <= most, "{bytes} bytes {when}, {most} are allowed: {files:#?}");
     };
+    // A snapshot that is being written stands beside the former one, so the test waits for its end.
+    let await_snapshots = |disks: &Disks| {
+        let is_image = |path: &Path| path.to_string_lossy().contains("/image-");
+        wait_until("each node has one snapshot", || {
+            (disks.files().iter().filter(|(path, _)| is_image(path)).count() <= 3).then_some(())
+        });
+    };
     pause(2100);
+    await_snapshots(&disks);
     measure(&disks, "when idle");
     disks.kill_all();
     measure(&disks, "when all are dead");
@@ -244,6 +252,7 @@ fn disk_space(engine: Engine, appends: bool) {
         assert_eq!(disks.get(1, "k2"), k2);
         assert_eq!(disks.get(2, "k3"), k3);
     }
+    await_snapshots(&disks);
     measure(&disks, "after the restart");
 }
 
