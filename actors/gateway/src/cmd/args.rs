@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_kvserver::{KEY_BYTES_MAX, OPERATION_BYTES_MAX, VALUE_BYTES_MAX, canonical_i64};
 
-use super::{Call, error};
+use super::{error, spec::Call};
 use crate::resp::Value;
 
 impl Call<'_> {

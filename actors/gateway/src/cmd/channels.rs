@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_kvserver::commands::glob;
 
-use super::spec::Spec;
-use super::{Action, Call, ParseResult, error};
+use super::spec::{Call, Spec};
+use super::{Action, action::ParseResult, error};
 use crate::Session;
 use crate::resp::{Protocol, Value};
 use crate::{Publication, channels::Kind};

@@ -1,8 +1,8 @@
 //! CLIENT: reads and changes the state of a connection.
 
 use super::connection::{BAD_NAME, is_plain};
-use super::spec::Spec;
-use super::{Action, Call, GatewayCall, ParseResult, Pause, connections, error, tracking};
+use super::spec::{Call, Spec};
+use super::{Action, GatewayCall, Pause, action::ParseResult, connections, error, tracking};
 use crate::resp::Value;
 use crate::session::Replies;
 

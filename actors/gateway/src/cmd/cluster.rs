@@ -9,8 +9,8 @@ use std::{collections::BTreeSet, fmt::Write, ops::RangeInclusive};
 use bytes::Bytes;
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot, Op, RedisCall};
 
-use super::spec::Spec;
-use super::{Action, Call, ParseResult, Shape, error};
+use super::spec::{Call, Spec};
+use super::{Action, Shape, action::ParseResult, error};
 use crate::node::{Member, NodeInfo};
 use crate::{Session, resp::Value};
 

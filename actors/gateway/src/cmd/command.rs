@@ -1,7 +1,7 @@
 //! COMMAND: the command table in machine-readable form.
 
-use super::spec::Spec;
-use super::{Action, Call, ParseResult, error};
+use super::spec::{Call, Spec};
+use super::{Action, action::ParseResult, error};
 use bytes::Bytes;
 use quorate_kvserver::commands::Keys;
 use quorate_kvserver::commands::glob;

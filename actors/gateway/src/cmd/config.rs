@@ -11,7 +11,13 @@ use quorate_kvserver::{
     users::DEFAULT,
 };
 
-use super::{Action, Call, GatewayCall, ParseResult, Shape, error, spec::Spec, store, users};
+use super::{
+    Action, GatewayCall, Shape,
+    action::ParseResult,
+    error,
+    spec::{Call, Spec},
+    store, users,
+};
 use crate::{Settings, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCOMMANDS)

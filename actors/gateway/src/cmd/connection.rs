@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_kvserver::{Database, canonical_i64, users::DEFAULT};
 
-use super::spec::Spec;
-use super::{Action, Call, ParseResult, error, users};
+use super::spec::{Call, Spec};
+use super::{Action, action::ParseResult, error, users};
 use crate::identity::AuthStatus;
 use crate::resp::{Protocol, Value};
 

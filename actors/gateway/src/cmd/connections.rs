@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, Connections, GatewayCall, ParseResult, Selection, error};
+use super::{Action, Connections, GatewayCall, Selection, action::ParseResult, error, spec::Call};
 use crate::{NodeInfo, Session, resp::Value};
 
 impl Selection {

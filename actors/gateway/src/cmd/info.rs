@@ -6,8 +6,8 @@ use quorate_kvserver::Database;
 
 use super::connection::REDIS_VERSION;
 use super::sentinel::NAME;
-use super::spec::Spec;
-use super::{Action, Call, ParseResult};
+use super::spec::{Call, Spec};
+use super::{Action, action::ParseResult};
 use crate::channels::Kind;
 use crate::resp::Value;
 use crate::{CommandStats, Keys};

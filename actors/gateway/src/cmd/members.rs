@@ -3,9 +3,9 @@
 use quorate_kvserver::canonical_i64;
 use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
 
-use super::spec::Spec;
+use super::spec::{Call, Spec};
 use super::{
-    Action, Call, GroupMembers, Manage, MemberView, MembershipOutcome, ParseResult, error,
+    Action, GroupMembers, Manage, MemberView, MembershipOutcome, action::ParseResult, error,
 };
 use crate::resp::Value;
 

@@ -38,7 +38,6 @@ mod users;
 
 pub use crate::settings::Pause;
 pub use action::Action;
-use action::ParseResult;
 pub use answers::{Part, Shape};
 pub(crate) use channels::push_message;
 pub use gateway_call::{Connections, GatewayCall, Selection, Tracking, TrackingMode};
@@ -53,7 +52,7 @@ use bytes::Bytes;
 use crate::resp::Value;
 use crate::session::NO_COMMAND;
 use crate::{NodeInfo, Session};
-use spec::{Call, is_of};
+use spec::is_of;
 use table::TABLE;
 use users::Rejection;
 

@@ -4,7 +4,11 @@ use std::fmt::Write;
 
 use bytes::Bytes;
 
-use super::{Action, Call, ParseResult, spec::Spec};
+use super::{
+    Action,
+    action::ParseResult,
+    spec::{Call, Spec},
+};
 use crate::{NodeInfo, Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("monitor", 1, "server", monitor)

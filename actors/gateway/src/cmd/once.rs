@@ -2,7 +2,13 @@
 
 use quorate_kvserver::{Op, client_id};
 
-use super::{Action, Call, ParseResult, error, spec::Spec, users, users::Rejection};
+use super::{
+    Action,
+    action::ParseResult,
+    error,
+    spec::{Call, Spec},
+    users::{self, Rejection},
+};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("quorate.once", -4, "transactions", once)
     .flags("write noscript")

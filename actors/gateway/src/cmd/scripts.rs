@@ -3,7 +3,13 @@
 use bytes::Bytes;
 use quorate_kvserver::commands::{Keys, scripts};
 
-use super::{Action, Call, ParseResult, error, spec::Spec, store};
+use super::{
+    Action,
+    action::ParseResult,
+    error,
+    spec::{Call, Spec},
+    store,
+};
 use crate::resp::Value;
 
 const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys movablekeys";

@@ -6,7 +6,11 @@
 //! Some clients verify that they are connected to a sentinel. They use a separate port, on which
 //! the node identifies as one.
 
-use super::{Action, Call, ParseResult, spec::Spec};
+use super::{
+    Action,
+    action::ParseResult,
+    spec::{Call, Spec},
+};
 use crate::{node::Member, resp::Value};
 
 /// Sentinel's default master name.

@@ -1,7 +1,7 @@
 //! The node's clock, and WAIT.
 
-use super::spec::Spec;
-use super::{Action, Call, ParseResult, error};
+use super::spec::{Call, Spec};
+use super::{Action, action::ParseResult, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[

@@ -7,8 +7,8 @@ use quorate_kvserver::canonical_i64;
 use quorate_protocol::GroupId;
 use quorate_shardmaster::{Command, Configuration, Reply, Setting, ShardId};
 
-use super::spec::Spec;
-use super::{Action, Call, Manage, ParseResult, answers, error};
+use super::spec::{Call, Spec};
+use super::{Action, Manage, action::ParseResult, answers, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBCOMMANDS)

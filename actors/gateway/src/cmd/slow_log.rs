@@ -1,6 +1,11 @@
 //! SLOWLOG and LATENCY: how long commands took.
 
-use super::{Action, Call, GatewayCall, ParseResult, error, spec::Spec};
+use super::{
+    Action, GatewayCall,
+    action::ParseResult,
+    error,
+    spec::{Call, Spec},
+};
 use crate::SlowLogCall;
 
 pub(super) const COMMANDS: &[Spec] = &[

@@ -6,7 +6,7 @@ use quorate_kvserver::{
     users::CommandTraits,
 };
 
-use super::{Action, ParseResult, error};
+use super::{Action, action::ParseResult, error};
 use crate::{NodeInfo, Session, resp::Value};
 
 /// A handler's input: the command, its arguments including the name, the session and the node.

@@ -7,7 +7,11 @@ use quorate_kvserver::{
 };
 use quorate_shardmaster::ShardId;
 
-use super::{Action, Call, ParseResult, Shape, spec::Spec};
+use super::{
+    Action, Shape,
+    action::ParseResult,
+    spec::{Call, Spec},
+};
 use crate::{NodeInfo, Redirect, resp::Value};
 
 const ALL_SLOTS: (u16, u16) = (0, HASH_SLOT_COUNT - 1);

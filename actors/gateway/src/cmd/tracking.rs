@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Action, Call, GatewayCall, ParseResult, Tracking, TrackingMode, error};
+use super::{Action, GatewayCall, Tracking, TrackingMode, action::ParseResult, error, spec::Call};
 use crate::resp::Value;
 
 /// The options of CLIENT TRACKING, before they are checked against each other.

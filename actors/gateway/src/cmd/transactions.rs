@@ -7,8 +7,10 @@ use bytes::Bytes;
 use quorate_kvserver::{Op, RedisCall};
 
 use super::{
-    Action, Call, GatewayCall, ParseResult, Part, Shape, Transaction, WatchList, error,
-    spec::{Spec, Table},
+    Action, GatewayCall, Part, Shape, Transaction, WatchList,
+    action::ParseResult,
+    error,
+    spec::{Call, Spec, Table},
     users,
 };
 use crate::{Session, resp::Value};

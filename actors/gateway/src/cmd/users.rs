@@ -6,8 +6,10 @@ use quorate_kvserver::users::{
 };
 
 use super::{
-    Action, Call, GatewayCall, ParseResult, channels, error,
-    spec::{Spec, Table, is_of},
+    Action, GatewayCall,
+    action::ParseResult,
+    channels, error,
+    spec::{Call, Spec, Table, is_of},
     store,
 };
 use crate::{
