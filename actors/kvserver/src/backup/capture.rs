@@ -8,7 +8,7 @@ use quorate_redis::{Entries, Entry, Snapshot, is_plain};
 use quorate_shardmaster::ShardId;
 
 use super::{Encoder, Heading, Held, Point, format::PAIRS_BYTES};
-use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store, shards::Table};
+use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store, shards::table::Table};
 
 /// A group's state at one log index. Later writes copy the data first, so a capture never changes.
 /// It can use as much memory as the store until it is dropped.

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Store, backup::Capture, shards::Table};
+use crate::{Store, backup::Capture, shards::table::Table};
 
 /// How many consistent snapshots a group remembers.
 const SNAPSHOTS_MAX: usize = 16;

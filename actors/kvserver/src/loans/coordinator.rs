@@ -17,7 +17,7 @@ use super::{
     operation::{Loan, LoanState, Operation, Phase},
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, once, shards::Table};
+use crate::{KvError, Op, Reply, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;

@@ -74,7 +74,7 @@ pub(crate) use self::{
     shared::SharedState,
     turn::Outputs,
 };
-use crate::{Key, Op, Reply, Store, shards::Table, store::Attempt};
+use crate::{Key, Op, Reply, Store, shards::table::Table, store::Attempt};
 
 /// The feature levels that take effect only once all groups have reached them.
 const COMMON_LEVELS: [FeatureLevel; 2] = [Op::LOANS, FeatureLevel::ONE_STORE];

@@ -14,7 +14,7 @@ use super::{
     claim::{Claim, Job, Span},
     messages::{Grant, Order, Peer},
 };
-use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::Table};
+use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Operation {

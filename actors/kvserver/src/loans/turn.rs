@@ -9,7 +9,7 @@ use super::{
     messages::{Envelope, Peer, Step},
     shared::Sharing,
 };
-use crate::{Reply, Store, shards::Table};
+use crate::{Reply, Store, shards::table::Table};
 
 /// The outputs of applying entries. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]

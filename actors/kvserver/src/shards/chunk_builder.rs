@@ -3,12 +3,12 @@
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
 use quorate_redis::{Address, Dirty, DirtySlot, Entry, Text, hash};
-use quorate_rsm::{SessionImage, Sessions};
+use quorate_rsm::Sessions;
 use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
-    messages::{Chunk, ChunkExtras, ChunkRound, Cursor, Load},
+    messages::{Chunk, ChunkExtras, ChunkRound, Cursor, KEY_COST, Load, session_bytes},
     table::ShardState,
 };
 use crate::{
@@ -17,14 +17,6 @@ use crate::{
 
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
-/// The work for one moving key, as a number of bytes that take as long. It keeps chunks of
-/// short keys small, because the clients of both groups wait behind each chunk.
-pub const KEY_COST: usize = 512;
-
-/// The approximate size of a session in a chunk.
-pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {
-    image.weight() + image.replies().map(Reply::weight).sum::<usize>()
-}
 
 impl Machine {
     /// Returns the chunk that follows a cursor, or `None` if this replica cannot supply it.

@@ -1,34 +1,20 @@
 //! An unsharded machine becomes a sharded one, and shards split. No key moves: only the sessions follow the new bounds.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use quorate_protocol::{
-    FeatureLevel, GroupId,
+    FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::Scopes;
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{
-    Machine, MemoryUse,
+    Machine,
+    messages::Holdings,
     table::{ShardState, Table},
 };
 use crate::{Op, Reply};
-
-/// What a group holds, and which groups depend on it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Holdings {
-    /// Each served shard, with its bytes and those of its largest hash slot.
-    pub shards: Vec<(ShardId, u64, u64)>,
-    /// The groups that loans still concern. This group is among them while it has lent or deferred anything.
-    pub partners: BTreeSet<GroupId>,
-    /// Whether the group knows that it may borrow keys.
-    pub may_borrow: bool,
-    /// The memory that it uses.
-    pub memory: MemoryUse,
-    /// For each database, the keys of the served shards, and how many of them expire.
-    pub keys: Vec<[u64; 2]>,
-}
 
 impl Machine {
     /// Prepares the machine for a configuration with more shards than it has, if it can adopt that now.

@@ -6,25 +6,10 @@ use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
+    messages::MemoryUse,
     table::{ShardState, Table},
 };
 use crate::{EvictionPolicy, MemoryLimit, Neighbours, Reply};
-
-/// The memory that a group uses.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MemoryUse {
-    /// The limit of each node in bytes; 0 means unlimited.
-    pub limit: u64,
-    /// Whether the policy lets the group evict one of its keys.
-    pub can_evict: bool,
-    /// Whether the policy may evict any key.
-    pub is_cache: bool,
-    /// The bytes that count towards the limit, for each shard that is here or on its way. Empty without a limit.
-    pub shards: Vec<(ShardId, u64)>,
-    /// What the group knows of the others.
-    pub neighbours: Option<Neighbours>,
-}
 
 impl Machine {
     pub(super) fn share_memory(&mut self, number: u64, neighbours: Neighbours) -> Reply {

@@ -1,6 +1,10 @@
 //! Commands and replies for shard migration.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
@@ -9,8 +13,8 @@ use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{
-    Database, Deletions, FunctionLibraries, Key, LoanMessage, MemoryLimit, Pair, Peer, Version,
-    Watched,
+    Database, Deletions, FunctionLibraries, Key, LoanMessage, MemoryLimit, Neighbours, Pair, Peer,
+    Version, Watched,
     messages::{Op, Reply},
     users::Users,
 };
@@ -285,6 +289,15 @@ pub enum ChunkError {
     Cursor,
 }
 
+/// The work for one moving key, as a number of bytes that take as long. It keeps chunks of
+/// short keys small, because the clients of both groups wait behind each chunk.
+pub const KEY_COST: usize = 512;
+
+/// The approximate size of a session in a chunk.
+pub(super) fn session_bytes(image: &SessionImage<Reply>) -> usize {
+    image.weight() + image.replies().map(Reply::weight).sum::<usize>()
+}
+
 impl Chunk {
     /// Decodes a chunk.
     ///
@@ -411,6 +424,37 @@ pub enum Phase {
         /// The shard's size as of the last chunk; unknown until the first one arrives.
         total: Option<Load>,
     },
+}
+
+/// What a group holds, and which groups depend on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Holdings {
+    /// Each served shard, with its bytes and those of its largest hash slot.
+    pub shards: Vec<(ShardId, u64, u64)>,
+    /// The groups that loans still concern. This group is among them while it has lent or deferred anything.
+    pub partners: BTreeSet<GroupId>,
+    /// Whether the group knows that it may borrow keys.
+    pub may_borrow: bool,
+    /// The memory that it uses.
+    pub memory: MemoryUse,
+    /// For each database, the keys of the served shards, and how many of them expire.
+    pub keys: Vec<[u64; 2]>,
+}
+
+/// The memory that a group uses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryUse {
+    /// The limit of each node in bytes; 0 means unlimited.
+    pub limit: u64,
+    /// Whether the policy lets the group evict one of its keys.
+    pub can_evict: bool,
+    /// Whether the policy may evict any key.
+    pub is_cache: bool,
+    /// The bytes that count towards the limit, for each shard that is here or on its way. Empty without a limit.
+    pub shards: Vec<(ShardId, u64)>,
+    /// What the group knows of the others.
+    pub neighbours: Option<Neighbours>,
 }
 
 impl fmt::Display for Command {

@@ -15,7 +15,7 @@ mod messages;
 mod moves;
 mod operations;
 mod rounds;
-mod table;
+pub(crate) mod table;
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
@@ -28,16 +28,12 @@ use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
 use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
-pub use self::chunk_builder::KEY_COST;
-pub use self::divide::Holdings;
-pub use self::memory::MemoryUse;
 pub use self::messages::{
-    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, LargeKey, Load, Moving, Phase,
-    View,
+    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST, LargeKey,
+    Load, MemoryUse, Moving, Phase, View,
 };
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
-pub(crate) use self::table::Table;
-use self::{checkpoint::MachineRestore, rounds::Round};
+use self::{checkpoint::MachineRestore, rounds::Round, table::Table};
 use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,

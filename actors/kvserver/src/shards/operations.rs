@@ -5,7 +5,7 @@ use quorate_redis::Access;
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
-use super::{Machine, Table};
+use super::{Machine, table::Table};
 use crate::{KvError, Op, RedisCall, Reply, once};
 
 impl Machine {

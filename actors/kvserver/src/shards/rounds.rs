@@ -17,8 +17,8 @@ use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    LargeKey, Machine,
-    chunk_builder::{KEY_COST, session_bytes},
+    Machine,
+    messages::{KEY_COST, LargeKey, session_bytes},
     table::ShardState,
 };
 use crate::{Key, Reply, Store};
