@@ -19,18 +19,19 @@
 mod code;
 mod compiler;
 mod deprecated;
+mod json_settings;
 mod lexer;
 mod library;
 mod machine;
 mod number;
+mod random;
 mod table;
 mod value;
 
 use std::sync::Arc;
 
 pub use crate::{
-    library::Libraries,
-    machine::{Args, Failure, Host, Limits, Machine, Stop, Thrown, Values},
+    machine::{Args, Failure, Host, Libraries, Limits, Machine, Stop, Thrown, Values},
     value::{FunctionId, Str, TableId, ThreadId, Value},
 };
 

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::{number, one};
+use super::results::{number, one};
 use crate::{
     Program, Value,
     machine::{Args, Event, Function, Machine, Native, Stop, Thrown, Values, raised},

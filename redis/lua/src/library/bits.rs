@@ -1,6 +1,6 @@
 //! `bit`: operations on 32 bits.
 
-use super::number;
+use super::results::number;
 use crate::machine::{Args, Machine, Native, Stop, Values};
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::one;
+use super::results::one;
 use crate::{
     ThreadId, Value,
     machine::{Args, Function, Machine, Native, Stop, Thrown, Values},

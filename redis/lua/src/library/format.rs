@@ -1,8 +1,7 @@
 //! `string.format`.
 
-use super::Machine;
 use crate::{
-    machine::{Args, Stop, Values, raised},
+    machine::{Args, Machine, Stop, Values, raised},
     number,
 };
 

@@ -1,9 +1,10 @@
 //! `cjson`.
 
-use super::{Constant, GLOBALS, one};
+use super::results::{Constant, one};
 use crate::{
     TableId, Value,
-    machine::{Args, Machine, Native, Stop, Values, raised},
+    json_settings::Settings,
+    machine::{Args, GLOBALS, Machine, Native, Stop, Values, raised},
     number,
 };
 
@@ -37,37 +38,6 @@ pub(super) fn constants() -> Vec<(&'static str, Constant)> {
         ("_NAME", Constant::Text("cjson")),
         ("_VERSION", Constant::Text("2.1.0")),
     ]
-}
-
-/// The `cjson` settings of a script.
-#[derive(Debug)]
-pub(crate) struct Settings {
-    encode_depth: i64,
-    decode_depth: i64,
-    precision: i64,
-    /// Whether arrays with many holes become objects.
-    converts_sparse: bool,
-    sparse_ratio: i64,
-    sparse_from: i64,
-    reads_any_number: bool,
-    writes_any_number: bool,
-    keeps_buffer: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
-            encode_depth: 1000,
-            decode_depth: 1000,
-            precision: 14,
-            converts_sparse: false,
-            sparse_ratio: 2,
-            sparse_from: 10,
-            reads_any_number: true,
-            writes_any_number: false,
-            keeps_buffer: true,
-        }
-    }
 }
 
 /// Updates a numeric setting if the argument is present, and returns its value.

@@ -1,9 +1,10 @@
 //! `math`. It avoids the platform's C library, whose results can differ in the last digit.
 
-use super::{Constant, number};
+use super::results::{Constant, number};
 use crate::{
     Value,
     machine::{Args, Machine, Native, Stop, Values, raised},
+    random::Random,
 };
 
 /// A function of one number.
@@ -83,21 +84,6 @@ fn extreme(args: &Args, replaces: fn(f64, f64) -> bool) -> Result<Values, Stop> 
         Ok::<f64, Stop>(if replaces(found, next) { next } else { found })
     });
     number(found?)
-}
-
-/// The `lrand48` generator, which Redis uses for scripts.
-#[derive(Debug)]
-pub(crate) struct Random(u64);
-
-impl Random {
-    pub(crate) fn new(seed: u32) -> Random {
-        Random(u64::from(seed) << 16 | 0x330e)
-    }
-
-    fn next(&mut self) -> u32 {
-        self.0 = self.0.wrapping_mul(0x5_deec_e66d).wrapping_add(0xb) & ((1 << 48) - 1);
-        (self.0 >> 17) as u32
-    }
 }
 
 fn random(machine: &mut Machine<'_>, args: Args) -> Result<Values, Stop> {

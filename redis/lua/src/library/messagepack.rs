@@ -1,6 +1,6 @@
 //! `cmsgpack`.
 
-use super::Constant;
+use super::results::Constant;
 use crate::{
     TableId, Value,
     machine::{Args, Machine, Native, Stop, Values, raised},

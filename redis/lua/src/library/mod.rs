@@ -8,18 +8,19 @@ mod json;
 mod math;
 mod messagepack;
 mod pattern;
+mod results;
 mod strings;
 mod structs;
 mod tables;
 
-use std::{fmt, rc::Rc};
+use std::rc::Rc;
 
 use bytes::Bytes;
 
-pub(crate) use self::{json::Settings, math::Random};
+use self::results::Constant;
 use crate::{
     FunctionId, Str, TableId, Value,
-    machine::{Event, Function, Machine, Native, Stop},
+    machine::{Event, Function, GLOBALS, Libraries, Native},
     table::Table,
     value::Memory,
 };
@@ -27,13 +28,6 @@ use crate::{
 /// A library's name, functions and constants.
 type Library =
     (&'static str, &'static [(&'static str, Native)], fn() -> Vec<(&'static str, Constant)>);
-
-/// A library constant.
-enum Constant {
-    Number(f64),
-    Text(&'static str),
-    Null,
-}
 
 const LIBRARIES: &[Library] = &[
     ("string", strings::FUNCTIONS, Vec::new),
@@ -45,29 +39,6 @@ const LIBRARIES: &[Library] = &[
     ("cmsgpack", messagepack::FUNCTIONS, messagepack::constants),
     ("struct", structs::FUNCTIONS, Vec::new),
 ];
-
-/// The table of the globals.
-pub(crate) const GLOBALS: TableId = TableId(0);
-
-/// Read-only functions and tables, shared by the machines of a thread.
-pub struct Libraries {
-    /// The first one holds the globals.
-    pub(crate) tables: Vec<Table>,
-    pub(crate) functions: Vec<Function>,
-    /// Number of private tables that each machine starts with.
-    pub(crate) own_tables: usize,
-    /// The metatable of all strings.
-    pub(crate) of_strings: TableId,
-    /// The metamethod names, as Lua strings.
-    pub(crate) events: Vec<Value>,
-    memory: Memory,
-}
-
-impl fmt::Debug for Libraries {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "libraries with {} functions", self.functions.len())
-    }
-}
 
 impl Default for Libraries {
     fn default() -> Libraries {
@@ -122,7 +93,7 @@ impl Libraries {
         self.add_library(name, functions, numbers.chain(texts).collect());
     }
 
-    /// Declares global tables that are private to each machine and start empty ([`Machine::fill`]).
+    /// Declares global tables that are private to each machine and start empty ([`crate::Machine::fill`]).
     /// Call this last.
     pub fn add_own_tables(&mut self, names: &[&'static str]) {
         for (name, number) in names.iter().zip(self.tables.len() as u32..) {
@@ -177,22 +148,5 @@ impl Libraries {
         }
         let table = self.add_table(table);
         self.set_global(name, Value::Table(table));
-    }
-}
-
-/// One result.
-fn one(value: Value) -> Result<Vec<Value>, Stop> {
-    Ok(vec![value])
-}
-
-fn number(number: impl Into<f64>) -> Result<Vec<Value>, Stop> {
-    one(Value::Number(number.into()))
-}
-
-impl Machine<'_> {
-    /// Returns a single string result.
-    fn one_text(&mut self, text: impl Into<Bytes>) -> Result<Vec<Value>, Stop> {
-        let text = self.text(text)?;
-        one(text)
     }
 }

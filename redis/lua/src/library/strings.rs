@@ -4,7 +4,11 @@ use std::{borrow::Cow, rc::Rc};
 
 use memchr::memmem;
 
-use super::{format::format, number, one, pattern::Matcher};
+use super::{
+    format::format,
+    pattern::Matcher,
+    results::{number, one},
+};
 use crate::{
     Value,
     machine::{Args, Function, Machine, Native, Stop, Values, raised},

@@ -1,6 +1,6 @@
 //! `struct`: packs numbers and strings in C's binary layout.
 
-use super::number;
+use super::results::number;
 use crate::{
     Value,
     machine::{Args, Machine, Native, Stop, Values, raised},

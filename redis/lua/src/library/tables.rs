@@ -1,6 +1,6 @@
 //! `table`.
 
-use super::{number, one};
+use super::results::{number, one};
 use crate::{
     TableId, Value,
     machine::{Args, Machine, Native, Stop, Values, raised},

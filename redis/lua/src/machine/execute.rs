@@ -2,11 +2,10 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use super::{Closure, Event, Function, Machine, Stop, arguments::as_number, raised};
+use super::{Closure, Event, Function, GLOBALS, Machine, Stop, arguments::as_number, raised};
 use crate::{
     Value,
     code::{ALL, Capture, Op},
-    library::GLOBALS,
 };
 
 impl Machine<'_> {

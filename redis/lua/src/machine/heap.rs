@@ -4,7 +4,7 @@ use std::{cell::OnceCell, fmt, rc::Rc, sync::Arc};
 
 use super::{Args, Machine, Stop, Values};
 use crate::{
-    FunctionId, Libraries, Str, TableId, Value,
+    FunctionId, Str, TableId, Value,
     code::{Constant, Prototype},
     table::Table,
     value::Memory,
@@ -110,6 +110,29 @@ impl fmt::Debug for Function {
             Function::Native(..) => "a function of a library",
             Function::Host(name) => name,
         })
+    }
+}
+
+/// The table of the globals.
+pub(crate) const GLOBALS: TableId = TableId(0);
+
+/// Read-only functions and tables, shared by the machines of a thread.
+pub struct Libraries {
+    /// The first one holds the globals.
+    pub(crate) tables: Vec<Table>,
+    pub(crate) functions: Vec<Function>,
+    /// Number of private tables that each machine starts with.
+    pub(crate) own_tables: usize,
+    /// The metatable of all strings.
+    pub(crate) of_strings: TableId,
+    /// The metamethod names, as Lua strings.
+    pub(crate) events: Vec<Value>,
+    pub(crate) memory: Memory,
+}
+
+impl fmt::Debug for Libraries {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "libraries with {} functions", self.functions.len())
     }
 }
 

@@ -14,18 +14,17 @@ use bytes::Bytes;
 
 pub use self::{
     arguments::Args,
+    heap::Libraries,
     stop::{Failure, Stop, Thrown},
 };
 pub(crate) use self::{
     arguments::as_number,
-    heap::{Closure, Event, Function, Heap, Native},
+    heap::{Closure, Event, Function, GLOBALS, Heap, Native},
     stop::raised,
 };
 use self::{heap::Body, threads::Thread};
 use crate::{
-    Libraries, Program, Str, TableId, ThreadId, Value,
-    library::{Random, Settings},
-    number,
+    Program, Str, TableId, ThreadId, Value, json_settings::Settings, number, random::Random,
 };
 
 /// A function's return values.
