@@ -5,8 +5,9 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use crate::{
+    options::Options,
     seeds::for_each_seed,
-    world::{ENGINES, Options, World, run},
+    world::{ENGINES, World, run},
 };
 
 /// The range of network latency in milliseconds. The labs' networks add no delay to real processing

@@ -9,7 +9,7 @@ use quorate_protocol::{GroupId, NodeId};
 
 use serde::{Deserialize, Serialize};
 
-use crate::world::Options;
+use crate::options::Options;
 
 /// The one group of a world without shards.
 pub(crate) const GROUP: GroupId = GroupId(1);

@@ -25,7 +25,8 @@ use tokio::{
 
 use crate::{
     layout::GROUP,
-    world::{Options, World, ask, run},
+    options::Options,
+    world::{World, ask, run},
 };
 
 /// The timeout before a call retries.

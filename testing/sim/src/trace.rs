@@ -14,7 +14,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     checkers::{Checkers, Violation},
-    world::Options,
+    options::Options,
 };
 
 /// 64-bit FNV-1a, which is stable across processes.

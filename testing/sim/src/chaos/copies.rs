@@ -18,7 +18,8 @@ use crate::{
     checkers::Violation,
     clients::Client,
     layout::{DATA, group_dir},
-    world::{Options, World},
+    options::Options,
+    world::World,
 };
 
 /// The pause between the writes to a copy that runs elsewhere.

@@ -9,7 +9,7 @@ use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
-use super::play::CONVERGE_MAX;
+use super::limits::CONVERGE_MAX;
 use crate::{
     checkers::Violation,
     clients::Client,

@@ -26,6 +26,7 @@ mod copies;
 pub mod fault;
 mod groups;
 mod growth;
+mod limits;
 pub mod play;
 pub mod schedule;
 mod settled;

@@ -23,6 +23,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+pub use super::limits::CONVERGE_MAX;
 use super::{
     copies::Copies,
     fault::Fault,
@@ -36,14 +37,13 @@ use crate::{
     checkers::Violation,
     clients::Client,
     layout::{FOUNDERS, GROUP, Sharding},
+    options::Options,
     record::Record,
     trace::Line,
     transfers::Tellers,
-    world::{Options, World, judge},
+    world::{World, judge},
 };
 
-/// Maximum time to converge after the last fault.
-pub const CONVERGE_MAX: Duration = Duration::from_secs(60);
 /// Delay before restarting a server that has exited.
 const RESTART: Duration = Duration::from_millis(500);
 /// Maximum message size, not counting one large value. Senders split longer messages.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate_protocol::{GroupId, NodeId};
 use tokio::time::Instant;
 
-use super::{groups, play::CONVERGE_MAX, schedule::Schedule};
+use super::{groups, limits::CONVERGE_MAX, schedule::Schedule};
 use crate::{checkers::Violation, world::World};
 
 /// Retry interval for replicas whose checkpoint does not cover all applied entries.

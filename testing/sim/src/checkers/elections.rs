@@ -5,7 +5,7 @@
 
 use quorate_protocol::log::Index;
 
-use super::{Checked, broken};
+use super::violation::{Checked, broken};
 
 /// Maximum number of campaigns in a healed group without a new entry.
 const CAMPAIGNS_MAX: u32 = 16;

@@ -7,7 +7,7 @@ use quorate_node::hosting::REPLICA_EPOCH_SHIFT;
 use quorate_protocol::{Configuration, Incarnation, NodeId};
 use quorate_raft::{LogIndex, Term};
 
-use super::{Checked, broken};
+use super::violation::{Checked, broken};
 
 /// Whether a majority of the voters agrees, and a majority of the outgoing voters too.
 pub(super) fn has_majority(of: &Configuration, agrees: impl Fn(NodeId) -> bool) -> bool {

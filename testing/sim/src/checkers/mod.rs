@@ -19,15 +19,17 @@
 //!
 //! For elections: after healing, only a few campaigns may pass without a new entry.
 //!
-//! Memory is bounded: only the newest [`WINDOW`] entries are remembered.
+//! Memory is bounded: only the newest `WINDOW` entries are remembered.
 
 mod elections;
 mod members;
 mod paxos;
 mod raft;
 mod shards;
+mod violation;
+mod window;
 
-use std::{any::Any, collections::BTreeMap, fmt};
+use std::{any::Any, collections::BTreeMap};
 
 use quorate_acceptor as acceptor;
 use quorate_kvserver::Machine;
@@ -40,80 +42,12 @@ use quorate_protocol::{
 };
 use quorate_raft as raft_peer;
 
+pub use self::violation::Violation;
+use self::{
+    violation::{Checked, broken, s},
+    window::Window,
+};
 use crate::layout::{GROUP, MASTERS};
-
-/// The number of recent slots, entries, rounds and terms that the checkers keep.
-const WINDOW: usize = 4096;
-
-/// A rule that was broken.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// The rule's short name, which is stable across runs.
-    pub rule: String,
-    /// Which actor broke it, and how.
-    pub text: String,
-    /// The history in its file format, if it was too hard to check. In that case no violation is
-    /// proven.
-    pub unjudged: Option<Vec<u8>>,
-}
-
-impl Violation {
-    pub(crate) fn new(rule: &str, text: impl Into<String>) -> Self {
-        Violation { rule: rule.into(), text: text.into(), unjudged: None }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.rule, self.text)
-    }
-}
-
-type Checked = Result<(), Violation>;
-
-/// Returns a violation of `rule`.
-fn broken(rule: &str, text: String) -> Checked {
-    Err(Violation::new(rule, text))
-}
-
-/// A bounded map that evicts its lowest keys.
-struct Window<K, V>(BTreeMap<K, V>);
-
-impl<K, V> Default for Window<K, V> {
-    fn default() -> Self {
-        Window(BTreeMap::new())
-    }
-}
-
-impl<K: Ord + Copy, V> Window<K, V> {
-    fn get(&self, key: &K) -> Option<&V> {
-        self.0.get(key)
-    }
-
-    fn insert(&mut self, key: K, value: V) {
-        self.0.insert(key, value);
-        self.trim();
-    }
-
-    /// Whether a key is so low that it would be evicted immediately.
-    fn is_beyond(&self, key: &K) -> bool {
-        self.0.len() >= WINDOW && self.0.first_key_value().is_some_and(|(first, _)| key < first)
-    }
-
-    fn or_default(&mut self, key: K) -> &mut V
-    where
-        V: Default,
-    {
-        self.trim();
-        self.0.entry(key).or_default()
-    }
-
-    fn trim(&mut self) {
-        while self.0.len() > WINDOW {
-            self.0.pop_first();
-        }
-    }
-}
 
 /// The proposal delivered at each index, to compare a group's replicas.
 #[derive(Default)]
@@ -148,11 +82,6 @@ impl Deliveries {
         }
         Ok(())
     }
-}
-
-/// Formats a proposal id for messages.
-fn s(id: Option<ProposalId>) -> String {
-    id.map_or_else(|| "a no-op".into(), |id| id.to_string())
 }
 
 struct Group {

@@ -15,9 +15,9 @@ use quorate_protocol::{
 use quorate_raft::{LogIndex, Term};
 
 use super::{
-    Checked, Window, broken,
     members::{Members, Testimonies, has_majority, has_majority_or},
-    s,
+    violation::{Checked, broken, s},
+    window::Window,
 };
 
 /// The number of a proposer's newest rounds to check after each step. It exceeds the number in

@@ -12,9 +12,9 @@ use quorate_raft::{
 };
 
 use super::{
-    Checked, Window, broken,
     members::{Members, Testimonies, has_majority_or},
-    s,
+    violation::{Checked, broken, s},
+    window::Window,
 };
 
 type Id = Option<ProposalId>;

@@ -10,7 +10,7 @@ use quorate_protocol::GroupId;
 use quorate_rsm::StateMachine;
 use quorate_shardmaster::ShardId;
 
-use super::{Checked, broken};
+use super::violation::{Checked, broken};
 
 /// The shard state of a group's most advanced replica.
 #[derive(Default)]

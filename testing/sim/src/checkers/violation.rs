@@ -1,0 +1,41 @@
+//! A broken rule, and how it is reported.
+
+use std::fmt;
+
+use quorate_protocol::log::ProposalId;
+
+/// A rule that was broken.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The rule's short name, which is stable across runs.
+    pub rule: String,
+    /// Which actor broke it, and how.
+    pub text: String,
+    /// The history in its file format, if it was too hard to check. In that case no violation is
+    /// proven.
+    pub unjudged: Option<Vec<u8>>,
+}
+
+impl Violation {
+    pub(crate) fn new(rule: &str, text: impl Into<String>) -> Self {
+        Violation { rule: rule.into(), text: text.into(), unjudged: None }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.rule, self.text)
+    }
+}
+
+pub(crate) type Checked = Result<(), Violation>;
+
+/// Returns a violation of `rule`.
+pub(super) fn broken(rule: &str, text: String) -> Checked {
+    Err(Violation::new(rule, text))
+}
+
+/// Formats a proposal id for messages.
+pub(super) fn s(id: Option<ProposalId>) -> String {
+    id.map_or_else(|| "a no-op".into(), |id| id.to_string())
+}
