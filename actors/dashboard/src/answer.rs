@@ -8,6 +8,8 @@ use actix_web::{
 };
 use serde::Serialize;
 
+pub(crate) type Answer = Result<HttpResponse, Refusal>;
+
 /// An error response: what went wrong, and what to do next.
 #[derive(Debug)]
 pub(crate) struct Refusal {

@@ -9,58 +9,32 @@
 //! The links carry the queries, since a debug address is often on loopback.
 
 mod cache;
-mod exchange;
+mod error;
+pub(crate) mod exchange;
 mod faults;
+pub(crate) mod inspector;
 mod local;
+mod lock;
+mod queries;
 mod relay;
+mod relayed;
 mod routes;
 mod stream;
 mod trace_log;
-mod views;
+pub(crate) mod views;
 
 pub use exchange::Exchange;
-pub use faults::Kill;
+pub use inspector::STREAMS_MAX;
 pub use local::STUCK_AFTER;
 pub(crate) use relay::relay;
-pub(crate) use routes::{ENDPOINTS, configure, member};
-pub use stream::{RATE_MAX, STREAMS_MAX};
+pub(crate) use routes::{configure, member};
+pub use stream::RATE_MAX;
 pub use views::{
     ActorMailbox, Answers, KindTimes, LinkState, LinkView, LogWindow, Mailboxes, NodeAnswer,
     NodeState, RecentMessage, ReplicaView, Replicas, SlotState, SlotView, Step, StuckActor,
 };
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use tokio::sync::Semaphore;
-
-use self::{cache::Cache, trace_log::TraceLog};
-use crate::sources::Sources;
-
-/// The state of these routes.
-pub(crate) struct Inspector {
-    cache: Cache,
-    trace: Mutex<TraceLog>,
-    streams: Arc<Semaphore>,
-    relayed: Mutex<relay::Sources>,
-}
-
-impl Inspector {
-    pub(crate) fn new(sources: &Sources) -> Self {
-        let trace = TraceLog::new(sources.node.tracer().clone(), (sources.wall_us)());
-        Inspector {
-            cache: Cache::default(),
-            trace: Mutex::new(trace),
-            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
-            relayed: Mutex::default(),
-        }
-    }
-}
-
 /// Starts to answer the queries of other nodes, on the current thread.
-pub(crate) fn start(state: &crate::routes::SharedState) {
-    actix_web::rt::spawn(exchange::serve(state.clone()));
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn start(state: &crate::state::SharedState) {
+    actix_web::rt::spawn(queries::serve(state.clone()));
 }

@@ -65,6 +65,7 @@ mod access;
 mod answer;
 mod asker;
 mod backup;
+mod endpoints;
 mod inspect;
 mod messages;
 mod metrics;
@@ -75,11 +76,12 @@ mod replay;
 mod routes;
 mod server;
 mod sources;
+mod state;
 mod status;
 
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
 pub use inspect::{
-    ActorMailbox, Answers, Exchange, Kill, KindTimes, LinkState, LinkView, LogWindow, Mailboxes,
+    ActorMailbox, Answers, Exchange, KindTimes, LinkState, LinkView, LogWindow, Mailboxes,
     NodeAnswer, NodeState, RATE_MAX, RecentMessage, ReplicaView, Replicas, STREAMS_MAX,
     STUCK_AFTER, SlotState, SlotView, Step, StuckActor,
 };
@@ -89,7 +91,7 @@ pub use monitor::{Late, Monitor, MonitorConfig, NodeLink};
 pub use replay::serve_replay;
 pub use server::{CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, serve, spawn_thread};
 pub use sources::{
-    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, ReadLogs, STATUS_TIMEOUT,
+    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, Kill, LOOK_TIMEOUT, ReadLogs, STATUS_TIMEOUT,
     Sources, TARGET_BYTES_MAX,
 };
 pub use status::{GroupStatus, Members, MovingShard, NodeStatus, Shards};

@@ -2,7 +2,7 @@
 
 use actix_web::{HttpResponse, web};
 
-use crate::routes::get_resource;
+use crate::endpoints::get_resource;
 
 /// What the page shows.
 #[derive(Clone, Copy)]

@@ -10,7 +10,7 @@ use actix_web::{
 };
 use bytes::Bytes;
 
-use crate::{access, page, routes::get_resource, server::headers};
+use crate::{access, endpoints::get_resource, page, server::headers};
 
 /// Serves a trace file's content until the process gets SIGINT or SIGTERM.
 ///

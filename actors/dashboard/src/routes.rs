@@ -1,15 +1,12 @@
 //! HTTP routes and their handlers.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard},
-};
+use std::collections::BTreeMap;
 
 use actix_web::{
-    Error, FromRequest, Handler, HttpRequest, HttpResponse, Resource, Responder,
+    Error, HttpRequest, HttpResponse,
     body::MessageBody,
     dev::{ServiceRequest, ServiceResponse},
-    http::{Method, StatusCode, header},
+    http::{Method, StatusCode},
     middleware::Next,
     web,
 };
@@ -22,60 +19,26 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use crate::{
-    access,
-    answer::{Refusal, json},
-    asker::{Asker, NoAnswer},
-    backup::{self, Backups},
-    inspect::{self, Inspector},
-    messages::NodeView,
+    access::{self, own_page},
+    answer::{Answer, Refusal, json},
+    asker::Asker,
+    backup,
+    endpoints::{get_resource, unknown_path, wrong_method},
+    inspect,
     metrics::{self, Scrape},
     page, readiness,
     sources::{
         BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources,
         TARGET_BYTES_MAX,
     },
+    state::SharedState,
     status::NodeStatus,
 };
-
-const ENDPOINTS: [&str; 17] = [
-    "GET /",
-    "GET /debug/cluster",
-    "GET /debug/actors",
-    "GET /debug/actors/{name}",
-    "GET /debug/actors/{name}/mailbox",
-    "POST /debug/actors/{name}/crash?mode=now|before|after",
-    "GET /debug/status",
-    "GET /debug/placement",
-    "POST /debug/placement?paused=true|false",
-    "POST /debug/checkpoint",
-    "GET /debug/backup?group=1",
-    "GET /debug/faults",
-    "POST /debug/faults",
-    "POST /debug/disk?full=true|false",
-    "GET /metrics",
-    "GET /healthz",
-    "GET /readyz",
-];
 
 const FAULTS_EXAMPLE: &str = concat!(
     r#"{"everywhere": {"drop_permille": 100}, "#,
     r#""links": [{"from": 1, "to": 2, "switches": {"cut": true}}]}"#
 );
-
-/// State shared by the handlers.
-pub(crate) struct AppState {
-    pub(crate) sources: Sources,
-    pub(crate) asker: Asker<NodeStatus>,
-    pub(crate) inspector: Inspector,
-    looker: Asker<Vec<NodeView>>,
-    placement: Asker<serde_json::Value>,
-    pub(crate) backups: Backups,
-    /// A copy of the faults set last, because the cluster actor cannot be queried.
-    faults: Mutex<Faults>,
-}
-
-pub(crate) type SharedState = web::Data<AppState>;
-pub(crate) type Answer = Result<HttpResponse, Refusal>;
 
 pub(crate) fn configure(app: &mut web::ServiceConfig) {
     app.configure(|app| page::configure(app, page::Mode::Live))
@@ -93,19 +56,6 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(get_resource("/healthz", healthz))
         .service(get_resource("/readyz", readyz))
         .default_service(web::to(async |request| Answer::Err(unknown_path(&request))));
-}
-
-/// A resource for GET and HEAD. Other methods get an error with an explanation.
-pub(crate) fn get_resource<F, Args>(path: &str, handler: F) -> Resource
-where
-    F: Handler<Args> + Clone,
-    Args: FromRequest + 'static,
-    F::Output: Responder + 'static,
-{
-    web::resource(path)
-        .route(web::get().to(handler.clone()))
-        .route(web::head().to(handler))
-        .default_service(web::to(async |request| Answer::Err(wrong_method(&request))))
 }
 
 /// Enforces the limits of DASHBOARD-4 that actix-web does not. actix-web itself reads at most 128
@@ -414,118 +364,4 @@ async fn readyz(state: SharedState) -> Answer {
     readiness::check(&status, &placement.unwrap_or_default(), reaches)
         .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
-}
-
-pub(crate) fn wrong_method(request: &HttpRequest) -> Refusal {
-    let text = format!("{} {} is not supported; see `endpoints`", request.method(), request.path());
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).instead("endpoints", endpoints())
-}
-
-fn unknown_path(request: &HttpRequest) -> Refusal {
-    let text = format!("no endpoint at {}; see `endpoints`", request.path());
-    Refusal::new(StatusCode::NOT_FOUND, text).instead("endpoints", endpoints())
-}
-
-fn endpoints() -> Vec<String> {
-    ENDPOINTS.iter().chain(&inspect::ENDPOINTS).map(ToString::to_string).collect()
-}
-
-impl AppState {
-    pub(crate) fn new(sources: Sources) -> Self {
-        let me = Name::of_node(sources.node.id(), Role::Outside);
-        let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
-        let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
-        let faults = Mutex::new(sources.faults.clone());
-        let placement = Asker::new(me, sources.placement.clone(), STATUS_TIMEOUT);
-        let inspector = Inspector::new(&sources);
-        AppState {
-            sources,
-            asker,
-            inspector,
-            looker,
-            placement,
-            backups: Backups::default(),
-            faults,
-        }
-    }
-
-    /// Changes the link faults. Stores and sends them under one lock, so the stored copy matches
-    /// the last one sent.
-    pub(crate) fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
-        let mut faults = self.faults();
-        change(&mut faults);
-        if let Some(cluster) = &self.sources.cluster {
-            cluster.set_faults(faults.clone());
-        }
-    }
-
-    pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    async fn status(&self) -> Result<NodeStatus, Refusal> {
-        self.asker.ask().await.map_err(|why| self.no_status(why))
-    }
-
-    fn no_status(&self, why: NoAnswer) -> Refusal {
-        let mailboxes = self.sources.node.mailboxes();
-        let rsms = mailboxes.iter().filter(|stats| stats.name().role == Role::Rsm);
-        let mut text = format!("the rsm {why}");
-        for view in rsms.map(|stats| stats.actor()) {
-            text += &format!("; {} has {} messages waiting", view.name, view.depth);
-            if let Some(busy) = view.busy {
-                let ms = busy.age_ns / 1_000_000;
-                text += &format!(" and has been at a {} for {ms} ms", busy.kind);
-            }
-            text += &format!(", see /debug/actors/{}/mailbox", view.name);
-        }
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
-    }
-
-    fn no_actor(&self, text: &str) -> Refusal {
-        let node = self.sources.node.id();
-        let elsewhere = text.parse::<Name>().ok().filter(|name| name.node != node);
-        let mut words = match elsewhere {
-            Some(name) => format!("{name} lives on {}, and this is {node}; ask there", name.node),
-            None => {
-                let text: String = text.chars().take(64).collect();
-                format!("no actor `{text}` on {node}; see `actors` for the actors on this node")
-            }
-        };
-        words.truncate(256);
-        let mailboxes = self.sources.node.mailboxes();
-        let names = mailboxes.iter().map(|stats| stats.name().to_string()).collect();
-        Refusal::new(StatusCode::NOT_FOUND, words).instead("actors", names)
-    }
-
-    /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
-    pub(crate) fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
-        let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
-        if !self.sources.faults_allowed {
-            return forbidden(
-                "faults are not allowed on this node; to crash actors and cut links on purpose, \
-                 write `allow_fault_injection = true` into its configuration and start it again",
-            );
-        }
-        own_page(request)
-    }
-}
-
-/// DASHBOARD-3: rejects cross-origin requests.
-pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
-    let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    let origin = text(header::ORIGIN).map(|origin| {
-        origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)
-    });
-    // A browser sends no `Origin` for an image or a link, but it does send `Sec-Fetch-Site`.
-    let site = text(header::HeaderName::from_static("sec-fetch-site"));
-    if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
-        || site.is_some_and(|site| !["same-origin", "none"].contains(&site))
-    {
-        return Err(Refusal::new(
-            StatusCode::FORBIDDEN,
-            "requests from another site are not allowed; use this node's own page, or curl",
-        ));
-    }
-    Ok(())
 }

@@ -19,11 +19,7 @@ use actix_web::{
 };
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{
-    inspect,
-    routes::{self, AppState},
-    sources::Sources,
-};
+use crate::{inspect, routes, sources::Sources, state::AppState};
 
 /// Maximum number of open connections. Further connections wait until one closes.
 pub const CONNECTIONS_MAX: usize = 64;

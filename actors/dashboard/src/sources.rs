@@ -12,10 +12,11 @@ use quorate_cluster::{ClusterHandle, Faults};
 use quorate_persistence::{FullDiskSwitch, JournalSubscribers};
 use quorate_protocol::GroupId;
 use quorate_runtime::{Node, Sender};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::BackupOf,
-    inspect::{Exchange, Kill, LogWindow},
+    inspect::{exchange::Exchange, views::LogWindow},
     messages::NodeView,
     metrics::Measured,
     status::NodeStatus,
@@ -43,6 +44,15 @@ pub const BODY_BYTES_MAX: usize = 64 * 1024;
 pub type ReadLogs = Arc<dyn Fn(Option<GroupId>) -> Logs + Send + Sync>;
 
 type Logs = Pin<Box<dyn Future<Output = BTreeMap<GroupId, LogWindow>>>>;
+
+/// An order to end a node's process at once, and to start it again later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kill {
+    /// How long it stays down.
+    pub down: Duration,
+    /// Whether it comes back with an empty data directory.
+    pub wipes: bool,
+}
 
 /// The data sources of the endpoints.
 #[derive(Clone)]

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{sync::OnceCell, time::Instant};
 
-use super::lock;
+use super::lock::lock;
 
 /// How long a cached answer is valid.
 const FRESH: Duration = Duration::from_millis(50);

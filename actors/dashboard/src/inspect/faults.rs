@@ -7,22 +7,13 @@ use quorate_runtime::CrashMode;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::local::QueryError;
-use crate::routes::SharedState;
+use super::error::QueryError;
+use crate::{sources::Kill, state::SharedState};
 
 /// The longest time that a fault may last.
 pub(super) const LASTS_MAX: Duration = Duration::from_secs(60);
 /// The delay before a fault takes effect, so that its confirmation is sent first.
 const DELAY: Duration = Duration::from_millis(100);
-
-/// An order to end a node's process at once, and to start it again later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kill {
-    /// How long it stays down.
-    pub down: Duration,
-    /// Whether it comes back with an empty data directory.
-    pub wipes: bool,
-}
 
 /// A fault of one node.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -10,22 +10,19 @@ use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::timeout;
 
 use super::{
+    error::{QueryError, REPLICAS_TIMEOUT},
     faults::{self, Fault},
-    lock, relay,
+    lock::lock,
+    relay, relayed,
     trace_log::TraceQuery,
     views::*,
 };
-use crate::{
-    answer::Refusal,
-    routes::{AppState, SharedState},
-};
+use crate::state::{AppState, SharedState};
 
 /// An actor counts as stuck if one step takes this long.
 pub const STUCK_AFTER: Duration = Duration::from_millis(400);
 /// The same limit for steps that write or read a whole snapshot.
 const SNAPSHOT_STUCK_AFTER: Duration = Duration::from_secs(60);
-/// The time that the replicas have to answer.
-const REPLICAS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A query to a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,26 +38,7 @@ pub(super) enum Query {
     /// Inject a fault into the node.
     Fault(Fault),
     /// A step of a backup that the asking node relays.
-    Backup(relay::Id, relay::Step),
-}
-
-/// Why this node refuses a query. Each text continues a sentence that begins with the node.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum QueryError {
-    #[error("runs a version that does not know this request")]
-    Unknown,
-    #[error("does not allow faults; write `allow_fault_injection = true` into its configuration")]
-    FaultsForbidden,
-    #[error("has no actor {0}; /debug/v1/mailboxes lists them")]
-    NoActor(Name),
-    #[error("runs within another program, which cannot be killed from here")]
-    Embedded,
-    #[error("has replicas that have not answered within {REPLICAS_TIMEOUT:?}")]
-    Late,
-    #[error("refuses: {0}")]
-    Backup(Refusal),
-    #[error("cannot write its answer: {0}")]
-    Unwritable(serde_json::Error),
+    Backup(relayed::Id, relay::Step),
 }
 
 /// Returns the answer as JSON.

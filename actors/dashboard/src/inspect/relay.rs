@@ -4,7 +4,6 @@
 //! keeps its last part, since the links may lose a message.
 
 use std::{
-    collections::BTreeMap,
     io,
     pin::Pin,
     task::{Context, Poll},
@@ -26,26 +25,23 @@ use tokio::{
 };
 
 use super::{
-    exchange::{Failure, ask_within},
-    local::{Query, QueryError},
-    lock,
+    error::QueryError,
+    local::Query,
+    lock::lock,
+    queries::{Failure, ask_within},
+    relayed::{Id, Source},
 };
 use crate::{
-    answer::Refusal,
+    answer::{Answer, Refusal},
     backup::{self, BACKUP_STALL, CAPTURE_TIMEOUT},
-    routes::{Answer, SharedState},
+    state::SharedState,
 };
 
-/// The most bytes of a backup in one message.
-const PART_BYTES_MAX: usize = 256 << 10;
 /// The reply timeout for a part, after which the relay asks again.
 const PART_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the relay keeps asking for one part.
 const PART_PATIENCE: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// Identifies a relayed backup: the relay's node, and a number that it uses once.
-pub(super) type Id = (NodeId, u64);
 
 /// What a relay asks of the source.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -71,41 +67,6 @@ pub(super) enum Part {
     Done,
     /// The source no longer has the capture.
     Gone,
-}
-
-/// A backup that another node reads.
-struct Source {
-    body: backup::Body,
-    /// The number and the bytes of the last part.
-    last: (u64, Bytes),
-    /// The unread rest of the current block.
-    rest: Bytes,
-    read_at: Instant,
-}
-
-/// The backups that other nodes read. Each holds a permit, which bounds their number.
-#[derive(Default)]
-pub(super) struct Sources(BTreeMap<Id, Source>);
-
-impl Sources {
-    /// Frees the backups whose relay has gone.
-    pub(super) fn expire(&mut self) {
-        self.0.retain(|_, source| source.read_at.elapsed() < BACKUP_STALL);
-    }
-
-    fn read(&mut self, id: Id, number: u64) -> Option<Bytes> {
-        let source = self.0.get_mut(&id)?;
-        if number == source.last.0 + 1 {
-            while source.rest.is_empty()
-                && let Some(block) = source.body.next_block()
-            {
-                source.rest = block.ok()?;
-            }
-            source.last = (number, source.rest.split_to(source.rest.len().min(PART_BYTES_MAX)));
-            source.read_at = Instant::now();
-        }
-        (number == source.last.0).then(|| source.last.1.clone())
-    }
 }
 
 /// Performs a step at the source.

@@ -12,27 +12,21 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 
 use super::{
-    exchange::{Failure, ask, nodes},
-    faults::{Fault, Kill, LASTS_MAX},
+    faults::{Fault, LASTS_MAX},
+    inspector::STREAMS_MAX,
     local::Query,
-    stream::{RATE_MAX, Reader, STREAMS_MAX},
+    queries::{Failure, ask, nodes},
+    stream::{RATE_MAX, Reader},
     trace_log::Filter,
     views::{Answers, Mailboxes, NodeAnswer, NodeState, Replicas},
 };
 use crate::{
-    answer::Refusal,
-    routes::{Answer, SharedState, get_resource, own_page, wrong_method},
+    access::own_page,
+    answer::{Answer, Refusal},
+    endpoints::{get_resource, wrong_method},
+    sources::Kill,
+    state::SharedState,
 };
-
-pub(crate) const ENDPOINTS: [&str; 7] = [
-    "GET /debug/v1/nodes",
-    "GET /debug/v1/mailboxes?node=&actor=&last=8",
-    "GET /debug/v1/groups?node=&group=",
-    "GET /debug/v1/trace?node=&group=&role=&kind=&rate=1000",
-    "POST /debug/v1/faults/{crash|stall}?actor=&ms=5000",
-    "POST /debug/v1/faults/{freeze|kill|wipe}?node=&ms=5000",
-    "POST /debug/v1/faults/{cut|heal}?node=&to=",
-];
 
 const VERSION: u32 = 1;
 

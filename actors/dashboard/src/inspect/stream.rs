@@ -18,14 +18,12 @@ use tokio::{
 };
 
 use super::{
-    exchange::{ask, nodes},
     local::Query,
+    queries::{ask, nodes},
     trace_log::{Command, Excerpt, Filter, TracePart, TraceQuery},
 };
-use crate::routes::SharedState;
+use crate::state::SharedState;
 
-/// The streams that one node serves at once.
-pub const STREAMS_MAX: usize = 8;
 /// The highest rate that a reader may ask for, in events per second and node.
 pub const RATE_MAX: usize = 20_000;
 const BATCHES_PER_S: u32 = 4;

@@ -1,0 +1,113 @@
+//! The state that all handlers share.
+
+use std::sync::{Mutex, MutexGuard};
+
+use actix_web::{HttpRequest, http::StatusCode, web};
+use quorate_cluster::Faults;
+use quorate_protocol::{Name, Role};
+
+use crate::{
+    access::own_page,
+    answer::Refusal,
+    asker::{Asker, NoAnswer},
+    backup::Backups,
+    inspect::inspector::Inspector,
+    messages::NodeView,
+    sources::{LOOK_TIMEOUT, STATUS_TIMEOUT, Sources},
+    status::NodeStatus,
+};
+
+/// State shared by the handlers.
+pub(crate) struct AppState {
+    pub(crate) sources: Sources,
+    pub(crate) asker: Asker<NodeStatus>,
+    pub(crate) inspector: Inspector,
+    pub(crate) looker: Asker<Vec<NodeView>>,
+    pub(crate) placement: Asker<serde_json::Value>,
+    pub(crate) backups: Backups,
+    /// A copy of the faults set last, because the cluster actor cannot be queried.
+    faults: Mutex<Faults>,
+}
+
+pub(crate) type SharedState = web::Data<AppState>;
+
+impl AppState {
+    pub(crate) fn new(sources: Sources) -> Self {
+        let me = Name::of_node(sources.node.id(), Role::Outside);
+        let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
+        let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
+        let faults = Mutex::new(sources.faults.clone());
+        let placement = Asker::new(me, sources.placement.clone(), STATUS_TIMEOUT);
+        let inspector = Inspector::new(&sources);
+        AppState {
+            sources,
+            asker,
+            inspector,
+            looker,
+            placement,
+            backups: Backups::default(),
+            faults,
+        }
+    }
+
+    /// Changes the link faults. Stores and sends them under one lock, so the stored copy matches
+    /// the last one sent.
+    pub(crate) fn change_faults(&self, change: impl FnOnce(&mut Faults)) {
+        let mut faults = self.faults();
+        change(&mut faults);
+        if let Some(cluster) = &self.sources.cluster {
+            cluster.set_faults(faults.clone());
+        }
+    }
+
+    pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
+        self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    }
+
+    pub(crate) async fn status(&self) -> Result<NodeStatus, Refusal> {
+        self.asker.ask().await.map_err(|why| self.no_status(why))
+    }
+
+    fn no_status(&self, why: NoAnswer) -> Refusal {
+        let mailboxes = self.sources.node.mailboxes();
+        let rsms = mailboxes.iter().filter(|stats| stats.name().role == Role::Rsm);
+        let mut text = format!("the rsm {why}");
+        for view in rsms.map(|stats| stats.actor()) {
+            text += &format!("; {} has {} messages waiting", view.name, view.depth);
+            if let Some(busy) = view.busy {
+                let ms = busy.age_ns / 1_000_000;
+                text += &format!(" and has been at a {} for {ms} ms", busy.kind);
+            }
+            text += &format!(", see /debug/actors/{}/mailbox", view.name);
+        }
+        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+
+    pub(crate) fn no_actor(&self, text: &str) -> Refusal {
+        let node = self.sources.node.id();
+        let elsewhere = text.parse::<Name>().ok().filter(|name| name.node != node);
+        let mut words = match elsewhere {
+            Some(name) => format!("{name} lives on {}, and this is {node}; ask there", name.node),
+            None => {
+                let text: String = text.chars().take(64).collect();
+                format!("no actor `{text}` on {node}; see `actors` for the actors on this node")
+            }
+        };
+        words.truncate(256);
+        let mailboxes = self.sources.node.mailboxes();
+        let names = mailboxes.iter().map(|stats| stats.name().to_string()).collect();
+        Refusal::new(StatusCode::NOT_FOUND, words).instead("actors", names)
+    }
+
+    /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
+    pub(crate) fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
+        let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        if !self.sources.faults_allowed {
+            return forbidden(
+                "faults are not allowed on this node; to crash actors and cut links on purpose, \
+                 write `allow_fault_injection = true` into its configuration and start it again",
+            );
+        }
+        own_page(request)
+    }
+}
