@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{Disk, DiskError};
 use crate::files::{Cursor, FileError, Sink, Stamp, dir_of, stamp};
-use crate::layout::Numbered;
 use crate::messages::Writer;
+use crate::numbered::Numbered;
 
 /// The format of a manifest, and the newest that is read.
 pub const CHECKPOINT_FORMAT: u32 = 5;

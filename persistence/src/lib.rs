@@ -43,6 +43,7 @@ mod inspect;
 pub mod journal;
 pub mod layout;
 mod messages;
+mod numbered;
 pub mod pins;
 mod quarantine;
 pub mod real;
