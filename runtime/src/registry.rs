@@ -20,9 +20,19 @@ use crate::{
     gate::Gate,
     mailbox::{Inspection, Sender},
     stats::Stats,
-    supervisor::Fault,
     trace::Tracer,
 };
+
+/// An injected fault.
+#[derive(Clone, Copy)]
+pub(crate) enum Fault {
+    Crash(CrashMode),
+    Stall(Duration),
+}
+
+impl actix::Message for Fault {
+    type Result = ();
+}
 
 /// Limits on actor restarts.
 #[derive(Clone, Copy, Debug)]

@@ -23,21 +23,10 @@ use tokio::{
 use crate::{
     context::{Actor, Context, InjectedCrash},
     mailbox::{Delivery, Inspection, Mailbox},
-    registry::{CrashMode, Node},
+    registry::{CrashMode, Fault, Node},
     stats::{OwnStep, Stats},
     trace::{Cause, Event},
 };
-
-/// An injected fault.
-#[derive(Clone, Copy)]
-pub(crate) enum Fault {
-    Crash(CrashMode),
-    Stall(Duration),
-}
-
-impl actix::Message for Fault {
-    type Result = ();
-}
 
 /// Internal signals from the runtime to an actor.
 pub(crate) enum Signal {
