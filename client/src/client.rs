@@ -8,7 +8,7 @@ use crate::{
     nodes::{Kind, Nodes, Settings},
     protocol::unexpected,
     session::Sessions,
-    transaction::Spares,
+    spares::Spares,
 };
 
 /// A client of a cluster. Clones share its connections.

@@ -32,6 +32,7 @@ mod nodes;
 mod protocol;
 mod scan;
 mod session;
+mod spares;
 mod transaction;
 
 pub use builder::Builder;
