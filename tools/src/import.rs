@@ -16,6 +16,7 @@ mod load;
 mod login;
 mod loss;
 mod replication;
+mod replies;
 mod report;
 mod servers;
 mod source;

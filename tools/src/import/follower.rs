@@ -25,8 +25,9 @@ use super::{
     login::Login,
     loss::{self, Evictions},
     replication::{self, Event},
+    replies::{array, bytes},
     report::{Report, show},
-    source::{Query, Source, array, bytes},
+    source::{Query, Source},
     target::Target,
     users,
 };

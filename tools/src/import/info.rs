@@ -6,7 +6,7 @@ use quorate_client::{Value, encode};
 
 use super::{
     error::{Fatal, Stop},
-    source::{array, text},
+    replies::{array, text},
 };
 use crate::remote::Client;
 

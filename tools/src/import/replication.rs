@@ -16,7 +16,7 @@ use super::{
     error::{Fatal, Interruption, Stop},
     info::{ask, info},
     login::TIMEOUT,
-    source::bytes,
+    replies::bytes,
 };
 use crate::{clock, remote::Client};
 

@@ -12,7 +12,7 @@ use super::{
     error::{Fatal, Interruption, Stop},
     info::{Info, address, ask},
     login::{Login, PROBE_TIMEOUT, TIMEOUT},
-    source::array,
+    replies::array,
 };
 use crate::remote::Client;
 

@@ -6,7 +6,6 @@ use std::{
     rc::Rc,
 };
 
-use bytes::Bytes;
 use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot};
 use quorate_rdb::{Item, decode_dump};
@@ -17,6 +16,7 @@ use super::{
     error::{Fatal, Interruption, Stop},
     info::{Info, address, info},
     login::Login,
+    replies::{array, text},
     servers::{Servers, Survey, not_a_master},
 };
 use crate::remote::Client;
@@ -366,22 +366,4 @@ fn reading(master: usize, query: Query, mut replies: Vec<Value>) -> Result<Readi
         _ => return Err(Fatal::KeyReply.into()),
     };
     Ok(Reading { reply: replies.swap_remove(0), deadline_ms, offset })
-}
-
-/// The elements of a reply; none unless it is an array.
-pub(super) fn array(reply: &Value) -> &[Value] {
-    if let Value::Array(items) = reply { items } else { &[] }
-}
-
-/// A string or an integer as an argument for a command.
-pub(super) fn bytes(reply: &Value) -> Bytes {
-    match reply {
-        Value::Bytes(bytes) => Bytes::copy_from_slice(bytes),
-        Value::Integer(number) => number.to_string().into(),
-        _ => Bytes::new(),
-    }
-}
-
-pub(super) fn text(reply: &Value) -> String {
-    String::from_utf8_lossy(&bytes(reply)).into_owned()
 }

@@ -15,7 +15,8 @@ use super::{
     follower::Follower,
     info::{ask, info},
     login::Login,
-    source::{Source, array, bytes},
+    replies::{array, bytes},
+    source::Source,
 };
 use crate::{clock, output::thousands, remote::Client};
 

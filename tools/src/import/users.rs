@@ -5,7 +5,8 @@ use bytes::Bytes;
 use super::{
     batch::{Batch, Mode},
     error::Stop,
-    source::{Source, array, bytes},
+    replies::{array, bytes},
+    source::Source,
     target::Target,
 };
 
