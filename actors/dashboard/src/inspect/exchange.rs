@@ -11,7 +11,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{local::Query, lock::lock};
+use super::lock::lock;
 
 /// The maximum number of queued queries from other nodes. Further ones are dropped.
 const QUERIES_MAX: usize = 64;
