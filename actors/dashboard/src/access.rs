@@ -89,6 +89,25 @@ pub(crate) fn check(
     }
 }
 
+/// DASHBOARD-3: rejects cross-origin requests.
+pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
+    let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
+    let origin = text(header::ORIGIN).map(|origin| {
+        origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)
+    });
+    // A browser sends no `Origin` for an image or a link, but it does send `Sec-Fetch-Site`.
+    let site = text(header::HeaderName::from_static("sec-fetch-site"));
+    if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
+        || site.is_some_and(|site| !["same-origin", "none"].contains(&site))
+    {
+        return Err(Refusal::new(
+            StatusCode::FORBIDDEN,
+            "requests from another site are not allowed; use this node's own page, or curl",
+        ));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
@@ -167,23 +186,4 @@ mod tests {
             assert_eq!(address.ip().to_canonical().is_loopback(), is_loopback, "{address}");
         }
     }
-}
-
-/// DASHBOARD-3: rejects cross-origin requests.
-pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
-    let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    let origin = text(header::ORIGIN).map(|origin| {
-        origin.strip_prefix("http://").or(origin.strip_prefix("https://")).unwrap_or(origin)
-    });
-    // A browser sends no `Origin` for an image or a link, but it does send `Sec-Fetch-Site`.
-    let site = text(header::HeaderName::from_static("sec-fetch-site"));
-    if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
-        || site.is_some_and(|site| !["same-origin", "none"].contains(&site))
-    {
-        return Err(Refusal::new(
-            StatusCode::FORBIDDEN,
-            "requests from another site are not allowed; use this node's own page, or curl",
-        ));
-    }
-    Ok(())
 }
