@@ -64,7 +64,8 @@ pub(super) struct Outgoing {
     pub(super) silent: BTreeMap<NodeId, Silence>,
 }
 
-/// The inbox of a node's debug endpoints. Open it under the node's name with [`Role::Outside`].
+/// The inbox of a node's debug endpoints. Open it under the node's name with
+/// [`Role::Outside`](quorate_protocol::Role::Outside).
 pub struct Exchange {
     queries: mpsc::Sender<Incoming>,
     /// The other end of `queries`, until the server takes it.
