@@ -110,14 +110,15 @@ fn readme_has_one_cargo_command_to_run_and_one_to_test() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
     let cargo = commands_of(&readme).into_iter().filter(|line| line.contains("cargo "));
     let cargo: Vec<String> = cargo.collect();
-    assert_eq!(cargo, ["cargo run --release -- local", "cargo test --workspace"]);
+    assert_eq!(cargo, ["cargo run --profile quick -- local", "cargo test --workspace"]);
 }
 
 #[test]
 fn binary_accepts_every_command_of_the_manual() {
     let mut checked = 0;
     for line in commands() {
-        let own = line.strip_prefix("cargo run --release -- ").or(line.strip_prefix("quorate "));
+        let own =
+            line.strip_prefix("cargo run --profile quick -- ").or(line.strip_prefix("quorate "));
         if let Some(arguments) = own {
             check(&line, arguments.split(" | ").next().unwrap_or_default());
             checked += 1;
