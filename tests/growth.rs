@@ -161,6 +161,6 @@ fn a_store_grows_from_three_nodes_to_six_and_back_on_paxos() {
 
 #[test]
 #[ignore = "long"]
-fn store_from_a_release_grows_from_three_nodes_to_six_and_back_on_raft() {
+fn upgraded_store_grows_from_three_nodes_to_six_and_back_on_raft() {
     story(copy_of("008dd5c", "raft"), "raft, from 008dd5c");
 }

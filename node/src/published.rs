@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshot_keeps_its_value_and_the_last_one_outlives_the_owner() {
+    fn published_snapshots_are_immutable_and_outlive_the_publisher() {
         let owner = Publisher::new(vec![1]);
         let reader = owner.reader();
         let before = reader.get();

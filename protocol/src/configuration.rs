@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn live_voters_take_turns_to_succeed_a_leader() {
+    fn live_voters_campaign_in_node_order_after_the_leader() {
         let configuration = Configuration::of(nodes(&[1, 2, 3, 4, 5]));
         let turns = |leader: Option<u32>, down: &[u32]| {
             let is_down = |node: NodeId| down.contains(&node.0);
@@ -646,7 +646,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delayed_removal_spares_a_machine_that_has_joined_again() {
+    fn delayed_removal_does_not_remove_a_node_that_has_rejoined() {
         let (formed, third) = (Configuration::of(nodes(&[1, 2, 3])), NodeId(3));
         let removal = formed.removal(third);
         let removed = formed.after(&removal).unwrap();

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn overtaken_request_is_resent_and_later_requests_keep_waiting() {
+    fn request_is_resent_when_a_later_one_completes_first() {
         let mut pending = pending(4, 10);
         pending.watch(Duration::ZERO);
         pending.settle(id(1));

@@ -42,7 +42,7 @@ fn append_to(key: &str, named: &str, connection: &mut Connection) -> redis::Redi
 
 #[test]
 #[ignore = "long"]
-fn a_silent_lender_delays_only_the_commands_that_need_it() {
+fn unresponsive_group_delays_only_the_commands_that_need_its_keys() {
     on_each_engine(|engine| {
         let mut cluster = apart(engine);
         let keys = start(&mut cluster);

@@ -86,7 +86,7 @@ fn two_nodes_can_swap_their_addresses() {
 
 #[test]
 #[ignore = "long"]
-fn joined_node_returns_from_a_lost_disk_by_the_same_command() {
+fn same_join_command_readmits_a_node_after_disk_loss() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("joining").ready();
         let home = cluster.resp(0);

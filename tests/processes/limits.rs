@@ -9,7 +9,7 @@ use crate::{
 
 #[test]
 #[ignore = "long"]
-fn a_pipeline_of_commands_on_all_keys_is_served_by_1024_shards() {
+fn pipelined_keyspace_wide_commands_work_with_1024_shards() {
     let mut cluster = Cluster::new(1).sharded(3, 1024);
     cluster.start_all();
     settled(&cluster);

@@ -164,7 +164,7 @@ fn acknowledged_writes_survive_a_late_starting_founder_on_raft() {
 /// After an address change, the node restarts at the new address and counts toward the majority.
 #[test]
 #[ignore = "long"]
-fn a_node_that_has_moved_is_found_after_a_restart() {
+fn node_with_a_changed_address_is_found_after_a_restart() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
     let mut local = Local::start(dir, &["--port", "0"]);
@@ -191,7 +191,7 @@ fn a_node_that_has_moved_is_found_after_a_restart() {
 /// majority serves.
 #[test]
 #[ignore = "long"]
-fn local_announces_a_majority_and_lists_the_missing_nodes() {
+fn local_cluster_is_ready_with_a_majority_and_lists_the_missing_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("local");
     let mut local = Local::start(&dir, &["--port", "0"]);
@@ -218,7 +218,7 @@ fn local_announces_a_majority_and_lists_the_missing_nodes() {
 /// count of its children.
 #[test]
 #[ignore = "long"]
-fn local_reports_the_actual_state_of_externally_started_nodes() {
+fn local_cluster_reports_the_state_of_externally_started_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
     let mut local = Local::start(dir, &["--port", "0"]);
@@ -253,7 +253,7 @@ fn local_reports_the_actual_state_of_externally_started_nodes() {
 /// Two of three disks are lost. `local` reports this promptly, with advice, and stops no node.
 #[test]
 #[ignore = "long"]
-fn local_reports_a_lost_majority_and_stops_no_node() {
+fn local_cluster_reports_a_lost_majority_and_stops_no_node() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
     let mut local = Local::start(dir, &["--port", "0"]);
@@ -276,7 +276,7 @@ fn local_reports_a_lost_majority_and_stops_no_node() {
 }
 
 #[test]
-fn a_cluster_that_redirects_becomes_ready_and_serves_the_command_line() {
+fn cli_works_against_a_cluster_in_redirect_mode() {
     let dir = TempDir::new().unwrap();
     let mut local = Local::start(
         &dir.path().join("d"),

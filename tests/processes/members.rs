@@ -411,7 +411,7 @@ fn members_are_added_and_replaced_by_hand(engine: Engine) {
 
 /// The log has the old addresses, and changing them needs a majority. Nodes must therefore also try
 /// the addresses in `node.toml`.
-fn nodes_that_have_all_moved_find_each_other(engine: Engine) {
+fn nodes_find_each_other_after_all_addresses_change(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     set(cluster.resp(0), "k", "a");
     for config in cluster.configs.clone() {
@@ -444,7 +444,7 @@ fn node_logs_its_membership_only_once_it_is_a_voter(engine: Engine) {
 
 /// Behind a container or a router, a node's public address differs from its listen address.
 #[test]
-fn a_node_is_known_by_the_name_that_it_advertises() {
+fn node_is_listed_under_its_advertised_address() {
     let mut cluster = Cluster::new(3).fixed("one group's members").ready();
     let mut joiner = Joiner::new(&cluster, "four");
     let SocketAddr::V4(own) = joiner.resp else { panic!("{}", joiner.resp) };
@@ -485,7 +485,7 @@ fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
 }
 
 /// The other nodes may remove a node before it checks its own request. A stall forces that order.
-fn a_node_that_is_asked_for_its_own_removal_reports_it(engine: Engine) {
+fn node_confirms_a_request_for_its_own_removal(engine: Engine) {
     let mut cluster = Cluster::of(engine, 3).fixed("one group's members").ready();
     let mut four = Joiner::new(&cluster, "four");
     four.start(cluster.resp(0));
@@ -527,12 +527,12 @@ on_each_engine! {
     restarted_node_finds_members_that_joined_while_it_was_down
     node_killed_while_joining_completes_its_join
     removal_can_be_retried_after_the_leader_is_killed
-    a_node_that_is_asked_for_its_own_removal_reports_it
+    node_confirms_a_request_for_its_own_removal
     invalid_membership_changes_are_refused_with_a_reason
     concurrent_joiners_get_distinct_node_numbers
     joiner_that_cannot_bind_its_address_uses_up_no_node_number
     members_are_added_and_replaced_by_hand
-    nodes_that_have_all_moved_find_each_other
+    nodes_find_each_other_after_all_addresses_change
     node_logs_its_membership_only_once_it_is_a_voter
 }
 

@@ -68,7 +68,7 @@ fn a_grown_cache_evicts_down_to_the_limit_of_each_node() {
 
 #[test]
 #[ignore = "long"]
-fn one_key_may_fill_a_node_and_a_node_removal_that_overflows_is_refused() {
+fn memory_limit_allows_one_huge_key_and_blocks_a_removal_that_would_exceed_it() {
     let cluster = limited(Engine::Paxos, "noeviction");
     let (home, value) = (cluster.resp(2), "x".repeat(10_000));
     let _four = join(&cluster, home, &["four"]);

@@ -93,7 +93,7 @@ fn web_page_shows_paused_moves_and_resumes_them() {
 
 #[test]
 #[ignore = "long"]
-fn the_page_follows_a_write_and_injects_faults() {
+fn web_page_traces_a_write_and_injects_faults() {
     let Some(mut script) = script("inside.mjs") else { return };
     let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let load = Load::new();
@@ -132,7 +132,7 @@ impl Drop for Viewer {
 #[cfg(debug_assertions)]
 #[test]
 #[ignore = "long"]
-fn the_page_replays_a_regression_and_a_saved_trace() {
+fn web_page_replays_a_regression_and_a_saved_trace() {
     let Some(mut script) = script("replay.mjs") else { return };
     let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
     let (load, file) = (Load::new(), cluster.dir.path().join("trace.jsonl"));

@@ -209,7 +209,7 @@ fn grow_and_shrink(cluster: &Cluster, stop: Receiver<()>) -> u32 {
 /// Programs run one after the other on one store, while nodes join, are removed and are killed for good.
 #[test]
 #[ignore = "long"]
-fn programs_run_while_the_store_grows_and_shrinks() {
+fn client_applications_run_while_the_store_grows_and_shrinks() {
     let (Some(python), Some(modules)) = (python(), node_js()) else { return };
     let of_python = |batch: &[&str]| {
         let mut script = Command::new(&python);
@@ -248,7 +248,7 @@ fn programs_run_while_the_store_grows_and_shrinks() {
 
 #[test]
 #[ignore = "long"]
-fn libraries_for_python_survive_moves_and_kills() {
+fn python_libraries_survive_shard_moves_and_node_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
         let mut script = Command::new(&python);
@@ -259,7 +259,7 @@ fn libraries_for_python_survive_moves_and_kills() {
 
 #[test]
 #[ignore = "long"]
-fn programs_for_python_survive_moves_and_kills() {
+fn python_applications_survive_shard_moves_and_node_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
         for batch in PYTHON_BATCHES {
@@ -272,7 +272,7 @@ fn programs_for_python_survive_moves_and_kills() {
 
 #[test]
 #[ignore = "long"]
-fn libraries_for_node_js_survive_moves_and_kills() {
+fn javascript_libraries_survive_shard_moves_and_node_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {
         let mut script = Command::new("node");
@@ -283,7 +283,7 @@ fn libraries_for_node_js_survive_moves_and_kills() {
 
 #[test]
 #[ignore = "long"]
-fn programs_for_node_js_survive_moves_and_kills() {
+fn javascript_applications_survive_shard_moves_and_node_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {
         for batch in NODE_JS_BATCHES {

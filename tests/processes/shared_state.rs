@@ -33,7 +33,7 @@ fn await_common_level(cluster: &Cluster) {
 
 #[test]
 #[ignore = "long"]
-fn users_functions_and_settings_change_once_in_1024_shards() {
+fn acl_function_and_config_changes_apply_once_across_1024_shards() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(3, 1024);
         start(&mut cluster);

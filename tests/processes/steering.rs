@@ -15,7 +15,7 @@ use crate::{
 /// place.
 #[test]
 #[ignore = "long"]
-fn sharded_store_from_a_release_adds_and_removes_a_node() {
+fn upgraded_sharded_store_adds_and_removes_a_node() {
     let mut cluster = copy_of("008dd5c", "divided");
     let home = cluster.resp(0);
     cluster.start_all();

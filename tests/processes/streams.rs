@@ -25,7 +25,7 @@ fn read(connection: &mut redis::Connection, words: &[&str]) -> Vec<(String, Stri
 
 #[test]
 #[ignore = "long"]
-fn every_reader_gets_all_entries_and_every_job_is_done_once() {
+fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         ask::<String>(&cluster, 0, &["XGROUP", "CREATE", "jobs", "workers", "$", "MKSTREAM"]);

@@ -37,7 +37,7 @@ fn diagnose(cluster: &Cluster, i: usize, text: &str) -> Vec<String> {
 
 #[test]
 #[ignore = "long"]
-fn one_node_backs_up_and_diagnoses_a_grown_store() {
+fn backup_and_doctor_reach_all_groups_through_one_node() {
     let mut cluster = Cluster::new(3).fixed("growth").ready();
     let mut joiners = ["four", "five", "six"].map(|name| Joiner::new(&cluster, name));
     for joiner in &mut joiners {

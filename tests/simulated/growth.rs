@@ -27,7 +27,7 @@ fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
 
 #[test]
 #[ignore = "long"]
-fn groups_are_made_moved_and_dissolved_under_faults() {
+fn groups_are_created_moved_and_removed_under_faults() {
     for (engine, seed) in
         ENGINES.into_iter().flat_map(|engine| seeds(3).into_iter().map(move |seed| (engine, seed)))
     {

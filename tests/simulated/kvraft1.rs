@@ -216,7 +216,7 @@ fn cas(value: &str, version: u64, moment: u64, output: Output) -> Operation {
 }
 
 #[test]
-fn maybe_outcome_is_resolved_by_the_writer_of_the_next_version() {
+fn unknown_put_outcome_is_inferred_from_the_value_at_the_next_version() {
     let get = |value: &str, version| Output::Value {
         value: value.as_bytes().into(),
         version: Some(version),

@@ -149,7 +149,7 @@ fn store_stays_linearizable_through_membership_changes_and_crashes() {
 /// Tests MEMBERSHIP-3 and LEARNER-7. Only three of five servers voted for the stored data, and two
 /// of them are removed. The third then loses its disk, and the power fails.
 #[test]
-fn data_survives_without_a_removed_member_once_it_stops() {
+fn data_survives_faults_after_a_removed_member_has_stopped() {
     for_each_seed("removed and not needed", 10, |seed| {
         for (engine, joined) in Engine::ALL.into_iter().flat_map(|e| [(e, false), (e, true)]) {
             let options = Options { engine, log_bytes_max: 1 << 20, ..Options::servers(5) };

@@ -89,7 +89,7 @@ fn an_idle_group_is_silent() {
 /// With one client at the leader, a put costs one Accept and one reply per follower, and one sync
 /// per replica.
 #[test]
-fn a_put_costs_one_exchange_and_one_sync_per_replica() {
+fn put_costs_one_round_trip_and_one_sync_per_replica() {
     const PUTS: u64 = 200;
     for servers in [3, 5] {
         for_each_seed("quiet/put", 3, |seed| {

@@ -229,7 +229,7 @@ mod tests {
 
     /// The server of the clerk's own node needs no network hop.
     #[test]
-    fn clerk_returns_to_its_own_node_with_exponential_backoff() {
+    fn clerk_retries_its_local_replica_with_exponential_backoff() {
         let (local, next) = (NodeId(2), NodeId(3));
         let mut turn = Turn::of(&[NodeId(1), local, next], local);
         let mut now = Duration::ZERO;

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn group_on_nodes_that_are_not_known_yet_is_not_refused() {
+    fn gateway_assumes_that_a_group_on_unknown_nodes_is_reachable() {
         let (node, op) = node_4_with_group([5, 6, 7]);
         assert!(node.reaches(&op));
     }

@@ -169,7 +169,7 @@ fn member_forwards_new_join_requests_and_answers_committed_ones() {
 /// MEMBERSHIP-2. A machine has lost two directories. A delayed join request from the first must not
 /// replace a member admitted since, whichever node forwards it.
 #[test]
-fn delayed_join_request_of_a_lost_directory_replaces_no_member() {
+fn delayed_join_request_from_a_lost_disk_replaces_no_member() {
     let mut one = membership(member(1, 1), MembershipState::Member(NodeId(1)));
     receive(&mut one, 1, Message::Begun(replica()));
     receive(&mut one, 1, Message::Configured(replaced(8)));
@@ -308,7 +308,7 @@ fn expected_machine_is_admitted_when_it_asks_to_join() {
 
 /// MEMBERSHIP-2. As a member it would be a voter that never runs.
 #[test]
-fn a_removed_directory_is_not_admitted_when_its_machine_is_added_again() {
+fn re_added_node_cannot_rejoin_with_its_old_data_directory() {
     let joined = formed().after(&join(7)).unwrap().after(&Change::Add(member(4, 7))).unwrap();
     let removed = joined.after(&Change::Remove(NodeId(4))).unwrap();
     let expecting = removed.after(&removed.locate(NodeId(4), address(4))).unwrap();
@@ -568,7 +568,7 @@ fn repeated_removal_request_also_waits_for_confirmation() {
 /// MEMBERSHIP-3. A node that was removed while down needs a notice from both remaining members,
 /// including one that starts later.
 #[test]
-fn removed_node_that_connected_early_is_notified_once_members_are_known() {
+fn removal_notice_is_sent_as_soon_as_the_membership_is_known() {
     let without = formed().after(&Change::Remove(NodeId(3))).unwrap();
     let mut two = membership(member(2, 2), MembershipState::Member(NodeId(2)));
     assert!(receive(&mut two, 2, Message::Reached(NodeId(3), true)).is_empty(), "it knows nothing");
@@ -660,7 +660,7 @@ fn voter_does_not_testify_that_a_live_member_is_lost() {
 }
 
 #[test]
-fn directory_that_returns_after_a_testimony_triggers_one_warning() {
+fn member_that_returns_after_being_declared_lost_triggers_one_warning() {
     let mut one = knowing(1, &formed());
     let (by, lost, known) = (NodeId(1), NodeId(3), vec![1].into());
     let outbound = receive(&mut one, 1, Message::Testified(Testimony { by, lost, known }));

@@ -270,7 +270,7 @@ fn follower_migrator_acts_only_when_the_migration_stalls() {
 }
 
 #[test]
-fn without_a_leader_the_first_node_migrates_and_the_others_wait_a_round() {
+fn first_node_drives_the_migration_while_there_is_no_leader() {
     for (nodes, rounds) in [([ME, NodeId(5)], 0), ([NodeId(5), ME], 1)] {
         let config = Config { nodes: nodes.into(), ..config() };
         let mut scene = Scene::with(config, view(vec![]));
@@ -432,7 +432,7 @@ fn chunk_rejected_by_the_log_is_not_counted_as_received() {
 }
 
 #[test]
-fn source_gives_up_a_shard_before_sending_it() {
+fn source_stops_serving_a_shard_before_sending_it() {
     let mut scene = Scene::new(view(vec![going(2, Phase::Leaving)]));
     let from = migrator_of(THEY, 1);
     let (question, shard, after) = (77, ShardId(2), Cursor::Start);
@@ -658,7 +658,7 @@ fn next_copy_round_is_requested_once_the_previous_one_is_applied() {
 
 /// MIGRATOR-3.
 #[test]
-fn first_copy_rounds_share_a_chunk_budget_that_later_rounds_bypass() {
+fn shared_chunk_limit_applies_only_to_the_first_round_of_a_shard_copy() {
     let config = Config { transfers: 3, transfer_bytes: u64::MAX, pieces: 4, ..config() };
     let mut scene = Scene::with(config, grown((0..3).map(|shard| awaited(shard, THEY)).collect()));
     let (mut pulls, mut chunks) = (scene.pulls(), [0; 3]);
@@ -682,7 +682,7 @@ fn shard_ready_for_handover_does_not_wait_for_other_copies() {
 }
 
 #[test]
-fn source_starts_each_copy_round_once_and_replies_when_lent_keys_return() {
+fn source_starts_each_copy_round_once_and_waits_for_lent_keys() {
     let leaving = Moving { round: 1, ..going(2, Phase::Leaving) };
     let mut scene = Scene::new(grown(vec![leaving]));
     assert!(scene.is_pulled(TAKES_ROUNDS, in_round(1, Cursor::Client(1))).is_empty());
@@ -696,7 +696,7 @@ fn source_starts_each_copy_round_once_and_replies_when_lent_keys_return() {
 }
 
 #[test]
-fn a_shard_is_given_up_at_once_if_either_group_lacks_the_feature_level() {
+fn shard_moves_without_copy_rounds_if_either_group_lacks_the_feature_level() {
     let mut scene = Scene::new(view(vec![going(2, Phase::Leaving)]));
     let token = scene.is_pulled(TAKES_ROUNDS, Cursor::Start)[0].0;
     let refusal = Reply::Error(KvError::FeatureLevel { needed: FeatureLevel::GROWTH });
@@ -729,7 +729,7 @@ fn large_key_that_blocks_its_shard_is_reported_once() {
 }
 
 #[test]
-fn a_group_without_shards_skips_the_configurations_that_give_it_none() {
+fn empty_group_skips_configurations_that_assign_it_no_shard() {
     for gets_a_shard in [false, true] {
         let mut scene = Scene::new(grown(vec![]));
         let master = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);

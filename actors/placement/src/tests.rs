@@ -204,7 +204,7 @@ fn nodes_are_balanced_after_each_join_and_leave() {
 }
 
 #[test]
-fn shards_split_for_adjacent_heavy_slots_but_not_for_a_single_one() {
+fn shards_split_for_a_range_of_large_hash_slots_but_not_for_one_large_slot() {
     let one = Cluster::of(4, |slot| if slot == 7 { 100 * MIB } else { 1000 });
     assert_eq!(one.configuration.shards(), 64);
     let many = Cluster::of(4, |slot| if slot < 256 { MIB } else { 1000 });
@@ -213,7 +213,7 @@ fn shards_split_for_adjacent_heavy_slots_but_not_for_a_single_one() {
 }
 
 #[test]
-fn node_is_dropped_only_if_a_majority_agrees_and_its_replicas_fit() {
+fn dead_node_is_removed_only_if_a_majority_agrees_and_enough_nodes_remain() {
     let lose = |count: u32, impatient: &[u32]| {
         let mut cluster = Cluster::of(count, |_| 1000);
         cluster.down.insert(NodeId(1));
@@ -330,7 +330,7 @@ fn node_leaves_if_its_keys_fit_elsewhere_or_reports_why_it_waits() {
 }
 
 #[test]
-fn group_over_the_memory_limit_lets_its_neighbours_evict_before_retrying() {
+fn over_limit_group_gets_a_repeated_memory_update_only_after_a_pause() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.limit = cluster.fullest() * 9 / 10;
     cluster.report();

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_request_gets_one_answer_under_its_latest_token() {
+    fn retry_is_merged_with_its_pending_request_and_answered_once() {
         let limits = Limits::default();
         let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
         push(&mut own, 1, 1, 10);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_is_proposed_once_the_queue_matches_the_requests_in_flight() {
+    fn batch_is_proposed_when_as_many_requests_are_queued_as_in_flight() {
         let limits = Limits::default();
         let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
         assert_eq!(own.batch_deadline(&limits), None, "nothing waits");

@@ -532,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_calls_the_methods_of_the_former_interface() {
+    fn replica_supports_the_deprecated_state_machine_methods() {
         let request =
             |(serial, command)| Request { client_id: 7, serial, acked_below: 0, after: 0, command };
         let batch = Batch::of((1..).zip([5_u8, 9, 0]).map(request).collect());
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_error_of_the_former_interface_keeps_its_text() {
+    fn deprecated_restore_method_keeps_its_error_text() {
         let mut decoder = <Calls as ReplicatedMachine>::restore();
         decoder.feed(b"abc").unwrap();
         assert_eq!(decoder.finish().err().unwrap().to_string(), "3 bytes");

@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_split_shard_covers_the_slots_of_its_parts() {
+    fn splitting_a_shard_preserves_its_range_of_hash_slots() {
         for (shards, parts) in [(1, 64), (3, 2), (10, 2), (1000, 4)] {
             for slot in 0..HASH_SLOTS as u16 {
                 let part = ShardId::of_slot(slot, shards * parts);

@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_a_founder_only_until_it_has_a_directory() {
+    fn each_node_bootstraps_only_until_it_has_a_data_directory() {
         let dir = tempfile::tempdir().unwrap();
         let mut home = Home::open(options(dir.path())).unwrap();
         home.configure(&ports(), COMMON).unwrap();

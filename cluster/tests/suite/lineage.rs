@@ -26,7 +26,7 @@ fn acquainted() -> (Lineage, Lineage) {
 }
 
 #[test]
-fn copy_running_at_another_address_is_rejected() {
+fn directory_copy_running_at_another_address_is_rejected() {
     let (mut own, directory) = acquainted();
     let (original, copy) = (start(&directory, 2, 100), start(&directory, 3, 100));
     assert_eq!(own.on_called(MEMBER, Some(copy.history())), Err(Mismatch::Place));
@@ -37,7 +37,7 @@ fn copy_running_at_another_address_is_rejected() {
 }
 
 #[test]
-fn copy_missing_one_commit_is_detected_after_any_number_of_restarts() {
+fn stale_directory_copy_is_detected_after_any_number_of_restarts() {
     for (commits, expected) in [(99, Err(Mismatch::Past)), (100, Ok(()))] {
         let (own, mut directory) = acquainted();
         for process in 2..100 {

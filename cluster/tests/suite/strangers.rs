@@ -338,7 +338,7 @@ enum Breach {
 }
 
 #[test]
-fn a_new_connection_of_a_peer_ends_its_old_one() {
+fn new_connection_from_a_peer_replaces_its_old_one() {
     on_loopback(async |_| {
         let (mut a, address) = lonely(|_| {});
         let mut old = Wire::shake(address, 2, 1).await;
@@ -352,7 +352,7 @@ fn a_new_connection_of_a_peer_ends_its_old_one() {
 }
 
 #[test]
-fn a_peer_that_answers_on_a_one_way_connection_is_cut_off() {
+fn peer_that_writes_to_a_one_way_connection_is_disconnected() {
     on_loopback(async |logs| {
         let (listen_b, at_b) = bind();
         listen_b.set_nonblocking(true).unwrap();

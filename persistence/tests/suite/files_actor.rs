@@ -198,7 +198,7 @@ fn file_transfer_can_resume_after_a_crash_at_any_operation() {
 }
 
 #[test]
-fn file_mixed_from_two_sources_is_not_adopted() {
+fn file_with_chunks_from_two_sources_is_rejected() {
     let (one, other) = (raw(&content(400_000)), raw(&vec![5; 400_000]));
     let chunk = 12 + 8 + 256 * 1024;
     let mixture = [&one[..chunk], &other[chunk..]].concat();

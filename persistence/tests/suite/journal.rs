@@ -192,7 +192,7 @@ fn rolling_the_segment_lets_a_trim_drop_all_earlier_records() {
 }
 
 #[test]
-fn a_record_larger_than_a_segment_gets_one_of_its_own_size() {
+fn record_larger_than_a_segment_gets_its_own_segment() {
     for options in [OPTIONS, ZERO_FILLED] {
         let disk = SimDisk::new(1);
         let (mut journal, _) = open_with(&disk, options).unwrap();
@@ -349,7 +349,7 @@ fn block_that_hits_a_full_disk_leaves_no_partial_data() {
 }
 
 #[test]
-fn a_few_kilobytes_are_enough_for_a_journal_that_is_trimmed() {
+fn regularly_trimmed_journal_stays_within_a_few_kilobytes() {
     let options = JournalOptions { segment_bytes: 1024, ..OPTIONS };
     let disk = SimDisk::new(1);
     let (mut journal, _) = open_with(&disk, options).unwrap();

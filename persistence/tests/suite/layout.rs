@@ -52,7 +52,7 @@ fn directory_of_another_node_or_cluster_gets_a_specific_error() {
 }
 
 #[test]
-fn a_second_owner_is_refused_until_the_first_is_gone() {
+fn data_directory_cannot_be_opened_twice_at_once() {
     let dir = tempfile::TempDir::new().unwrap();
     let real: Arc<dyn Disk> = Arc::new(RealDisk);
     for (disk, path) in [(sim().1, path()), (real, dir.path())] {

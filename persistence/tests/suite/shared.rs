@@ -81,7 +81,7 @@ fn fifty_concurrent_group_commits_share_one_sync() {
 }
 
 #[test]
-fn many_groups_begin_with_short_segments_and_a_busy_one_gets_long_ones() {
+fn segments_start_small_and_grow_only_for_a_busy_group() {
     let (disk, groups) = (new_disk(1), Vec::from_iter(1..=10));
     let options = JournalOptions { segment_bytes: 1 << 20, zero_fill: true, ..OPTIONS };
     Journals::run_with(&disk, options, async |journals| {
@@ -173,7 +173,7 @@ fn no_record_is_lost_or_repeated_after_crashes_at_any_operation() {
 }
 
 #[test]
-fn a_group_that_is_idle_or_never_starts_pins_no_space() {
+fn idle_or_stopped_group_does_not_block_trimming_the_shared_journal() {
     for open in [&GROUPS[..], &GROUPS[..2]] {
         let disk = new_disk(1);
         run(&disk, &GROUPS, async |journals| together(journals, &GROUPS, 1..=4).await);
@@ -189,7 +189,7 @@ fn a_group_that_is_idle_or_never_starts_pins_no_space() {
 }
 
 #[test]
-fn shared_journal_tail_that_starts_a_segment_includes_the_preamble() {
+fn segment_filled_from_the_shared_journal_starts_with_the_preamble() {
     for open in [&GROUPS[..], &GROUPS[..2]] {
         let disk = new_disk(1);
         run(&disk, &GROUPS, async |journals| together(journals, &GROUPS, 1..=4).await);

@@ -57,7 +57,7 @@ impl Transport for Receivers {
 }
 
 #[test]
-fn a_local_replica_that_is_being_dropped_gets_only_its_own_messages() {
+fn messages_from_other_groups_bypass_a_local_replica_that_is_leaving() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     tokio::task::LocalSet::new().block_on(&runtime, async {
         let (me, group, sent) = (NodeId(1), GroupId(1), Arc::new(Receivers::default()));

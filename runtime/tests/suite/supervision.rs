@@ -211,7 +211,7 @@ fn enabled_trace_records_each_step_with_its_cause() {
 }
 
 #[test]
-fn trace_describes_as_many_steps_as_the_largest_request_asks_for() {
+fn trace_keeps_full_text_for_the_largest_requested_number_of_steps() {
     with_runtime(async |node, mailbox, _, _| {
         node.tracer().switch(true);
         node.tracer().describe_next(2);

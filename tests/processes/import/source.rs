@@ -132,7 +132,7 @@ fn assert_keys(cluster: &Cluster, expected: &[&str]) {
 
 #[test]
 #[ignore = "long"]
-fn a_restarted_redis_is_loaded_again_unless_it_may_have_lost_writes() {
+fn import_reloads_a_restarted_redis_unless_it_may_have_lost_writes() {
     let Some(mut redis) = Redis::with(&["--repl-diskless-sync", "no"]) else { return };
     let cluster = Cluster::started(1);
     fill(&mut redis.connect(), ACROSS_SLOTS);

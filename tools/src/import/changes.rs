@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_after_the_copy_are_replayed_with_their_deadlines() {
+    fn import_replays_only_commands_after_the_copy_and_keeps_their_deadlines() {
         let (replays, copies) =
             work(&["DEL big", "RPUSH big a", "PEXPIREAT big 90", "LMOVE big small LEFT RIGHT"]);
         assert_eq!(replays, [("PEXPIREAT big 90".into(), 50), ("lpop big".into(), 90)]);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn no_command_is_replayed_on_a_value_that_was_replaced() {
+    fn import_copies_a_replaced_value_instead_of_replaying_commands() {
         for replace in ["DEL big", "FLUSHDB", "SORT other STORE big"] {
             assert_eq!(
                 work(&["PING", "PING", replace, "RPUSH big a"]),

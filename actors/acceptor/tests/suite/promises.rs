@@ -99,7 +99,7 @@ fn a_repeated_accept_writes_nothing() {
 
 /// A testimony raises the round. If no round is left, it would lower the promise instead.
 #[test]
-fn acceptor_does_not_testify_after_promising_the_last_round() {
+fn acceptor_sends_no_testimony_after_promising_the_maximum_ballot() {
     let mut node = Node::default();
     let last = ballot(u64::MAX, N2);
     node.hear(N2, Message::Prepare { ballot: last, from: Slot(1) });

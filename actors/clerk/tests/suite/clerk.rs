@@ -161,7 +161,7 @@ fn timeout_at_the_previous_server_does_not_switch_servers_again() {
 }
 
 #[test]
-fn acked_below_stops_at_the_oldest_pending_operation() {
+fn clerk_acknowledges_replies_only_below_its_oldest_pending_serial() {
     scene(None, async |scene| {
         scene.submit(vec![(1, put("a")), (2, put("b"))]);
         scene.after(1).await;

@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn transaction_runs_whole_or_not_at_all_while_the_users_are_unknown() {
+    fn transaction_stays_atomic_while_the_acl_is_unavailable() {
         for (commands, expected) in [
             (["!multi", "incr a", "incr b", "exec"], ["OK", "QUEUED", "QUEUED", "executed"]),
             (["!multi", "!incr a", "incr b", "exec"], ["OK", "CLUSTERDOWN", "QUEUED", "EXECABORT"]),

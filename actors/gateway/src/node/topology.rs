@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_acknowledged_write_is_on_a_majority() {
+    fn reported_replica_count_of_a_write_is_a_majority_minus_one() {
         for (nodes, elsewhere) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)] {
             let node =
                 Topology { peers: vec![Member::default(); nodes - 1], ..Topology::default() };

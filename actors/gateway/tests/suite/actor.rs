@@ -287,7 +287,7 @@ fn outcome_from_before_a_gateway_restart_reaches_no_new_client() {
 
 /// The later query may have gone to an unresponsive server, such as that of a restarted node.
 #[test]
-fn fresh_acl_copy_releases_clients_that_await_a_later_query() {
+fn reply_to_an_earlier_acl_query_unblocks_all_waiting_clients() {
     scene(&[(1, 1)], async |mut first| {
         assert_eq!(first.command("PING").await, "+PONG\r\n");
         let stream = TcpStream::connect(first.stream.peer_addr().unwrap()).await.unwrap();

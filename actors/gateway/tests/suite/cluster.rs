@@ -124,7 +124,7 @@ fn cluster_subcommands_describe_a_sharded_store() {
 
 /// A new leader's gateway learns of its election up to a second late.
 #[test]
-fn node_that_knows_no_leader_counts_the_slots_that_its_map_gives_it() {
+fn dbsize_and_flushall_follow_the_slot_map_while_no_leader_is_known() {
     let mut server = Server::sharded(4);
     server.transcript(&[("SHARDS JOIN g2 g3", ":2\n"), ("SHARDS MOVE s0 g3", ":3\n")]);
     server.configure();

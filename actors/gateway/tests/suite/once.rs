@@ -18,7 +18,7 @@ fn asked(server: &mut Server, line: &str) -> Result<Op, String> {
 }
 
 #[test]
-fn once_returns_the_reply_of_the_wrapped_command() {
+fn once_command_returns_the_reply_of_the_wrapped_command() {
     let mut server = Server::new();
     server.transcript(&[
         ("QUORATE.ONCE s 1 SET a 1", "+OK\n"),
@@ -32,7 +32,7 @@ fn once_returns_the_reply_of_the_wrapped_command() {
 }
 
 #[test]
-fn once_tags_writes_with_user_and_session_but_not_reads() {
+fn once_command_tags_only_writes_with_the_user_and_session() {
     let mut server = Server::new();
     let once = asked(&mut server, &format!("QUORATE.ONCE s {} DEL a", i64::MAX));
     let Ok(Op::Once { client_id: id, serial, op }) = once else { panic!("{once:?}") };
@@ -43,7 +43,7 @@ fn once_tags_writes_with_user_and_session_but_not_reads() {
 }
 
 #[test]
-fn once_rejects_invalid_serials_and_non_retryable_commands() {
+fn once_command_rejects_invalid_serials_and_non_retryable_commands() {
     let mut server = Server::new();
     for (line, error) in [
         ("QUORATE.ONCE s 0 DEL a", "ERR the serial must be a positive integer"),
@@ -86,7 +86,7 @@ fn once_rejects_invalid_serials_and_non_retryable_commands() {
 }
 
 #[test]
-fn once_enforces_the_acl_of_the_wrapped_command() {
+fn once_command_enforces_the_acl_of_the_wrapped_command() {
     let mut server = Server::new();
     let denied = "-NOPERM this user has no permissions to run the";
     server.transcript(&[

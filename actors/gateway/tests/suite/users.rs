@@ -483,7 +483,7 @@ fn acl_change_is_acknowledged_after_the_gateway_reloads_its_users() {
 }
 
 #[test]
-fn channel_rules_hold_for_a_user_with_all_commands_and_keys() {
+fn acl_channel_rules_apply_even_if_all_commands_and_keys_are_allowed() {
     let library = "#!lua name=lib\nredis.register_function('f', function() return redis.call('publish','news','x') end)";
     let logged_in = |rules: &str| {
         let mut server = Server::new();

@@ -74,7 +74,7 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type() {
 }
 
 #[test]
-fn blocking_command_blocks_behind_other_commands_of_its_pipeline() {
+fn blocking_command_still_blocks_when_it_follows_others_in_a_pipeline() {
     let popped = "*2\r\n$1\r\nq\r\n$1\r\ne\r\n";
     let read = "*1\r\n*2\r\n$1\r\nq\r\n*1\r\n*2\r\n$3\r\n1-1\r\n*2\r\n$1\r\na\r\n$1\r\nb\r\n";
     for (first, reply) in [("SET k v", "+OK\r\n"), ("GET k", "$-1\r\n"), ("LPOP k", "$-1\r\n")] {

@@ -155,7 +155,7 @@ fn rescue_plan_picks_the_newest_shard_copies_and_lists_missing_shards() {
 }
 
 #[test]
-fn backup_skips_incoming_shards_and_includes_given_up_ones() {
+fn backup_skips_incoming_shards_and_includes_frozen_outgoing_shards() {
     let (one, two) = (GroupId(1), GroupId(2));
     let mut machine = Machine::of_group(one);
     let configure = |machine: &mut Machine, number: u64, owners: [GroupId; 2]| {

@@ -89,7 +89,7 @@ impl Store {
 }
 
 #[test]
-fn cross_group_operation_leaves_the_largest_value_in_its_group() {
+fn cross_group_operation_does_not_copy_its_largest_value() {
     let mut store = Store::new();
     store.fill("b:queue", 2);
     store.fill("c:queue", 2);
@@ -206,7 +206,7 @@ fn operation_with_an_unresponsive_lender_aborts_and_unlocks_its_keys() {
 }
 
 #[test]
-fn a_command_with_a_session_runs_once_although_two_nodes_send_it() {
+fn session_command_sent_through_two_nodes_runs_once() {
     let mut store = Store::new();
     store.ask("rpush a:from 1 2");
     let once = Op::Once { client_id: 99, serial: 1, op: op("lmove a:from b:to left left").into() };
@@ -228,7 +228,7 @@ fn script_on_keys_of_one_group_sends_no_loan_message() {
 }
 
 #[test]
-fn commands_on_all_keys_are_atomic_within_limits() {
+fn keyspace_wide_commands_are_atomic_within_limits() {
     let mut store = Store::new();
     store.ask("mset a:key 1 b:key 2 c:key 3");
     assert_eq!(store.ask("eval return~#redis.call('keys','*') 0"), Value::Integer(3));
@@ -247,7 +247,7 @@ fn commands_on_all_keys_are_atomic_within_limits() {
 }
 
 #[test]
-fn a_command_on_all_keys_waits_for_a_shard_in_transit() {
+fn keyspace_wide_command_waits_for_a_shard_in_transit() {
     let (mut store, shard) = (Store::new(), ShardId(1));
     store.ask("set b:key 1");
     (1..=3).for_each(|id| {

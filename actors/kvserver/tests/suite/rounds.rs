@@ -296,7 +296,7 @@ fn planted_shard_handover_bugs_are_detected() {
 }
 
 #[test]
-fn last_copy_round_carries_only_changed_keys() {
+fn last_round_of_a_shard_copy_carries_only_changed_keys() {
     let mut scene = Move::new(2000);
     scene.fill(500);
     (2..100).for_each(|id| _ = scene.groups.run(OLD, (id, 1, 0), op(0, ["del", &tag(1)]).into()));
@@ -325,7 +325,7 @@ fn small_shard_moves_without_copy_rounds_as_in_older_versions() {
 }
 
 #[test]
-fn copy_rounds_need_the_feature_level() {
+fn incremental_shard_copy_needs_its_feature_level() {
     let mut scene = Move::new(0);
     scene.fill(3);
     let round = Command::Round { shard: SHARD, number: NUMBER, round: 1, bytes_max: 0 };

@@ -246,7 +246,7 @@ fn shard_configurations_are_adopted_one_by_one() {
 }
 
 #[test]
-fn outgoing_shard_is_served_until_given_up_and_kept_until_received() {
+fn source_serves_a_shard_until_handover_and_keeps_it_until_confirmation() {
     let (mut a, mut b) = pair();
     let k = key(S2, ":5");
     assert_eq!((a.view().serving, a.phase(S2)), (4, Some(Phase::Leaving)));

@@ -77,7 +77,7 @@ fn shared_state_change_runs_once_and_reaches_every_group() {
 }
 
 #[test]
-fn a_transaction_changes_users_once_although_it_needs_several_attempts() {
+fn retried_transaction_applies_its_acl_change_once() {
     let mut store = Store::new();
     store.fill("b:queue", 1);
     let reply = store.run(atomic(&[
@@ -147,7 +147,7 @@ fn shared_state_change_waits_until_all_groups_have_split_their_shards() {
 }
 
 #[test]
-fn a_change_that_a_cluster_client_sends_to_every_leader_runs_once() {
+fn shared_state_change_sent_to_every_leader_runs_once() {
     let mut store = Store::new();
     let mut send = |line: &str, shard: u16| {
         let slots = vec![(0, HASH_SLOT_COUNT - 1), ShardId(shard).slots(3).into_inner()];
@@ -190,7 +190,7 @@ fn shared_state_is_not_sent_until_all_groups_have_the_feature_level() {
 }
 
 #[test]
-fn flushall_and_swapdb_do_not_run_again_on_a_shard_that_moves_meanwhile() {
+fn flushall_and_swapdb_run_once_on_a_migrating_shard() {
     for line in ["flushall", "swapdb 0 1"] {
         let mut store = Store { groups: Groups::new(&[1, 2, 2]), serial: 0 };
         store.ask("set a:key old");

@@ -8,7 +8,7 @@ use quorate_shardmaster::Configuration;
 use crate::groups::{Groups, configuration};
 
 #[test]
-fn read_of_a_shard_that_has_since_split_borrows_no_keys() {
+fn read_that_spans_a_split_shard_needs_no_other_group() {
     let mut groups = Groups::new(&[1, 2]);
     let keys = (0..40).map(|number| format!("key{number}"));
     let own: Vec<String> =

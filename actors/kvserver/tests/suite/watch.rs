@@ -82,7 +82,7 @@ fn watch_detects_every_way_to_create_and_remove_a_key() {
 }
 
 #[test]
-fn watch_ignores_a_thousand_other_deletions_and_then_fails_safely() {
+fn watch_stays_safe_when_the_record_of_deleted_keys_overflows() {
     let mut store = Store::new();
     let (changed, unchanged) = (watch(&mut store, "b:x"), watch(&mut store, "b:y"));
     create_and_delete(&mut store, "b:x");
@@ -152,7 +152,7 @@ fn a_group_remembers_a_bounded_number_of_deletions() {
 }
 
 #[test]
-fn watch_checks_only_absence_at_a_lower_feature_level() {
+fn watch_misses_a_created_and_deleted_key_at_an_older_feature_level() {
     let mut log = Log::new();
     log.machine.on_feature_level(FeatureLevel::GROWTH);
     let name = key(0, "x");

@@ -81,7 +81,7 @@ fn acceptor_casts_no_vote_in_forgotten_slots() {
 /// ballot 2, and n3 checkpoints and forgets the slot. If n3 replied Accepted, n1 would count that
 /// and its own vote as a majority.
 #[test]
-fn forgotten_reply_does_not_count_as_a_vote() {
+fn reply_for_a_trimmed_slot_does_not_count_as_a_vote() {
     let mut proposer = proposer();
     let said = say(&mut proposer, N1, Message::Log(Request::Propose(proposal(1))));
     let first = proposer.highest();
@@ -153,7 +153,7 @@ fn vote(ballot: Ballot, seq: u64) -> Vote {
 
 /// A Forgotten reply for a round that is already chosen is harmless.
 #[test]
-fn forgotten_reply_for_a_chosen_round_is_harmless() {
+fn reply_for_a_trimmed_slot_is_harmless_once_the_value_is_chosen() {
     let mut proposer = proposer();
     say(&mut proposer, N1, Message::Log(Request::Propose(proposal(1))));
     let ballot = proposer.highest();

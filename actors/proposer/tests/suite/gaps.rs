@@ -57,7 +57,7 @@ fn learner_fetches_missing_slots_below_a_chosen_slot() {
 
 /// Any leader recovers the chosen slots and fills the rest.
 #[test]
-fn gap_makes_the_proposer_look_for_a_leader() {
+fn log_gap_makes_the_proposer_campaign_if_there_is_no_leader() {
     let mut proposer = proposer(N1, at(0, of(&[1, 2, 3])));
     let said = say(&mut proposer, N1, Message::Notice(Notice::Gap));
     let campaigns =
@@ -112,7 +112,7 @@ fn learner_delivers_chosen_slots_once_it_knows_the_members() {
 /// An acceptor marks a round as chosen as soon as it learns of it. It may reply to Recall before it
 /// reports a vote of that round.
 #[test]
-fn restarted_learner_chooses_a_vote_once_its_acceptor_recalls_the_mark() {
+fn restarted_learner_recovers_a_chosen_slot_from_its_acceptor() {
     let mut learner = fresh_learner(N1, of(&[1, 2, 3]));
     let ballot = Ballot { round: 1, proposer: Some(member(N2, 1)) };
     let (entries, progress) = (no_ops(1..2), Progress { through: Round(0), below: Slot(1) });

@@ -72,7 +72,7 @@ fn read(node: NodeId, seq: u64) -> Message {
 }
 
 #[test]
-fn only_voters_of_the_slots_configuration_count() {
+fn quorum_counts_only_voters_of_the_current_configuration() {
     let replaced = of(&[1, 2, 3]).after(&Change::Replace(member(N3, 7))).unwrap();
     let third = N3.in_generation(1);
     let mut leader = proposer(N1, at(600, replaced));
@@ -339,7 +339,7 @@ fn a_stale_leader_with_a_higher_ballot_answers_no_read() {
 
 /// The forgotten slots that a lagging proposer has not learned may contain a configuration.
 #[test]
-fn leader_behind_the_forgotten_prefix_neither_reads_nor_proposes() {
+fn leader_behind_the_trimmed_log_prefix_neither_reads_nor_proposes() {
     let mut leader = proposer(N1, at(0, of(&[1, 2, 3])));
     say(&mut leader, N1, read(N1, 1));
     say(&mut leader, N1, Message::Log(Request::Propose(command(N1, 1))));
@@ -496,7 +496,7 @@ fn a_disk_is_lost(naive: bool) -> (usize, Proposer, Proposer, Five) {
 }
 
 #[test]
-fn promise_from_a_lost_disk_cannot_get_a_second_value_chosen() {
+fn promise_made_before_a_disk_loss_cannot_get_a_second_value_chosen() {
     let (chosen, ..) = a_disk_is_lost(true);
     assert_eq!(chosen, 2, "a blank node that asks around, and votes, breaks agreement");
     let (chosen, _, mut high, mut group) = a_disk_is_lost(false);
@@ -735,7 +735,7 @@ fn new_member_addresses_peers_by_machine_not_by_obsolete_member_id() {
 
 /// Only the labs' library chooses its slots. In a log, the slot may already have a value in this ballot.
 #[test]
-fn leader_of_a_log_refuses_a_proposal_that_asks_for_a_slot() {
+fn multi_paxos_leader_refuses_a_proposal_for_a_specific_slot() {
     let wanted = PendingProposal { slot: Some(Slot(1)), proposal: command(N2, 1) };
     let proposals = vec![wanted.clone()];
     let forward = Message::Forward { proposals, barrier: None, change: None, appeal: None };

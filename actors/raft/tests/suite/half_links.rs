@@ -56,7 +56,7 @@ fn detours(world: &World) -> u64 {
 /// A leader that receives no requests stays leader. Followers attach writes and reads to their
 /// replies. The first request detects the fault; each later one takes about one heartbeat.
 #[test]
-fn a_deaf_leader_serves_its_followers() {
+fn leader_that_receives_only_replies_still_serves_its_followers() {
     for seed in 1..=20 {
         let (mut world, leader, followers) = group(seed);
         let term = world.peer(leader).term();
@@ -128,7 +128,7 @@ fn follower_tries_relays_until_it_finds_a_reachable_one() {
 /// A follower that receives no requests starts a pre-vote and gets the log in the reply. It stays a
 /// follower, no term changes, and its reads and writes succeed.
 #[test]
-fn deaf_follower_receives_the_log_in_replies() {
+fn follower_that_receives_only_replies_still_gets_the_log() {
     for seed in 1..=20 {
         let (mut world, leader, [deaf, other]) = group(seed);
         let term = world.peer(leader).term();
@@ -150,7 +150,7 @@ fn deaf_follower_receives_the_log_in_replies() {
 
 /// If a deaf follower needs compacted entries, the reply names the snapshot to fetch.
 #[test]
-fn deaf_follower_learns_of_a_snapshot_in_replies() {
+fn follower_that_receives_only_replies_still_gets_a_snapshot() {
     for seed in 1..=10 {
         let (mut world, leader, [deaf, other]) = group(seed);
         world.save_every = 10;
@@ -230,7 +230,7 @@ fn appeal() -> ReplyWithRequests {
 /// After three failed retries, requests are attached to one reply to the leader, not to each. Once
 /// they complete, replies are plain again.
 #[test]
-fn starved_requests_are_piggybacked_on_a_reply_to_the_leader() {
+fn follower_piggybacks_unanswered_requests_on_a_reply_to_the_leader() {
     let beat = append(4, (0, 0), vec![], 0);
     assert_eq!(starving(2).receive(2, beat.clone()).to(2), [appended(4, 1, 0)]);
     let mut solo = starving(3);

@@ -634,7 +634,7 @@ fn reads_wait_for_a_commit_in_the_current_term_and_a_heartbeat_round() {
 /// A reply to a stale leader carries round 0. The receiver may lead the reply's term by then, and
 /// must not count the reply for that term.
 #[test]
-fn rejection_of_a_stale_leader_confirms_no_read_round() {
+fn reply_to_a_stale_leader_does_not_confirm_a_read() {
     let mut solo = follower();
     let stale = Message::AppendEntries {
         term: Term(2),

@@ -21,7 +21,7 @@ fn read(bank: &mut Bank, times: (u64, u64), accounts: &[(&str, &[u64])]) {
 const CONCURRENT: [(u64, Outcome); 2] = [(0, Outcome::Done(10)), (0, Outcome::Done(10))];
 
 #[test]
-fn concurrent_and_unknown_transfers_may_take_any_one_order() {
+fn checker_accepts_any_consistent_order_of_concurrent_and_unknown_transfers() {
     let mut bank = bank([(0, Outcome::Unknown), (5, Outcome::Done(10))]);
     read(&mut bank, (10, 12), &[("a", &[]), ("b", &[])]);
     read(&mut bank, (20, 30), &[("a", &[2]), ("b", &[2])]);
