@@ -1,4 +1,4 @@
-//! A replicated counter, complete: its machine, and three nodes that keep it on disk.
+//! A complete example: a counter's state machine, replicated on three nodes with disk storage.
 
 use quorate_node::service::{
     Config, Error, Service,

@@ -1,4 +1,4 @@
-//! Released names that have successors. Each module holds those of one public module.
+//! Deprecated aliases of released names, grouped by the public module that exports them.
 
 #![allow(deprecated)]
 

@@ -91,7 +91,7 @@ pub enum OpenPort {
 }
 
 impl OpenPort {
-    /// Says what a stranger can do through the port.
+    /// Describes what an unauthenticated client can do through the port.
     pub fn risk(&self) -> String {
         match self {
             OpenPort::Peer(address) => {
@@ -141,7 +141,7 @@ pub(crate) enum NodeError {
     #[error("{path}: {why}")]
     Content { path: PathBuf, why: String },
 
-    // What the system denies.
+    // Errors from the operating system.
     #[error("{path} cannot be read: {error}")]
     Unreadable { path: PathBuf, error: io::Error },
     #[error("the limit of open files cannot be read: {0}")]
@@ -160,7 +160,7 @@ pub(crate) enum NodeError {
     )]
     NotSetAside { damage: String, error: DiskError },
 
-    // Settings that cannot work.
+    // Invalid settings.
     #[error("cannot set up encryption ([tls]): {0}")]
     Encryption(Box<NodeError>),
     #[error("{0}; or write `protected_mode = false` if only your own machines reach it")]
@@ -170,7 +170,7 @@ pub(crate) enum NodeError {
     #[error("`{0}` is not a valid listen address; set `listen_peer`")]
     ListenAddress(String),
 
-    // What ends a running node.
+    // Errors that stop a running node.
     #[error("the links are set once")]
     LinksSetTwice,
     #[error("the replica begins once")]

@@ -23,7 +23,7 @@ pub enum ForkError {
         "{0} belongs to cluster `{1}` already. To fork it, first write a new `cluster_id` into the configuration"
     )]
     SameCluster(PathBuf, String),
-    /// This engine wrote the directory, and the configuration names the other one.
+    /// The directory was written by this engine, but the configuration names the other engine.
     #[error("{0} was written by {1}: set `engine = \"{1}\"` in the configuration")]
     OtherEngine(PathBuf, Engine),
     /// The configuration does not list this member.

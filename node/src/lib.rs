@@ -45,7 +45,7 @@ pub use host::{
 };
 pub use replicas::set::Replicas;
 
-/// Starts and stops the replicas of a node, as the store's plan says.
+/// Starts and stops a node's replicas according to the placement plan.
 pub mod hosting {
     pub use crate::{deprecated::hosting::*, replicas::hosting::*};
 }

@@ -1,4 +1,4 @@
-//! A node as a process of its own: real disk, real sockets, real threads.
+//! Runs a node as a process, with a real disk, sockets and threads.
 //!
 //! ```text
 //!   main thread      consensus, rsm, kvserver, clerk, gateway, cluster links

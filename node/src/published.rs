@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// The right to change a value. It cannot be cloned, so the value has one owner.
+/// The write handle of a value. It cannot be cloned, so the value has one owner.
 #[derive(Default)]
 pub(crate) struct Publisher<T>(watch::Sender<Arc<T>>);
 
-/// Reads the latest snapshot of a value, also after its owner has gone.
+/// A read handle for the latest snapshot of a value. It stays valid after the owner is dropped.
 pub(crate) struct Published<T>(watch::Receiver<Arc<T>>);
 
 impl<T> Publisher<T> {

@@ -147,7 +147,7 @@ impl Survivor {
             names => names?,
         };
         let numbers = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
-        // Skip the shardmaster. It has no keys, and the other groups have adopted its
+        // Skip the shardmaster's group. It has no keys, and the other groups store its
         // configuration.
         let mut groups: Vec<GroupId> =
             numbers.map(GroupId).filter(|group| *group != MASTERS).collect();
@@ -271,7 +271,8 @@ pub fn recover_group(
             replayed(Replay::of(restore(disk, &dir, index, best.survivor.me())?))?
         }
         None => {
-            // Only the log shows whether the group began with all keys. If not, it starts with a configuration.
+            // Only the log shows whether the group started unsharded. The log of a sharded group
+            // starts with a shard configuration.
             let whole = replayed(Replay::new(Machine::whole()))?;
             match whole.machine().view().group == group {
                 true => whole,

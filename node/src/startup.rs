@@ -77,9 +77,10 @@ use crate::{
 /// The grace period for sending final replies at shutdown.
 const GOODBYE: Duration = Duration::from_millis(50);
 
-/// A stopping node waits this long beyond the deadline for its clients' last commands, since those may begin late.
+/// Extra time beyond the request deadline that a stopping node waits for its clients' last
+/// commands, which may start late.
 const DRAIN_MARGIN: Duration = Duration::from_millis(700);
-/// How long a removed node waits for its members file.
+/// How long a removed node waits for its members file to be saved.
 const LAST_SAVE: Duration = Duration::from_secs(10);
 /// The interval at which a node checks whether it has recovered, or has closed all connections.
 const LOOK: Duration = Duration::from_millis(2);
@@ -141,7 +142,7 @@ struct Frontend<'a> {
     counts: Rc<Counts>,
 }
 
-/// A node that clients, other nodes and the debug endpoints reach.
+/// A node that accepts connections from clients, peers and debug tools.
 pub(crate) struct LiveNode<'a> {
     groups: Groups<'a>,
     counts: Rc<Counts>,
@@ -471,7 +472,7 @@ impl LiveNode<'_> {
     }
 
     /// Waits until all admitted replicas have recovered their state. A sharded store then starts to
-    /// form its groups. A removed node waits until the others let it stop.
+    /// form its groups. A removed node waits until the remaining members confirm its removal.
     pub(crate) async fn recover(&self) {
         let Groups { wiring, replicas, .. } = &self.groups;
         let Wiring { name, members, .. } = wiring;
@@ -499,7 +500,7 @@ impl LiveNode<'_> {
     /// Saves the members, so that a later start knows of the node's removal.
     pub(crate) async fn record_removal(&self) {
         let Wiring { name, members, .. } = &self.groups.wiring;
-        // Without the file, the other nodes tell it again.
+        // If the save fails, the other nodes report the removal again.
         let _ = timeout(LAST_SAVE, ask(|reply| members.save(*name, reply))).await;
     }
 
@@ -522,7 +523,7 @@ impl LiveNode<'_> {
     }
 }
 
-/// Whether the cluster has ended the membership of this node's directory. Its vote may still be needed.
+/// Whether the cluster has removed this node. Its vote may still be needed.
 fn is_removed(members: &Members, replicas: &Replicas) -> bool {
     let id = members.cluster_group().and_then(|group| replicas.members().get(&group)?.0);
     id.is_some_and(|id| members.peer_directory().newest().last_generation(id) > id.generation())

@@ -1,7 +1,7 @@
 //! The journal actor, which implements group commit.
 //!
-//! A group that waits alone commits to its own journal. Groups that wait together commit to the
-//! shared journal, with one write and one sync for all.
+//! A single group with pending records commits to its own journal. If several groups have pending
+//! records, they commit to the shared journal with one write and one sync for all.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -29,15 +29,17 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// from its durable state and catches up once there is space.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A group with more waiting bytes commits alone. Writing them twice would cost more than a sync.
+/// A group with more pending bytes than this commits to its own journal. Writing them twice would
+/// cost more than a sync.
 const SHARED_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of groups in one shared commit. It keeps the commit within its size.
+/// Maximum number of groups in one shared commit. It keeps the commit below the size limit.
 const SHARED_GROUPS_MAX: usize = 1024;
-/// While the shared journal is larger than this many segments, each of its commits is followed by
-/// moving the oldest tail to its group's journal. At twice the size, all old tails move at once.
+/// The target size of the shared journal, in segments. Above it, each commit is followed by moving
+/// the oldest tail to its group's own journal. At twice this size, all old tails move at once.
 const SHARED_SEGMENTS: u64 = 4;
 
-/// On a node with more groups than this, each begins with a short segment, since many may be idle.
+/// On a node with more groups than this, each journal starts with a small segment, since many
+/// groups may be idle.
 const FEW_GROUPS: usize = 2;
 
 /// The journal actor's timers.
@@ -53,8 +55,9 @@ pub enum JournalTimer {
     SyncShared,
 }
 
-/// New commands are accepted only while this many segments fit on the disk. A write stuck on a
-/// majority would block reads too: the leader would be suspected, and no promise could be written.
+/// New commands are accepted only while this many segments fit on the disk. If a majority of disks
+/// filled up, reads would block too: the leader would be suspected, and no promise could be
+/// persisted.
 pub const RESERVE_SEGMENTS: u64 = 8;
 /// Minimum interval between free space checks, except under heavy writes.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -165,8 +168,8 @@ impl JournalActor {
         }
     }
 
-    /// Runs a step, and stops the node if it fails. No step follows a failed one, because it could
-    /// acknowledge records in a shared block that follow lost ones in a group's own journal.
+    /// Runs a step, and stops the node if it fails. No step runs after a failure: a shared commit
+    /// could otherwise acknowledge records whose predecessors were lost in a group's own journal.
     fn attempt(
         &mut self,
         ctx: &mut Context<Self>,
@@ -272,7 +275,8 @@ impl JournalActor {
         self.close(group, ctx);
         self.subscribers.remove(group);
         let dir = (self.dir)(group);
-        // The journal skips the block that the group's tail names, so the tail is void (SHARED-1).
+        // The journal skips the block number that the group's tail refers to, which invalidates the
+        // tail (SHARED-1).
         Extent::open(self.disk.clone(), &self.home, Owner::Group(group), &dir)?.discard(&dir)?;
         if let Some(shared) = &mut self.shared {
             shared.release(group);
@@ -307,7 +311,7 @@ impl JournalActor {
     fn write(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let delay = self.disk.sync_delay();
         if self.subscribers.may_share() {
-            // Appends gather during a simulated sync, as they do while a real one blocks.
+            // Appends accumulate during a simulated sync, as they do during a real one.
             if self.streams.values().any(|stream| stream.written.is_some()) {
                 return Ok(());
             }

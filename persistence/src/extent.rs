@@ -11,12 +11,11 @@
 //! An update is a rename, which is atomic and works on a full disk.
 //!
 //! # Invariants
-//! EXTENT-1. Every segment in the durable name's range exists, unless it was removed externally.
-//!     The range grows after a segment's first block is durable, and shrinks before a segment is
-//!     dropped.
+//! EXTENT-1. Every segment in the recorded range exists, unless it was removed externally. The
+//! range grows after a segment's first block is durable, and shrinks before a segment is dropped.
 //! EXTENT-2. No block is reported durable before the range covers its segment.
-//! EXTENT-3. A journal never uses a sequence number again after it was discarded. So the count of a
-//!     directory's commits never falls.
+//! EXTENT-3. A journal never reuses a sequence number, even after it was discarded. A directory's
+//! commit count therefore never decreases.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -134,7 +133,7 @@ impl Extent {
         let commits = commits(self.disk.as_ref(), dir)?;
         if commits > 0 || self.disk.exists(&dir.join(segment_name(1)))? {
             self.begin()?;
-            // The next block's number is skipped, because a segment may have it as its name.
+            // Skip the next block's number, because a segment may already be named after it.
             self.record_range((self.sequence_min().max(commits + 2), 0))?;
         }
         Ok(self.remove_discarded(dir)?)

@@ -177,7 +177,7 @@ impl FilesActor {
         }
     }
 
-    /// Takes the next step of one of the long requests.
+    /// Runs the next step of one long request.
     fn go_a_step(&mut self, ctx: &mut Context<Self>) {
         let Some(job) = self.jobs.pop_front() else { return };
         match self.step(job, ctx.name()) {

@@ -195,7 +195,7 @@ pub(crate) struct CheckpointWriter {
     images: Vec<Image>,
     /// Images still to write.
     fresh: VecDeque<(u32, u64, Writer)>,
-    /// The owner's part of the manifest; `None` once that is being written.
+    /// The rest of the manifest, supplied by the caller. `None` once it is being written.
     rest: Option<Writer>,
     open: Option<Open>,
     /// Bytes of the files that are complete.

@@ -183,7 +183,7 @@ impl Journal {
         Ok((journal, records))
     }
 
-    /// Lets an empty journal continue the numbers of one that was discarded.
+    /// Makes an empty journal continue the sequence numbers of a discarded one.
     pub(crate) fn continue_at(&mut self, sequence: u64) {
         if self.segments.is_empty() {
             self.sequence_next = sequence;
@@ -314,7 +314,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Lets the next commit begin a new segment, so that `trim` can drop the present one.
+    /// Makes the next commit start a new segment, so that `trim` can drop the current one.
     ///
     /// # Panics
     /// When a written block was not synced.

@@ -42,8 +42,9 @@ use crate::quarantine;
 /// The identity format of a new directory. This version also reads format 1, in which every
 /// directory is a founder.
 pub const IDENTITY_FORMAT: u32 = 2;
-/// The identity format of a directory with a shared journal, and the newest that this version reads.
-/// Only the number differs. It keeps out older versions, which would overlook that journal's votes.
+/// The identity format of a directory with a shared journal, and the newest that this version
+/// reads. Only the format number differs. It locks out older versions, which would miss the votes
+/// in the shared journal.
 pub const IDENTITY_FORMAT_SHARED: u32 = 3;
 
 pub(crate) const IDENTITY_FILE: &str = "identity";
@@ -65,7 +66,7 @@ pub struct Identity {
     /// Whether the directory was made when the cluster was formed.
     #[serde(default = "yes")]
     pub founder: bool,
-    /// Addresses in the log that belong to the cluster this directory was copied from.
+    /// Addresses in the log that belong to the original cluster, if this directory is a fork.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign: Vec<String>,
 }
@@ -315,7 +316,7 @@ fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     Ok(())
 }
 
-/// Removes left-over temporary files wherever this crate makes some.
+/// Removes leftover temporary files from all directories where this crate creates them.
 fn sweep(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     let groups = path.join("groups");
     let names = match disk.list(&groups) {

@@ -49,8 +49,8 @@ pub enum JournalMessage {
         reply: Sender<()>,
     },
     /// From a replica whose group has reached
-    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH): no older version can run
-    /// this node any more, so its groups may share their commits.
+    /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH): older versions can no
+    /// longer run this node, so its groups may use the shared journal.
     Share,
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
     Watch {
@@ -211,7 +211,7 @@ pub enum FilesMessage {
         /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Feed an atomic file, and the images that the reader then wants, to a reader. Reply:
+    /// Feed an atomic file to a reader, followed by the images that the reader requests. Reply:
     /// [`FileEvent::Read`] or [`FileEvent::Refused`].
     Read {
         /// The file's path.
@@ -235,8 +235,8 @@ pub enum FilesMessage {
         /// Receives the reply.
         reply: Sender<FileEvent>,
     },
-    /// Write a checkpoint: the images that are new, and then, when they are durable, the manifest. Reply:
-    /// [`FileEvent::Checkpointed`] once that is durable.
+    /// Write a checkpoint: first the new images, and then the manifest once they are durable.
+    /// Reply: [`FileEvent::Checkpointed`] once the manifest is durable.
     Checkpoint {
         /// The manifest.
         path: PathBuf,

@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};
 
-/// The name of the lock file in a locked directory. It stays when the lock is gone.
+/// The name of the lock file in a locked directory. The file remains after the lock is released.
 pub const LOCK_FILE: &str = "lock";
 
 /// Bytes of an unlinked file to free per step.
@@ -190,7 +190,7 @@ impl Disk for RealDisk {
 struct NamedFile {
     file: File,
     path: PathBuf,
-    /// Whether the length was set since the last sync: then metadata must reach the disk too.
+    /// Whether the length was set since the last sync. If so, the metadata must be synced too.
     cut: bool,
 }
 

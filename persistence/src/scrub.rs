@@ -1,7 +1,8 @@
 //! Reads old files in the background, to find damage while other nodes still have the data.
 //!
-//! Complete checkpoints and their images are read chunk by chunk, closed segments of journals one at a
-//! time. The last segment of a journal is being written, and checked whenever it is opened.
+//! The scrub reads complete checkpoints and their images chunk by chunk, and closed journal
+//! segments one at a time. It skips a journal's last segment, which is still being written and is
+//! checked whenever the journal is opened.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -48,7 +49,7 @@ pub struct Scrub {
     files: VecDeque<Target>,
     /// The position in the checkpoint being read.
     cursor: Option<Cursor>,
-    /// Steps to leave out, because a segment that is read whole was larger than one step.
+    /// The number of steps to skip, to make up for a segment that was larger than one step.
     steps_ahead: u64,
 }
 

@@ -1,9 +1,10 @@
 //! The shared journal, in which several groups commit with one write and one sync.
 //!
-//! A group's own journal stays the home of its records. The shared journal holds only the group's
-//! *tail*: the records that will be the next block of its own journal. That block is written when
-//! the group commits alone, or when the shared journal has grown too large. So an idle group pins no
-//! space here, and a node with one group never has a shared journal.
+//! A group's records are stored long-term in its own journal. The shared journal holds only the
+//! group's *tail*: the records that will form the next block of its own journal. That block is
+//! written when the group commits alone, or when the shared journal has grown too large. An idle
+//! group therefore never blocks trimming here, and a node with one group never has a shared
+//! journal.
 //!
 //! ```text
 //! shared   | g1:8 g2:5 | g1:8 g3:2 | g2:6 g3:2 |     an entry names a group and its next block
@@ -14,14 +15,16 @@
 //! ```
 //!
 //! # Invariants
-//! SHARED-1. A group's records are those of its own journal, then those of the entries that name
-//!     its next block. That block begins with the same records, so none is recovered twice.
+//! SHARED-1. A group's records are those in its own journal, followed by those in the shared
+//! entries that refer to its next block. Once written, that block starts with the same records, so
+//! none is recovered twice.
 //! SHARED-2. An entry is dropped only when the block that it names is durable, or its group's
 //!     journal was discarded.
 //! SHARED-3. A group adds entries only after it has committed to its own journal since opening it.
-//!     Before that, a block of an earlier run whose sync failed could still appear under the number
-//!     that the entries name (DISK-4).
-//! SHARED-4. The directory's identity keeps older versions out before the first entry is written.
+//! Before that, a block from an earlier run whose sync failed could still appear under the block
+//! number that the entries refer to (DISK-4).
+//! SHARED-4. The directory's identity format is raised before the first entry is written, which
+//! locks out older versions.
 
 use std::{
     collections::BTreeMap,
@@ -44,7 +47,7 @@ use crate::{
     tracked::{Marked, TrackedJournal},
 };
 
-/// Records of a group that belong into the next block of its own journal.
+/// A group's records that belong in the next block of its own journal.
 pub(crate) struct Tail {
     /// The sequence number of that block.
     pub(crate) block: u64,
@@ -151,7 +154,7 @@ impl SharedJournal {
         self.tails.0.get(&group).map(|(_, tail)| tail)
     }
 
-    /// Returns the group whose tail keeps the most of this journal from being dropped.
+    /// Returns the group with the oldest tail, which limits how far this journal can be trimmed.
     pub(crate) fn oldest(&self) -> Option<GroupId> {
         self.tails.0.iter().min_by_key(|(_, (since, _))| since).map(|(group, _)| *group)
     }
@@ -239,7 +242,8 @@ fn is_current(
     tail.continues(&dir, journal::commits(disk, &dir)?.max(discarded.unwrap_or(0)))
 }
 
-/// Checks that no group's journal in the data directory `home` ends before its tail begins.
+/// Checks that there is no gap between any group's own journal and its tail, in the data directory
+/// `home`.
 pub(crate) fn check(disk: &dyn Disk, home: &Path) -> Result<(), JournalError> {
     let (Tails(tails), _) = Tails::look(disk, home)?;
     tails.iter().try_for_each(|(group, (_, tail))| is_current(disk, home, *group, tail).map(drop))

@@ -1,4 +1,4 @@
-//! What other actors know of the journal actor: its subscribers and its counters.
+//! The journal actor's subscribers and counters, which it shares with other actors.
 
 use std::{
     collections::BTreeMap,

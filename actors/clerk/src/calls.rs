@@ -90,7 +90,7 @@ impl<A: Clone> Calls<A> {
         outcomes
     }
 
-    /// Gives up the calls whose start time satisfies `is_over`.
+    /// Abandons the calls whose start time satisfies `is_over`.
     pub(crate) fn give_up(
         &mut self,
         is_over: impl Fn(Duration) -> bool,

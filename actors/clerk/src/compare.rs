@@ -17,7 +17,7 @@ use quorate_shardmaster::ShardId;
 
 use crate::messages::{Outcome, Refusal};
 
-/// What follows a round of fetches.
+/// The next step after a round of fetches.
 pub(crate) enum Step {
     Finish(Outcome),
     /// Fetch the versions.
@@ -56,7 +56,7 @@ impl Comparison {
         Comparison { reads, copies: vec![], open: 0, refusal: None, first: None }
     }
 
-    /// Begins a round, and returns its fetches.
+    /// Begins a round, and returns the fetch operations to send.
     pub(crate) fn fetches(&mut self, read: &Op) -> Vec<(ShardId, Op)> {
         let need = if self.first.is_some() { Need::Version } else { read.need() };
         (self.copies, self.open) = (vec![None; self.reads.len()], self.reads.len());

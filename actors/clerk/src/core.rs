@@ -58,7 +58,8 @@ pub struct ClerkCore<U, A> {
 }
 
 impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
-    /// A clerk with two new client ids: one for kvservers, and one for the shardmaster (CLERK-3).
+    /// Creates a clerk with two new client ids: one for kvservers, and one for the shardmaster
+    /// (CLERK-3).
     pub fn new(config: Config, me: NodeId, contacts: Contacts, client_ids: [u64; 2]) -> Self {
         let (routes, masters) = match contacts {
             Contacts::Masters(nodes) => (Routes::new(me, None), nodes),
@@ -220,7 +221,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn on_link(&mut self, node: NodeId, is_up: bool, out: &mut Out<Self>) {
         self.routes.set_link(node, is_up);
         if !is_up {
-            // The process may have been paused for longer than servers remember (CLERK-6).
+            // The process may have been paused for longer than servers keep its session (CLERK-6).
             self.give_up(out.now, Refusal::NoQuorum, out);
             self.send(&self.operations.sent_to(node), out);
             self.waits.on_link_down(node, out.now);

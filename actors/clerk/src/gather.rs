@@ -28,7 +28,7 @@ pub(crate) fn is_divisible(op: &Op) -> bool {
 /// Splits a divisible operation into one part for each shard that it touches.
 pub(crate) fn parts(op: &Op, shards: u16) -> Vec<Part> {
     match op {
-        // The parts share an id, since each shard has its own sessions.
+        // The parts can share an id, since each shard has its own sessions.
         Op::Once { client_id, serial, op } => {
             let once = |op| Op::Once { client_id: *client_id, serial: *serial, op: Box::new(op) };
             let parts = parts(op, shards).into_iter();

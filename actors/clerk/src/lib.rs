@@ -11,20 +11,23 @@
 //! ```
 //!
 //! # What always holds
-//! CLERK-1. A serial names one operation for ever. A retry keeps the serial.
+//! CLERK-1. A serial identifies one operation forever. A retry keeps the serial.
 //! CLERK-2. An outcome that is not known is reported as [`Outcome::Unknown`], never as failure or
 //!     success. [`Outcome::Refused`] means that the operation had no effect and will have none.
-//! CLERK-3. A restarted clerk is another client. It ignores answers to its former id, and tells its users that their
-//!     open operations will get no outcome.
-//! CLERK-4. `acked_below` never passes an open serial of the same shard.
+//! CLERK-3. A restarted clerk is a new client. It ignores replies to its former id, and tells its
+//! users that their pending operations will get no outcome.
+//! CLERK-4. `acked_below` never exceeds a pending serial of the same shard.
 //! CLERK-5. Without a session, the clerk reports ErrVersion or a full store only for a Put that it sent once. It reports
 //!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
 //! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
 //!     the clerk's process was paused meanwhile.
-//! CLERK-7. A write names the preceding pending write of its stream and group, and is applied after it. So these
-//!     writes take effect in the order of submission, despite retries. Those of one shard do so even while it moves.
-//! CLERK-8. A read that waits ([`Inbound::Wait`]) changes neither the server, the time-outs nor the bounds of operations.
-//! CLERK-9. A read that is answered before an earlier one of its stream and group is asked again afterwards.
+//! CLERK-7. A write names the preceding pending write of its stream and group, and is applied after
+//! it. These writes therefore take effect in submission order, despite retries. Writes to one shard
+//! keep their order even while it migrates.
+//! CLERK-8. A blocking read ([`Inbound::Wait`]) does not affect the server choice, timeouts or
+//! limits of other operations.
+//! CLERK-9. If a read overtakes an earlier read of its stream and group, it is repeated after that
+//! read completes.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

@@ -29,7 +29,8 @@ impl Masters {
         self.current = self.local.unwrap_or(self.current);
     }
 
-    /// Whether the clerk's node has a shardmaster. Following every configuration is then free.
+    /// Whether the clerk's node has a shardmaster replica. If so, tracking every configuration
+    /// needs no network traffic.
     pub(crate) fn has_local(&self) -> bool {
         self.local.is_some()
     }
@@ -38,7 +39,7 @@ impl Masters {
         self.nodes.get(self.current).copied()
     }
 
-    /// Turns to the next shardmaster.
+    /// Switches to the next shardmaster replica.
     pub(crate) fn turn(&mut self) {
         self.current = (self.current + 1) % self.nodes.len().max(1);
     }

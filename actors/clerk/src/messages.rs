@@ -35,7 +35,7 @@ pub enum Inbound<U, A> {
     /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
     MasterStarted,
-    /// From the node: it stops, so all waiters get an answer.
+    /// From the node: it is stopping, so answer all waiters.
     #[serde(skip)]
     Stop,
     /// From the node: the nodes of an unsharded store's group, or of the shardmaster as group 0.

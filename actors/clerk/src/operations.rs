@@ -35,7 +35,8 @@ const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
 /// The cost of one key, field or member, expressed as an equivalent number of bytes.
 const ITEM_COST: usize = 64;
 
-/// How long after a split the clerk's users may still order operations by the old shards.
+/// How long after a shard split the clerk's users may still order operations by the old shard
+/// boundaries.
 const SPLIT_NOTICE: Duration = Duration::from_millis(500);
 
 /// An operation as its user submitted it.
@@ -223,8 +224,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         routes: &Routes,
     ) {
         let Submission { op, token, stream, user, since } = submission;
-        // A later round of an old operation is opened after newer operations, so it must not be
-        // ordered before them.
+        // A later round of an old operation gets its serial after newer operations, so it must not
+        // be ordered before them.
         let is_before_split =
             self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
         let scope = if is_before_split { BEFORE_SPLIT } else { shard };
@@ -357,8 +358,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.since);
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
-            // A new cluster needs a moment before it lends keys. A cluster that has refused before
-            // runs an older version.
+            // A new cluster enables cross-group operations after a short delay. A cluster that has
+            // refused them before runs an older version.
             let is_expected = self.spanning.expects_refusal()
                 && matches!(answer, Answer::Done(Reply::Error(KvError::CrossShard)));
             let case = AnswerContext {
@@ -503,7 +504,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.serials(|pending| pending.server.is_some_and(|(_, receiver)| receiver == node))
     }
 
-    /// The serials that are at no server, or at a server that has left the configuration.
+    /// The serials that were sent to no server, or to one that has left the configuration.
     pub(crate) fn without_server(&self, routes: &Routes) -> Vec<u64> {
         self.serials(|pending| {
             pending.server.is_none_or(|server| !routes.has(server))

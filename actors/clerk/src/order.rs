@@ -30,7 +30,7 @@ pub(crate) enum Predecessor {
     Two,
 }
 
-/// The operations that have ended in a stream since its parked ones were last examined.
+/// The operations of a stream that have completed since its parked operations were last checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Advance {
     pub(crate) ended: usize,

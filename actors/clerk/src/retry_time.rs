@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How often the time is doubled at most.
+/// The maximum number of times that the timeout doubles.
 const DOUBLED_MAX: u32 = 3;
 
 /// A retry at a slow server writes the operation twice and gains nothing. So the retry time doubles

@@ -15,25 +15,24 @@ use quorate_shardmaster::{Configuration, ShardId};
 const AWAY: Duration = Duration::from_secs(1);
 const AWAY_MAX: Duration = Duration::from_secs(30);
 
-/// How long an unused redirection stays valid. The shard soon reaches its configured group. The
-/// hinted group may then be dissolved, which takes three seconds, and a request to it would time
-/// out.
+/// How long an unused redirection stays valid. It must expire before the hinted group can be
+/// dissolved, which takes three seconds; a request to a dissolved group would time out.
 const HINT: Duration = Duration::from_secs(1);
 
-/// Requests that choose their server together.
+/// A class of requests with its own choice of server.
 #[derive(Clone, Copy)]
 pub(crate) enum Lane {
     Operations,
     Waits,
 }
 
-/// The nodes of a group, and which of them is asked now.
+/// A group's nodes, and the one that currently gets the requests.
 struct Turn {
     nodes: Vec<NodeId>,
     now: usize,
     /// The clerk's own node, which needs no network hop.
     local: Option<usize>,
-    /// When the clerk last left or returned to the local server, and how long it stays away.
+    /// When the clerk last switched away from or back to the local server, and its current backoff.
     since: Option<Duration>,
     away: Duration,
 }
@@ -57,7 +56,7 @@ impl Turn {
 
     fn turn(&mut self, now: Duration) {
         if self.local == Some(self.now) {
-            // A timeout soon after a return means that the clerk returned too early.
+            // A timeout soon after switching back means that the backoff was too short.
             let early = self.since.is_some_and(|since| now - since < self.away);
             self.away = if early { (self.away * 2).min(AWAY_MAX) } else { AWAY };
             self.since = Some(now);
@@ -138,7 +137,7 @@ impl Routes {
         true
     }
 
-    /// A group says that a shard may be with another one.
+    /// Records a redirection: a group has reported that another group may have the shard.
     pub(crate) fn hint(&mut self, shard: ShardId, ask: GroupId, now: Duration) {
         match self.groups.contains_key(&ask) {
             true => self.hints.insert(shard, (ask, now + HINT)),
@@ -165,7 +164,7 @@ impl Routes {
         self.hints.retain(|_, (_, until)| now < *until);
     }
 
-    /// The hinted group is silent. The configured group may have the shard by now.
+    /// Drops a hint whose group does not reply. The configured group may have the shard by now.
     pub(crate) fn drop_hint(&mut self, shard: ShardId) {
         self.hints.remove(&shard);
     }
@@ -198,7 +197,7 @@ impl Routes {
         Some((group, turn.node(now)?))
     }
 
-    /// The node of a group that was asked last.
+    /// The node of a group that was contacted last.
     pub(crate) fn asks(&self, lane: Lane, group: GroupId) -> Option<NodeId> {
         let turn = &self.groups.get(&group)?[lane as usize];
         turn.nodes.get(turn.now).copied()
@@ -241,7 +240,7 @@ mod tests {
             now += Duration::from_millis(1);
         }
         assert_eq!(turn.node(now), Some(local));
-        // The local server has answered for longer than the clerk was away.
+        // The local server has been responsive for longer than the last backoff.
         now += AWAY_MAX;
         turn.turn(now);
         assert_eq!(turn.node(now), Some(next));

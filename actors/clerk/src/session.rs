@@ -1,4 +1,4 @@
-//! How a clerk numbers operations, and what an answer proves about one.
+//! Assigns serials to operations, and decides what each reply proves about an operation's outcome.
 //!
 //! The core and the model of exactly-once both use these rules.
 
@@ -26,7 +26,7 @@ const DETOUR: Duration = Duration::from_millis(4);
 /// The number of redirections that use the short pause. Together they last about as long as a shard
 /// may be unavailable.
 const QUICK_DETOURS: u32 = 24;
-/// The bits of a token that number the attempt. The serial has the other 48.
+/// The number of token bits that hold the attempt number. The other 48 hold the serial.
 const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this number on share a token, so an answer cannot prove that a particular one had
 /// no effect.
@@ -48,7 +48,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A client that has sent nothing. Its id must be new (CLERK-3).
+    /// Creates a session without operations. The client id must be new (CLERK-3).
     pub fn new(client_id: u64) -> Session {
         Session { client_id, last_serial: 0, open: BTreeMap::new(), writes: BTreeSet::new() }
     }
@@ -98,8 +98,8 @@ impl Session {
         }
     }
 
-    /// The request for an open operation. It names the shard's oldest open serial (CLERK-4). A write also names the open
-    /// write before it in its stream (CLERK-7).
+    /// Builds the request for a pending operation. It carries the shard's oldest pending serial
+    /// (CLERK-4). A write also names the preceding pending write in its stream (CLERK-7).
     pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
         let after = self.predecessor(shard, serial).filter(|_| !is_planted(Bug::PipelineReversed));
         self.request_after(shard, serial, after.unwrap_or(0), command)
@@ -151,7 +151,7 @@ pub struct Attempts {
     detours: u32,
 }
 
-/// The context that an answer is judged in.
+/// The context in which a reply is interpreted.
 #[derive(Clone, Copy, Debug)]
 pub struct AnswerContext<'a> {
     /// The operation.
@@ -215,7 +215,7 @@ impl Attempts {
         self.is_last_in_doubt = false;
     }
 
-    /// Whether the shard may be at another group than the clerk believes.
+    /// Whether the clerk may be sending to the wrong group.
     pub(crate) fn doubts_group(&self) -> bool {
         self.detours > 0 || self.is_earlier_in_doubt
     }
@@ -343,7 +343,7 @@ impl Attempts {
     }
 }
 
-/// Whether an operation is a Put whose condition holds only once.
+/// Whether an operation is a versioned Put, which can succeed only once.
 fn is_versioned(op: &Op) -> bool {
     op.call().is_some_and(RedisCall::is_versioned)
 }

@@ -122,7 +122,8 @@ impl Spanning {
         self.rounds.insert(first, round);
     }
 
-    /// Whether a refusal for spanning shards is expected, so that a retry is useless.
+    /// Whether the groups are expected to refuse multi-shard operations, so that a retry is
+    /// useless.
     pub(crate) fn expects_refusal(&self) -> bool {
         self.support == Support::Lacking
     }
@@ -142,7 +143,7 @@ impl Spanning {
             (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
                 if gather::is_divisible(&op) =>
             {
-                // A change of the shared state needs a higher level than loans do.
+                // Changing the shared state needs a higher feature level than loans do.
                 if !op.changes_shared_state() {
                     self.support = Support::Lacking;
                 }

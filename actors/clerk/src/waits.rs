@@ -35,7 +35,7 @@ struct Wait<U> {
     due: Duration,
     /// The server that holds it.
     server: Option<(GroupId, NodeId)>,
-    /// The serials of the reads for all shards of the command. The first outcome ends them all.
+    /// The serials of the command's reads, one per shard. The first outcome ends them all.
     siblings: Range<u64>,
 }
 
@@ -97,7 +97,7 @@ impl<U: Clone> Waits<U> {
         sends.push(Outbound::Outcomes(wait.reply, vec![(wait.token, outcome)]));
     }
 
-    /// Takes answers. True if a shard was elsewhere: there may be a newer configuration.
+    /// Handles replies. Returns true if a shard has moved, so there may be a newer configuration.
     pub(crate) fn on_served<A>(
         &mut self,
         served: Served,
@@ -174,7 +174,7 @@ impl<U: Clone> Waits<U> {
         is_unplaced || !silent.is_empty()
     }
 
-    /// Makes the reads that an unreachable node holds due at once.
+    /// Schedules an immediate retry of the reads that are held by an unreachable node.
     pub(crate) fn on_link_down(&mut self, node: NodeId, now: Duration) {
         for wait in self.by_serial.values_mut() {
             if wait.server.take_if(|(_, holder)| *holder == node).is_some() {
@@ -188,7 +188,7 @@ impl<U: Clone> Waits<U> {
         self.by_serial.values().map(|wait| wait.due).min()
     }
 
-    /// The node stops.
+    /// Ends all reads at shutdown.
     pub(crate) fn stop<A>(&mut self, sends: &mut Vec<Outbound<U, A>>) {
         self.give_up(|_| true, Refusal::NotReady, sends);
     }

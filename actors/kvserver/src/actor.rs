@@ -33,7 +33,7 @@ fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
 /// Interval between sweeps for sessionless operations that will never get a reply.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// How long an operation pauses when a shard of it is moving.
+/// How long an operation pauses while one of its shards is migrating.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The kvserver's timers.
@@ -113,7 +113,7 @@ impl KvServer {
         KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }
     }
 
-    /// Lets `step` work on the relay, and sends the messages that it returns.
+    /// Runs `step` on the relay, and sends the messages that it returns.
     fn relay(
         &mut self,
         ctx: &mut Context<Self>,
@@ -121,7 +121,7 @@ impl KvServer {
     ) {
         let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
         for ((group, node), messages) in step(relay, ctx.uptime()) {
-            // A node of an older version must still get those that it can read.
+            // Send newer message types separately, so that an older node can still decode the rest.
             let (old, new): (Vec<_>, Vec<_>) =
                 messages.into_iter().partition(|message| message.feature_level() == Op::LOANS);
             let kinds = [old, new].into_iter().filter(|messages| !messages.is_empty());
@@ -157,7 +157,7 @@ impl KvServer {
             let commands = vec![(0, Command::Unsettled)];
             self.rsm.send(ctx.name(), ToRsm::Peek { commands, reply: reply.clone() });
         }
-        // The timer runs on, in case the rsm loses the request.
+        // Keep the timer running, in case the rsm loses the request.
         self.relay(ctx, |_, _| Deliveries::new());
     }
 
@@ -203,7 +203,8 @@ impl KvServer {
         ctx: &Context<Self>,
     ) -> Option<Sender<Answers<Reply>>> {
         if self.clerk_states.len() >= CLERKS_MAX {
-            // A retry gets a new entry. A duplicate from the network counts as new at this moment.
+            // Retries recreate their entries. A network duplicate that arrives right after this
+            // goes undetected.
             self.clerk_states.clear();
         }
         let new = || {

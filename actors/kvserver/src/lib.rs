@@ -14,13 +14,14 @@
 //! # Shards
 //! In a sharded cluster (6.824 2015, Lab 4B), a group's machine consists of the store and a table
 //! of the group's shards (`shards/`). The group adopts configurations one by one, as log entries.
-//! It sends a shard in chunks with its client sessions while it serves it. It then gives the shard
-//! up, sends what has changed, and deletes it after it has arrived. `actors/migrator` drives the
-//! transfer.
+//! It keeps serving an outgoing shard while it sends the keys and client sessions in chunks. It
+//! then stops serving the shard, sends the remaining changes, and deletes the shard once the new
+//! owner has it. `actors/migrator` drives the transfer.
 //!
 //! # Keys of several groups
-//! An operation may have any keys. Its group borrows those of other groups (`loans/`). A clerk
-//! reads keys of several groups without a loan, by comparing their versions ([`Op::Fetch`]).
+//! An operation may access keys of any group. Its own group locks and copies ("borrows") the keys
+//! of other groups (`loans/`). A clerk reads keys of several groups without locks, by comparing
+//! their versions ([`Op::Fetch`]).
 //!
 //! # Backups
 //! A backup is the state after a read barrier. [`Machine::capture`] preserves that state by
@@ -41,7 +42,7 @@
 //! KV-3. An operation that returns an error has changed nothing.
 //! KV-4. An operation in a client's session executes once, whichever node receives it, until the
 //!     session expires an hour after its last operation.
-//! KV-5. A key or session that changes during a round of its shard's copy travels in the next one.
+//! KV-5. A key or session that changes during one round of a shard copy is sent in the next round.
 //! KV-6. A serial of the server's session permanently identifies one transmission of one clerk,
 //!     and its reply goes only to that clerk.
 //! KV-7. A group executes operations on a shard only between two entries: the one that completes

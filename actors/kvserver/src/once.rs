@@ -11,7 +11,8 @@ use sha2::{Digest, Sha256};
 
 use crate::{KvError, Reply, Store, Value};
 
-/// Longer answers are not kept. A retry then learns only that the operation was settled.
+/// The maximum size of a cached reply. If the reply was longer, a retry learns only that the
+/// operation has completed.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
 
 /// Maximum client sessions per group. With their replies they use at most 300 MB.
@@ -25,7 +26,7 @@ pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
     sum.iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
 }
 
-/// KV-4. Returns the reply to a client's command if that must not be executed.
+/// KV-4. Returns the reply to send instead, if a client's command must not be executed.
 pub(crate) fn check(
     scopes: &mut Scopes<Reply>,
     scope: u16,

@@ -105,7 +105,7 @@ impl quorate_runtime::WireMessage for Message {
                 let is_new = messages.iter().any(|message| message.feature_level() > Op::LOANS);
                 Some(if is_new { Protocol::ONE_STORE } else { Protocol::LOANS })
             }
-            // Reads and versioned Puts, which every version has.
+            // Reads and versioned Puts, which all versions support.
             _ => None,
         };
         newest.unwrap_or(Protocol::OLDEST)

@@ -16,7 +16,7 @@ use crate::{
     Versioned, commands, encoding,
 };
 
-/// The result of an operation that ran on trial.
+/// The result of an operation that was executed tentatively.
 pub(crate) type Attempt = quorate_redis::Attempt<Reply>;
 
 /// A [`quorate_redis::Store`] that executes [`Op`]s: commands in any encoding, transactions and fetches.
@@ -135,7 +135,7 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
     match op {
         Op::Redis(call) => apply_call(store, call, commands::apply),
         Op::Fetch { call, need } => {
-            // After a split its keys may lie in several groups, and a loan may omit values.
+            // After a split, the keys may be in several groups, and a loan may omit their values.
             let borrowed = if *need == Need::Version { Need::Version } else { Need::Whole };
             call.keys().for_each(|key| store.record(key, borrowed));
             store.expire_for(call);

@@ -18,7 +18,7 @@ pub(crate) struct Skip {
     from: u64,
     /// The last configuration.
     to: Arc<Configuration>,
-    /// Whether the shardmaster may be about to send another.
+    /// Whether the shardmaster may soon send another configuration to skip.
     may_grow: bool,
 }
 
@@ -88,7 +88,8 @@ impl Migrator {
             _ if is_under_way || !is_complete => return,
             (Some(Skip { may_grow: true, .. }), None) | (None, None) => return,
             (Some(Skip { from, to, .. }), _) => Command::Skip { from: *from, to: to.clone() },
-            // The state machine requires that a returning shard has been handed over first.
+            // A shard that moves back to this group must finish leaving first. The state machine
+            // requires it.
             (None, Some(next)) => Command::Configure(next.clone()),
         };
         self.submit(Purpose::Configure, command, out);

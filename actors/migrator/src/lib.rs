@@ -27,12 +27,13 @@
 //! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few chunks in
 //!     flight. This bounds memory, and the source group keeps serving the waiting shards.
 //! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
-//! MIGRATOR-5. A round is requested only after the one before it is applied. So the source group
-//!     gives a shard up only when the destination has the rest.
+//! MIGRATOR-5. A round is requested only after the previous round is applied. The source group
+//! therefore serves a shard until the destination has all earlier rounds.
 //!
 //! # Which migrator acts
-//! The leader's migrator acts. Without a leader, or without progress for a while, any migrator
-//! does. Each step may be repeated, since the log applies it once.
+//! Normally the leader's migrator drives the transfers. Any migrator may do so if there is no
+//! leader, or no progress for a while. Steps are safe to repeat, since the log applies each only
+//! once.
 //!
 //! # Deviations
 //! - The labs poll for configurations and freeze all moving shards at once. Here the shardmaster

@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl Transfer {
-    /// Whether this is the full copy of a shard that is still served. No client waits for such a
-    /// copy.
+    /// Whether this is the initial copy of a shard that the source still serves. No client waits
+    /// for such a copy.
     fn is_bulk(&self) -> bool {
         self.is_served && matches!(self.next, Some(Cursor::Round { is_whole: true, .. }))
     }
@@ -167,8 +167,8 @@ impl Migrator {
         transfer.submitted += 1;
         transfer.next = read.next;
         transfer.is_served = read.round.is_some_and(|round| !round.is_last);
-        // A shard counts until it has arrived, because a small shard is unavailable for its whole
-        // transfer.
+        // A shard counts against the byte limit until it has arrived, because a small shard is
+        // unavailable for its whole transfer.
         let Load { keys, bytes } = read.total;
         self.shard_bytes_estimate = bytes.saturating_add(keys.saturating_mul(KEY_COST as u64));
         transfer.bytes = Some(self.shard_bytes_estimate);
@@ -195,7 +195,7 @@ impl Migrator {
         nodes: &[NodeId],
         out: &mut Out<Self>,
     ) {
-        // One message is enough. If it is lost, the former group asks.
+        // Send the confirmation only once. If it is lost, the source group asks for it.
         let near = nodes.iter().find(|node| **node == self.config.me).or(nodes.first());
         if let Some(node) = near {
             let shards = vec![(shard, number)];

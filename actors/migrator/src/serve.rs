@@ -34,7 +34,7 @@ impl Migrator {
                 false => self.give_up(pull, out),
             }
         } else if round > current {
-            // The last round is one chunk.
+            // The last round should fit in one chunk.
             let bytes_max = self.config.piece_bytes;
             let command = Command::Round { shard, number, round, bytes_max };
             self.submit(Purpose::Round(pull), command, out);

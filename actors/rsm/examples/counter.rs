@@ -1,4 +1,4 @@
-//! A replicated counter, complete: the machine, and three replicas of it in a simulated world.
+//! A complete example: a counter's state machine, with three replicas in the simulator.
 
 use quorate_protocol::NodeId;
 use quorate_rsm::machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole};

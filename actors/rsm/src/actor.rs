@@ -112,7 +112,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Event::Chosen { .. } => self.on_chosen(event, ctx),
             Event::Behind { ask, index } => self.on_behind(ask, index, ctx),
             Event::SubscribeAgain => self.subscribe(),
-            // A checkpoint that did not fit waits for its timer: the journal needs the free space.
+            // After a checkpoint failed on a full disk, wait for the retry timer: the journal needs
+            // the free space.
             Event::Save if ctx.timer_is_set(&Timer::Save) => {}
             Event::Save => {
                 self.save(ctx);
@@ -161,7 +162,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         if index >= self.driver.core().next() {
             self.loader.fetch(holder, index, &self.shell.ports);
         } else if index > self.shell.checkpoints.last().index {
-            // The entry was applied before the engine lost it. The engine resumes after a checkpoint.
+            // The engine has lost an entry that is already applied. A checkpoint lets it resume
+            // past that entry.
             self.save(ctx);
         } else {
             self.shell.checkpoints.announce(&self.shell.ports);
@@ -257,7 +259,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self.resume(ctx);
     }
 
-    /// Follows the log from a state that was just loaded.
+    /// Resumes applying the log after a checkpoint was loaded.
     fn resume(&mut self, ctx: &mut Context<Self>) {
         self.subscribe();
         for (from, message) in self.backlog.take().into_iter().flat_map(Backlog::into_messages) {
@@ -387,7 +389,8 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
                 }
             }
             Timer::Idle => {
-                // With pending requests, a quiet log indicates a fault, and the log may be needed.
+                // If requests are pending, the log is idle because of a fault, and may still be
+                // needed.
                 if self.driver.core().waiting() == 0 && self.idle.conclude(&self.shell.checkpoints)
                 {
                     if self.idle.needs_checkpoint(&self.shell.checkpoints) {

@@ -21,7 +21,7 @@ use crate::{
 pub struct Batch<C> {
     /// Log time when it was proposed.
     pub(crate) time_ms: u64,
-    /// Whether it is placed once only: see RSM-4.
+    /// Whether the batch is proposed at most once, without retries (RSM-4).
     pub(crate) once: bool,
     pub(crate) requests: Vec<Request<C>>,
     /// The feature level to raise the group to before the requests run. Omitted at the first level,
@@ -31,8 +31,8 @@ pub struct Batch<C> {
     /// Replicas compute a checksum after the requests.
     #[serde(default)]
     pub(crate) checksum: bool,
-    /// If the batch gets this index, its proposer had applied all entries before it, and log time
-    /// advances to `time_ms` (RSM-9). Requires feature level 5.
+    /// If the batch is committed at this index, its proposer had applied all earlier entries, so
+    /// log time advances to `time_ms` (RSM-9). Requires feature level 5.
     #[serde(default)]
     pub(crate) sets_time_at: Option<Index>,
 }

@@ -1,12 +1,13 @@
-//! The origins of batches. The batches of one origin are applied in order, each once.
+//! Deduplicates batches by origin: a node and one epoch of its rsm. An origin's batches are applied
+//! in order, each once.
 //!
 //! An engine may choose a batch twice, and two batches of one origin in the wrong order (when a
 //! leader dies between them). A replica applies a batch only if it is the next one of its origin;
 //! this is part of the replicated state, so all of them agree. An origin that sees its own batch
 //! skipped begins a new epoch and proposes its pending batches again, in order.
 //!
-//! Batches that are placed once have epochs of their own. Any of them may never be chosen, so one
-//! is applied if it is newer than all applied ones.
+//! Batches that are proposed at most once use separate epochs. Any of them may be lost, so such a
+//! batch is applied if it is newer than all applied batches of its epoch.
 
 use std::collections::BTreeMap;
 

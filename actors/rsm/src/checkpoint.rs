@@ -271,7 +271,7 @@ mod tests {
     fn state() -> Restored<Text> {
         let mut scopes: BTreeMap<u16, Sessions<String>> = BTreeMap::new();
         for scope in [0, 7, 9] {
-            // One scope stays without a client.
+            // A scope is restored even if it has no clients.
             let sessions = scopes.entry(scope).or_default();
             for client in 0..u64::from(scope) {
                 sessions.applied(client, 3, 2, format!("{scope}.{client}"), 50);

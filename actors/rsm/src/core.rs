@@ -86,8 +86,8 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     timers: BTreeSet<Timer>,
     counts: Counts,
     tracks_changes: bool,
-    /// The entries before this one were chosen before the replica began to follow its leader. Their
-    /// changes are old, so the listener gets none of them. The first read barrier tells the index.
+    /// The first index that was committed after the replica began to follow its leader. The
+    /// listener gets no changes from earlier entries. The first read barrier supplies the index.
     live_from: Option<Index>,
     is_stopped: bool,
     /// Whether this node's journal is short of disk space.
@@ -95,7 +95,8 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
 }
 
 impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
-    /// An rsm before the first entry. The two epochs must be random, so that no restart repeats one.
+    /// Creates an rsm with an empty log. Both epochs must be random, so that a restart never reuses
+    /// one.
     pub fn new(limits: Limits, node: NodeId, machine: M, epochs: [u64; 2], now: Duration) -> Self {
         RsmCore {
             limits,
@@ -250,7 +251,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         if !refused.is_empty() {
             out.send(Outbound::Answers(reply, refused));
         }
-        // Reads pile up while no majority answers. The oldest were given up or sent again.
+        // Reads pile up while no majority answers. Drop the oldest, whose clients have given up or
+        // retried.
         let oldest = self.reads.shed(self.limits.waiting_max).into_iter();
         Self::answer_all(oldest.map(|read| read.waiter), &Outcome::Busy, out);
         if is_planted(Bug::ReadServedLocally) {
@@ -259,7 +261,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         out.want_drained();
     }
 
-    /// RSM-8. The refusal of a command that may not enter the log yet: not all members can read it.
+    /// RSM-8. Returns a refusal if a command may not enter the log yet, because some members cannot
+    /// decode it.
     fn lacks_level(&self, command: &M::Command) -> Option<M::Reply> {
         if self.level() >= FeatureLevel::NEWEST {
             return None;
@@ -371,7 +374,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 }));
                 return self.notify_watcher(out);
             }
-            // A placed offer waits until it is applied or dropped. A barrier of another epoch is stale.
+            // An accepted offer stays pending until it is applied or dropped. A barrier from
+            // another epoch is stale.
             Event::Offered { .. } | Event::Barrier { .. } => return,
             // These concern checkpoints or membership.
             Event::Behind { .. }
@@ -449,7 +453,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let ownership =
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
         let result = self.replica.apply_with(index, proposal, ownership, effects);
-        // Below this level no replica can correct the log, so each follows the leader.
+        // Below this level no replica can correct log time, so all follow the leader's clock.
         let follows = level < FeatureLevel::ONE_STORE && self.replica.time_ms() > time_ms;
         let restarts = !level.is_first() && (follows || self.replica.last_requests() == index);
         self.time.learn(self.replica.time_ms(), restarts, out.now);
@@ -591,7 +595,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             self.track_changes(true, out);
         }
         self.notify_watcher(out);
-        // The snapshot may have completed their commands. Their clients ask again, and the sessions answer.
+        // The snapshot may have completed these commands. Their clients retry and get the cached
+        // replies.
         drop(self.deferred.release());
         self.answer_installed(out);
         self.send_outbox(effects, out);
@@ -631,7 +636,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
     }
 
-    /// Asks for a read barrier, unless one has come or is pending.
+    /// Requests a read barrier, unless one has completed or is pending.
     fn find_live_entries(&mut self, out: &mut Out<Self>) {
         if self.live_from.is_none() && self.reads.last_pending_barrier().is_none() {
             let id = self.own.in_flight().id(self.reads.unused_barrier());

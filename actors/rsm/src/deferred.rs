@@ -1,4 +1,4 @@
-//! The clients of this replica whose commands the machine has deferred.
+//! Tracks this replica's clients that wait for deferred commands.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use crate::{
     messages::Outcome,
 };
 
-/// The machine bounds their number. A retry takes the place of the request before it.
+/// The waiting clients, by request. The machine bounds their number. A retry replaces the earlier
+/// request.
 pub(crate) struct Deferred<A>(BTreeMap<RequestId, Waiter<A>>);
 
 impl<A> Default for Deferred<A> {
@@ -28,7 +29,8 @@ impl<A> Deferred<A> {
         requests: Vec<RequestId>,
         answers: impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)>,
     ) -> impl Iterator<Item = (Waiter<A>, Outcome<M::Reply>)> {
-        // A batch that is placed once has no ids. Its client learns that the outcome is unknown.
+        // A batch without retries stores no request ids. Its client is told that the outcome is
+        // unknown.
         let mut requests = requests.into_iter();
         answers.filter_map(move |(waiter, outcome)| match (requests.next(), outcome) {
             (Some(request), Outcome::Done(reply)) if M::Policy::is_deferred(&reply) => {

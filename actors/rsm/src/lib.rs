@@ -38,9 +38,9 @@
 //!     A machine that defers the earlier one ([`machine::Policy::is_deferred`]) must defer both.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group
 //!     has ([`machine::Policy::needs`]). A batch raises the level, and it never decreases.
-//! RSM-9. Log time since a request never exceeds the real time since it was sent. A replica counts
-//!     from the last entry with requests that it has applied. Its count enters the log only if no
-//!     other entry has come between.
+//! RSM-9. Log time never runs ahead of real time, measured from when a request was sent. A replica
+//! measures elapsed time from the last entry with requests that it applied. Its measurement enters
+//! the log only if no other entry was committed in between.
 //!
 //! # Deviations
 //! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A

@@ -11,12 +11,12 @@ use quorate_protocol::{
 
 /// Extra delay before a follower wakes the machine, in case the leader does not.
 const SUBSTITUTE_AFTER: Duration = Duration::from_secs(1);
-/// While the machine has a deadline, the log gets an entry this often. A replica that restarts or
-/// catches up knows only the time of the last entry.
+/// While the machine has a deadline, an entry records the time at this interval. A replica that
+/// restarts or catches up knows only the time of the last entry.
 const RECORDED_EVERY: Duration = Duration::from_secs(1);
-/// The same while the disk is short of space.
+/// The interval that applies instead while disk space is low.
 const RECORDED_EVERY_IF_FULL: Duration = Duration::from_secs(60);
-/// If a new entry's time is this far behind a replica's count, the replica corrects the log.
+/// If a new entry's time lags a replica's clock by this much, the replica proposes a correction.
 const LAG_MS_MAX: u64 = 250;
 /// Delay before waking a machine again whose deadline has already passed.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -63,7 +63,7 @@ impl LogTime {
         Some(ToEngine::KeepTime { ms: applied_ms + extra })
     }
 
-    /// Whether the log lacks time that this replica has counted, as it does after a leader change.
+    /// Whether log time lags this replica's clock, as it does after a leader change.
     pub(crate) fn is_ahead_of(&self, applied_ms: u64, now: Duration) -> bool {
         self.now_ms(now) > applied_ms.saturating_add(LAG_MS_MAX)
     }

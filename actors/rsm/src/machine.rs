@@ -53,10 +53,11 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
     /// Returns a decoder that rebuilds the machine from its snapshot, on another thread.
     fn restore() -> Box<dyn Decoder<Self>>;
 
-    /// Handles what happens between commands.
+    /// Handles an event other than a command.
     fn on_input(&mut self, _input: Input, _effects: &mut Effects<Self>) {}
 
-    /// What the rsm watches for. It asks after all new entries, so this must be cheap.
+    /// Returns the values that the rsm monitors. It is called whenever new entries were applied, so
+    /// it must be cheap.
     fn signals(&self) -> Signals {
         Signals::default()
     }

@@ -16,8 +16,8 @@ pub struct Request<C> {
     pub serial: u64,
     /// The client has no pending commands below this serial.
     pub acked_below: u64,
-    /// Apply only if this serial of the client was applied: in the same scope, or from feature
-    /// level 4 on in any. 0 means no dependency.
+    /// The serial of a command from the same client that must be applied first, or 0 for none.
+    /// Below feature level 4, it must be in the same scope.
     pub after: u64,
     /// The command.
     pub command: C,
@@ -50,12 +50,12 @@ pub enum Outcome<R> {
     Busy,
     /// The node is stopping. A write may still be executed.
     Stopped,
-    /// Rejected because it was to be placed once and this node is not the leader. It will never be
-    /// executed.
+    /// Rejected because it may only be proposed on the leader, and this node is not the leader. It
+    /// will never be executed.
     NotPlaced,
-    /// The outcome is unknown. The command was placed once and this node lost leadership, or its
-    /// data moved to another machine while this node lagged. It may have been or may still be
-    /// executed, but this node no longer tracks it.
+    /// The outcome is unknown. The command was proposed without retries and this node lost
+    /// leadership, or its data moved to another machine while this node lagged. It may have been or
+    /// may still be executed, but this node no longer tracks it.
     Displaced,
     /// Rejected because the disk is full. It will never be executed.
     Full,

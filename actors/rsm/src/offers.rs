@@ -1,4 +1,4 @@
-//! Batches that are placed once: the `submit` of 6.5840 2026, Lab 4A.
+//! Batches that are proposed at most once: the `submit` of 6.5840 2026, Lab 4A.
 //!
 //! ```text
 //!   service     rsm                 engine
@@ -10,8 +10,8 @@
 //!      | <- Displaced
 //! ```
 //!
-//! Only one such batch is in flight at a time. So a leader that is cut off fills only one entry,
-//! which the first command of its successor replaces.
+//! Only one such batch is in flight at a time. A partitioned leader therefore appends only one
+//! entry, which the next leader's first command overwrites.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use crate::{
     messages::Request,
 };
 
-/// The commands of one epoch that are placed once.
+/// The commands of one epoch that are proposed at most once.
 pub(crate) struct Offers<M: ReplicatedMachine, A> {
     node: NodeId,
     /// Random, and distinct from the epoch of the retried batches.

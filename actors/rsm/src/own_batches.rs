@@ -84,7 +84,7 @@ impl<M: ReplicatedMachine, A> OwnBatches<M, A> {
         if self.open.insert(id) {
             return self.queue.push_back((request, waiter));
         }
-        // A repeated request waits for the first answer, under its latest token.
+        // A retry shares the original request's reply, which is sent under the retry's token.
         let queued = self.queue.iter_mut().find(|(request, _)| request.id() == id);
         let former = queued.map(|(_, waiter)| waiter).or_else(|| {
             self.proposed.batches_mut().find_map(|batch| {

@@ -87,7 +87,7 @@ impl<M: ReplicatedMachine, A> WaitingReads<M, A> {
         Some(self.last_barrier)
     }
 
-    /// Numbers a barrier that no read waits for.
+    /// Allocates a barrier number without attaching any reads to it.
     pub(crate) fn unused_barrier(&mut self) -> u64 {
         self.last_barrier += 1;
         self.last_barrier

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
     use crate::{batch::Batch, messages::Request, text_machine::Text};
 
-    /// The batch `seq` of an epoch, with one command of its client.
+    /// Builds batch `seq` of an epoch, containing one command.
     fn batch(seq: u64, serial: u64, after: u64, command: &str) -> Proposal {
         let command = command.to_string();
         let request = Request { client_id: 7, serial, acked_below: 0, after, command };

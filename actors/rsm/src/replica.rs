@@ -1,6 +1,6 @@
 //! The replica's core: applies log entries and numbers the replica's own batches.
 //!
-//! The core, disaster recovery and the exactly-once model all use this code.
+//! The rsm's core, disaster recovery and the exactly-once model all use this code.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -64,8 +64,8 @@ pub enum Ownership {
 }
 
 impl Ownership {
-    /// A refusal promises that a request has no effect. Another proposal of a renumbered batch may still have one, so its
-    /// clerk has to ask again.
+    /// A refusal guarantees that a request has no effect. A renumbered batch was proposed twice,
+    /// and the other proposal may still be applied, so its clerk must retry instead.
     fn refuse<R>(self, refusal: Outcome<R>) -> Outcome<R> {
         if self == Ownership::Renumbered { Outcome::Displaced } else { refusal }
     }
@@ -80,7 +80,7 @@ pub struct BatchResult<R> {
     pub completed: Vec<(Caller, R)>,
     /// How many writes took effect.
     pub writes: u64,
-    /// How many writes had taken effect before.
+    /// The number of duplicate writes that were skipped.
     pub duplicates: u64,
     /// The batch asks for a checksum of the state.
     pub wants_checksum: bool,
@@ -225,8 +225,8 @@ impl<M: ReplicatedMachine> Replica<M> {
     /// Applies an entry that is not below [`Replica::next`]. Returns `None` if its batch is a
     /// duplicate or out of order (RSM-4).
     ///
-    /// After a hole, batches and writes count even if their predecessors are missing. An
-    /// acknowledged write is worth more than an order that can no longer be kept.
+    /// After a hole in the log, batches and writes are applied even if their predecessors are
+    /// missing. Keeping acknowledged writes matters more than an order that is already broken.
     ///
     /// # Errors
     /// The replica cannot apply the entry and must stop.
@@ -319,7 +319,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             Some(session) if !is_planted(Bug::DuplicatesApplied) => session.check(serial),
             _ => Verdict::Apply,
         };
-        // The predecessor may belong to another scope. It must be complete then.
+        // The predecessor may belong to another scope. In that case it must have completed.
         let is_done_elsewhere = || {
             let mut replies = scopes.replies_to(client_id, after, recent.guess(client_id, after));
             *level >= FeatureLevel::GROWTH && replies.any(|reply| !M::Policy::is_deferred(reply))

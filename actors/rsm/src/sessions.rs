@@ -27,7 +27,7 @@ pub(crate) struct Session<R> {
     acked_below: u64,
     replies: BTreeMap<u64, R>,
     last_ms: u64,
-    /// Whether it is a further copy from a scope that was split, and its client has not used it.
+    /// Whether the session was duplicated by a scope split, and its client has not used it since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_copy: bool,
 }
@@ -87,8 +87,8 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
-    /// Cuts each scope below `count` into `parts`, from `scope * parts` on. Each part gets all sessions, because a session
-    /// does not say which part its commands were for.
+    /// Splits each scope below `count` into `parts` scopes, numbered from `scope * parts`. Each new
+    /// scope gets all sessions, because a session does not record which keys its commands accessed.
     pub fn split(&mut self, count: u16, parts: u16) {
         let others = self.0.split_off(&count);
         for (scope, sessions) in std::mem::replace(&mut self.0, others) {
@@ -107,7 +107,7 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
-    /// The kept replies to a command, in any scope. The search begins in the `likely` one.
+    /// Returns the cached replies to a command from all scopes, starting with the `likely` one.
     pub(crate) fn replies_to(
         &self,
         client_id: u64,
@@ -155,7 +155,8 @@ impl<R: Clone> Scopes<R> {
     }
 }
 
-/// The scopes of recent commands, as a hash table in which collisions overwrite. It is empty while all have scope 0.
+/// A cache of the scopes of recent commands, in which collisions overwrite. It stays empty while
+/// all commands have scope 0.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RecentScopes(Vec<u16>);
 

@@ -1,5 +1,4 @@
-//! Once faults heal, every command completes and takes effect once, whatever its replica has
-//! missed.
+//! Tests the `counter` example under actor crashes and node kills.
 
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 //!                          `-- Manage --> membership --> ... chosen --> the reply
 //! ```
 //!
-//! A node that joins beyond the number of replicas shards the store first. From then on the placement actor removes nodes,
-//! after it has moved their replicas.
+//! If a join would give the cluster more nodes than a group has replicas, the store is sharded
+//! first. From then on, the placement actor removes nodes after moving their replicas.
 
 use std::{rc::Rc, time::Duration};
 
@@ -42,7 +42,8 @@ const LOOK: Duration = Duration::from_millis(20);
 /// The timeout of a membership change, after which its outcome is unknown. A change may have to
 /// wait for a checkpoint.
 const CHANGE: Duration = Duration::from_secs(10);
-/// How long a call waits for a step that the cluster takes by itself. It ends before the timeout of a change.
+/// How long a call waits for an automatic step of the cluster. It is shorter than the timeout of a
+/// membership change.
 const PREPARATION: Duration = Duration::from_secs(8);
 /// How long a call waits for a checksum. If it takes longer, a later call gets the result.
 const CHECKSUM: Duration = Duration::from_secs(5);
@@ -61,7 +62,8 @@ pub(crate) struct AdminService {
     pub(crate) links: Links,
     pub(crate) reachable: Reachable,
     pub(crate) members: Members,
-    /// Has one permit. Joins take turns until the store places its groups, since each counts the nodes that joined before.
+    /// Serializes joins until the placement actor takes over, because each join counts the nodes
+    /// that joined before it.
     pub(crate) join_turn: Rc<Semaphore>,
 }
 
@@ -104,7 +106,8 @@ impl AdminService {
             // Without a majority the local view is used, since it shows the operator what is wrong.
             let was_placed = self.is_placed();
             if self.catch_up().await && self.is_placed() {
-                // `quorate shards status --wait` relies on the plan, which follows a division within moments.
+                // `quorate shards status --wait` needs the plan, which appears shortly after the
+                // store is sharded.
                 let _ = timeout(PREPARATION, self.planned()).await;
                 if !was_placed {
                     self.catch_up().await;
@@ -144,7 +147,8 @@ impl AdminService {
         if !was_placed && !self.needs_sharding(call).await? {
             let change = self.change(call)?;
             let (now, before) = self.make(GROUP, &change).await?;
-            // Another node may have sharded the store meanwhile. The group's members then say nothing about the cluster.
+            // Another node may have sharded the store meanwhile. This group's members are then no
+            // longer the cluster's node list.
             if now.division.is_none() {
                 return Ok(self.made(&change, &now, before));
             }
@@ -170,8 +174,8 @@ impl AdminService {
         Ok(self.made(&change, &now, before))
     }
 
-    /// The unreachable member that has both of these addresses. A node that joins from there is that member after the loss
-    /// of its disk, and the groups admit it like any empty directory.
+    /// Finds an unreachable member with the same peer and client addresses. A node that joins from
+    /// those addresses is that member with a new disk, so the groups readmit it as usual.
     fn absent_member_at(&self, address: &Address) -> Option<NodeId> {
         let known = self.members.peer_directory();
         let node = known.at(&address.peer)?;
@@ -187,7 +191,8 @@ impl AdminService {
         if !first_stage(&self.config).is_sharded() && *call != Manage::Divide {
             let Manage::Join(ticket, _) = call else { return Ok(false) };
             let is_new = self.members.peer_directory().newest().joined(*ticket).is_none();
-            // An even number of replicas tolerates no more failures than one replica fewer, so such a group grows first.
+            // An even-sized group tolerates no more failures than the next smaller one, so it grows
+            // before the store is sharded.
             let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
             let is_pinned =
                 self.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
@@ -216,7 +221,8 @@ impl AdminService {
         groups.iter().all(|group| group.status.feature_level >= FeatureLevel::GROWTH)
     }
 
-    /// Waits for the feature level that sharding needs. A node that joined below it would remain a further replica of all keys.
+    /// Waits for the feature level that sharding needs. A node that joined earlier would stay an
+    /// extra replica of all keys.
     async fn await_level(&self) -> Result<(), Managed> {
         let risen = async {
             while !self.is_placed() && !self.may_shard().await {
@@ -232,7 +238,7 @@ impl AdminService {
         })
     }
 
-    /// Hands the cluster's nodes to the shardmaster's group.
+    /// Makes the shardmaster's group responsible for the cluster's membership.
     async fn shard(&self) -> Result<(), Managed> {
         let (group, machines) = match first_stage(&self.config).is_sharded() {
             false => (GROUP, vec![]),
@@ -257,7 +263,7 @@ impl AdminService {
             progress.objection_to_removing(node).map(Managed::Refused).map_or(Ok(()), Err)
         })
         .await?;
-        // MEMBERSHIP-5. The removal now continues by itself, so no reply may say that it has failed.
+        // MEMBERSHIP-5. The removal now proceeds automatically, so no reply may report a failure.
         loop {
             let now = self.members.peer_directory().newest().clone();
             if node == self.me.node {
@@ -265,7 +271,7 @@ impl AdminService {
                 return Ok(Managed::Leaving(now.to_string()));
             }
             if now.member_at(node).is_none() && !now.is_joint() {
-                // MEMBERSHIP-3. The reply waits until the others can do without the node.
+                // MEMBERSHIP-3. Reply only once the remaining members no longer need the node.
                 return Ok(match self.make(MASTERS, &now.removal(node)).await {
                     Ok((now, _)) => Managed::Done(now.to_string()),
                     Err(_) => Managed::Leaving(now.to_string()),
@@ -281,7 +287,7 @@ impl AdminService {
         if now.member_at(node).is_none() {
             return Err(Managed::Refused(format!("{node} is not a member; the members are {now}")));
         }
-        // The placement may be removing a node without replicas at this moment.
+        // The placement actor may already be removing the node, if it has no replicas left.
         let cancel = |plan: &mut Plan, _: &Progress| {
             let has_replicas = plan.groups.values().any(|group| group.nodes.contains(&node));
             match !plan.leaving.remove(&node) || has_replicas {
@@ -297,8 +303,8 @@ impl AdminService {
         })
     }
 
-    /// Changes the newest plan, so that neither a concurrent call nor a delayed copy gets past the checks of `change`.
-    /// Returns whether the plan has changed.
+    /// Applies `change` to the latest plan, so that a concurrent or delayed call cannot bypass its
+    /// checks. Returns whether the plan changed.
     async fn revise(
         &self,
         change: impl Fn(&mut Plan, &Progress) -> Result<(), Managed>,
@@ -330,7 +336,7 @@ impl AdminService {
         }
     }
 
-    /// The answer to a call that has run out of time.
+    /// The reply to a call that has timed out.
     async fn unfinished(&self, call: &Manage) -> Managed {
         let nodes = self.progress().await.unwrap_or_default().nodes;
         match nodes.iter().any(|one| one.leaving && *call == Manage::Remove(NodeId(one.node))) {
@@ -339,7 +345,8 @@ impl AdminService {
         }
     }
 
-    /// The placement for an operator. It is settled only if it covers all members that this node knows.
+    /// The placement status for an operator. It counts as settled only if it covers all members
+    /// that this node knows.
     async fn placement(&self) -> Option<Progress> {
         self.members.flush(self.me).await;
         let members = self.members.peer_directory().newest().clone();
@@ -377,7 +384,7 @@ impl AdminService {
         has_majority
     }
 
-    /// Reads from the group whose members are the cluster's nodes. Returns whether it has answered.
+    /// Reads from the group that manages the cluster's membership. Returns whether it replied.
     async fn read(&self) -> bool {
         if self.is_placed() {
             return matches!(
@@ -405,7 +412,8 @@ impl AdminService {
             Manage::Replace(node, address) => (Some(*node), address.as_ref()),
             _ => (None, None),
         };
-        // Of two nodes that swap addresses, the first takes an address that is still registered.
+        // When two nodes swap addresses, the first one takes an address that is still registered to
+        // the second.
         let has_left = |other: NodeId, peer: &str| {
             let Manage::Replace(node, _) = call else { return false };
             let is_up = other == self.me.node || self.reachable.get().contains(&other);
@@ -448,7 +456,8 @@ impl AdminService {
         }
     }
 
-    /// Changes the members of a group. Returns them, and whether the change had been made before.
+    /// Changes a group's membership. Returns the new members, and whether the change was already in
+    /// effect.
     async fn make(
         &self,
         group: GroupId,
@@ -462,7 +471,7 @@ impl AdminService {
         let change = change.clone();
         let outcome =
             ask(|reply| membership.send(self.me, ToMembership::Manage { change, reply })).await;
-        // The reply to the operator may need the addresses that the change has brought.
+        // The reply to the operator may need the addresses that this change added.
         self.members.flush(self.me).await;
         match outcome {
             Some(ChangeOutcome::Done(now)) => Ok((now, false)),

@@ -1,4 +1,5 @@
-//! Gives the gateway what clients see of the cluster: nodes, shards, leaders and changes of keys.
+//! Supplies the gateway with the cluster state that clients see: nodes, shards, leaders and key
+//! changes.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -12,7 +12,7 @@ use quorate_runtime::Node;
 
 use crate::ask::ask;
 
-/// The slots in a window.
+/// The number of log slots shown per replica.
 const SLOTS: usize = 16;
 
 pub(crate) fn reader(node: Node) -> ReadLogs {
@@ -67,7 +67,7 @@ fn bytes(value: &Value) -> u64 {
     value.as_ref().map_or(0, |proposal| proposal.command.len() as u64)
 }
 
-/// Combines the three roles. Each is read at its own moment.
+/// Combines the state of the three Paxos roles. They are not read atomically.
 async fn of_paxos(node: &Node, proposer: Name) -> Option<LogWindow> {
     let of = |role| Name { role, ..proposer };
     let role = |proposer: &Proposer| (proposer.role(), proposer.highest());

@@ -1,4 +1,4 @@
-//! Answers clients and operators with what the replicas and the members know.
+//! Serves clients and operators from the state of the replicas and the membership.
 
 pub(crate) mod admin;
 pub(crate) mod clients;

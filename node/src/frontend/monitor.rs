@@ -54,7 +54,7 @@ pub(crate) fn config(
     MonitorConfig { peers: Peers::new(monitor, transport), others, measure }
 }
 
-/// Whether a majority of all nodes is linked with this one.
+/// Whether this node is connected to a majority of all nodes.
 fn is_majority_linked(others: &[NodeLink]) -> bool {
     let linked = others.iter().filter(|(_, protocol)| protocol.is_some()).count();
     2 * (linked + 1) > others.len() + 1
@@ -97,7 +97,8 @@ impl Meters {
     }
 }
 
-/// `is_majority_linked` applies while the members are unknown, as in a new group that has chosen nothing.
+/// Falls back to `is_majority_linked` while the members are unknown, as in a new group with an
+/// empty log.
 fn of_group(of: &GroupStatus, is_majority_linked: bool) -> GroupFigures {
     let GroupStatus { group, status, members, .. } = of;
     GroupFigures {

@@ -35,19 +35,19 @@ pub struct GroupConfig {
     pub engine: Kind,
     /// The nodes of the group when it was formed.
     pub nodes: Vec<NodeId>,
-    /// Their generations at that time. It is empty unless the group was created in a running cluster.
+    /// The founders' generations. Empty unless the group was created in a running cluster.
     pub generations: BTreeMap<NodeId, Generation>,
-    /// Whether the group began with all keys, although it may get a shardmaster.
+    /// Whether the group started unsharded, with all keys. It may be sharded later.
     pub began_whole: bool,
-    /// In the shardmaster's group: gets each change of the machine.
+    /// Notified whenever the shardmaster's state changes. Only that group uses it.
     pub revised: Option<Sender<()>>,
     /// Other machines believed to be current members.
     pub joined: Vec<NodeId>,
     /// The members when this node joined; `None` for a founder.
     pub admitted: Option<Configuration>,
-    /// Gets each new configuration.
+    /// Receives each new configuration.
     pub configured: Option<Sender<Configuration>>,
-    /// Gets the engine's testimony for a newcomer.
+    /// Receives the engine's testimony, which a joining node relays to the other voter.
     pub testified: Option<Sender<Testimony>>,
     /// Receives whether the journal has free space. Defaults to the rsm.
     pub room: Option<Sender<Room>>,
@@ -65,7 +65,7 @@ pub struct GroupConfig {
     pub snapshots: SnapshotsConfig,
     /// Bounds of the rsm.
     pub rsm: RsmConfig,
-    /// The highest feature level that this node agrees to, though it may support higher ones.
+    /// The highest feature level that this node votes for. It may support higher ones.
     pub agreed_level_max: FeatureLevel,
     /// The feature level that all nodes supported when the group was made.
     pub level_min: FeatureLevel,

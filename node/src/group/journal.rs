@@ -47,8 +47,8 @@ impl JournalLink for GroupJournal {
     }
 }
 
-/// Passes reports of a group's feature level on to `to`. Lets the node's groups share their commits
-/// once the level rules out older versions, which cannot read a shared journal.
+/// Forwards a group's feature level reports to `to`. Enables the shared journal once the level
+/// excludes older versions, which cannot read it.
 pub(crate) fn share_from_growth(
     journal: Mailbox<JournalMessage>,
     to: Sender<FeatureLevel>,

@@ -33,7 +33,7 @@ pub struct Library {
     pub aborts: Vec<AbortHandle>,
 }
 
-/// Paxos as the engine of a log.
+/// Starts Paxos as a group's consensus engine.
 pub(crate) fn engine(
     node: &Node,
     config: &GroupConfig,
@@ -131,7 +131,7 @@ fn roles(
     Roles { acceptor, proposer, learner, inboxes, aborts }
 }
 
-/// The labs' Paxos library on this node: instances, no log.
+/// Starts the labs' Paxos library on this node. It decides independent instances and has no log.
 pub fn library(
     node: &Node,
     config: &GroupConfig,

@@ -12,7 +12,7 @@ use crate::group::{
     journal::GroupJournal,
 };
 
-/// Raft as the engine of a log.
+/// Starts Raft as a group's consensus engine.
 pub(crate) fn engine(
     node: &Node,
     config: &GroupConfig,
@@ -25,7 +25,8 @@ pub(crate) fn engine(
     let inboxes = NamedInboxes::from([(mailbox.name(), mailbox.inbox())]);
     let peer = Config {
         me: config.me.node,
-        // This holds for later members too, since a checkpoint is the same on every replica.
+        // Members that join later use the initial configuration too, since checkpoints must be
+        // identical on all replicas.
         formation: config.formation(),
         limits: config.raft_limits,
         timing: config.raft_timing,

@@ -19,7 +19,7 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 /// The shardmaster's group.
 pub(crate) const MASTERS: GroupId = GroupId(0);
 
-/// Returns the stage that the store began with.
+/// Returns the store's initial sharding stage.
 pub(crate) fn first_stage(config: &NodeConfig) -> ShardingStage {
     ShardingStage::of_settings(config.sharding.is_some())
 }
@@ -40,7 +40,8 @@ pub(crate) fn masters(config: &NodeConfig) -> Vec<NodeId> {
 /// The number of shards that an unsharded store is split into. They split further when needed.
 pub(crate) const SHARDS: u16 = 64;
 
-/// Returns the groups that the store began with, and their founders. A sharded store has the shardmaster's too.
+/// Returns the store's initial groups and their founders. In a sharded store, they include the
+/// shardmaster's group.
 pub(crate) fn first_groups(config: &NodeConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
     let founders = config.nodes.iter().filter(|peer| !peer.joined).map(|peer| NodeId(peer.node));
     let founders: BTreeSet<NodeId> = founders.collect();
@@ -62,7 +63,8 @@ pub(crate) fn group_config(
     let mut config = GroupConfig::new(settings.engine, group, me, founders, checkpoints, lossy);
     config.rsm.log_bytes_max = settings.log_bytes_max;
     config.rsm.reads_in_log = settings.reads == Reads::Log;
-    // The client learns before its deadline that the operation was not executed.
+    // Time out before the request deadline, so that the client learns that the operation was not
+    // executed.
     config.loan_patience = Duration::from_millis(settings.request_deadline_ms) * 3 / 4;
     config.agreed_level_max = settings.feature_level_max.unwrap_or(FeatureLevel::NEWEST);
     let is_sharded = first_stage(settings).is_sharded();

@@ -41,8 +41,8 @@ impl Timeouts {
                 done_after: ms(10),
                 done_after_max: ms(2000),
             },
-            // The labs allow ten heartbeats a second. Over TCP a message takes well under a tenth
-            // of the shortest election timeout, also on a busy machine.
+            // The labs allow ten heartbeats a second. Over TCP, even on a busy machine, a message
+            // takes well under a tenth of the shortest election timeout.
             raft: RaftTiming {
                 heartbeat: ms(100),
                 election: (ms(250), ms(500)),

@@ -1,4 +1,4 @@
-//! Records the lineage of a data directory, by which the links detect its copies.
+//! Records a data directory's lineage: its history of starts, which peers use to detect copies.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::{
 /// The retry delay after a lineage save fails or gets no reply.
 const SAVE_AGAIN: Duration = Duration::from_secs(30);
 
-/// Reads the lineage of a directory, and adds the run that begins now.
+/// Reads a directory's lineage, and appends the current start.
 pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeError> {
     let path = dir.lineage();
     let bytes = read_atomic(disk, &path)?;
@@ -43,7 +43,7 @@ pub(crate) fn begin_run(disk: &dyn Disk, dir: &DataDir) -> Result<Lineage, NodeE
     }
 }
 
-/// Connects the links' check for copies to the journals and the files.
+/// Connects the links' detection of copied directories to the journal and files actors.
 pub(crate) fn check(resources: &Resources, host: &Host) -> CopyCheck {
     let (path, files, node) = (resources.dir.lineage(), host.files.clone(), host.node.clone());
     let me = Name::of_node(node.id(), Role::Cluster);

@@ -30,7 +30,8 @@ pub(crate) fn heal(disk: &dyn Disk, dir: &Path, damage: &str) -> Result<String, 
 /// After a fatal error, moves the directory aside if it is damaged or the peers have expelled it.
 /// The node rejoins on its next start.
 pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&String>) {
-    // Peers may notice a lost segment before the journal does. The file is the more useful report.
+    // Peers may notice a lost segment before the journal does. Prefer the error that names the
+    // file.
     let Some(damage) = damage(disk, dir).or_else(|| expulsion.cloned()) else { return };
     match heal(disk, dir, &damage) {
         Ok(message) => say(&format!("{message}. Start the node again")),

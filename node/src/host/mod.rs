@@ -1,4 +1,4 @@
-//! What a node takes from its machine: directory, sockets, certificates and threads.
+//! The node's operating system resources: directory, sockets, certificates and threads.
 
 pub(crate) mod copies;
 pub(crate) mod damage;

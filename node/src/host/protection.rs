@@ -18,8 +18,8 @@ use crate::{
     error::{NodeError, OpenPort},
 };
 
-/// Returns whether the directory is marked as protected, and whether it is about to be. With
-/// `forms`, an empty directory is marked when it becomes a founder's.
+/// Returns whether the directory is marked as protected, and whether it is about to be marked. If
+/// `forms` is set, an empty directory will be marked when it is bootstrapped.
 fn marks(disk: &dyn Disk, config: &NodeConfig, forms: bool) -> Result<(bool, bool), FileError> {
     let is_marked = disk.kind(&config.dir.join(PROTECTED))?.is_some();
     // Read errors are reported when the directory is opened.
@@ -27,8 +27,8 @@ fn marks(disk: &dyn Disk, config: &NodeConfig, forms: bool) -> Result<(bool, boo
     Ok((is_marked, forms))
 }
 
-/// Whether protected mode applies to a node that is about to open its directory. With `forms`, an
-/// empty directory becomes a founder's and is marked.
+/// Whether protected mode applies to a node that is about to open its directory. If `forms` is set,
+/// an empty directory is bootstrapped and marked as protected.
 pub(crate) fn is_protected(
     disk: &dyn Disk,
     config: &NodeConfig,

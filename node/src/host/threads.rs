@@ -133,7 +133,7 @@ fn give_way() {
     }
 }
 
-/// Runs `start` so that the threads which it starts give way. They inherit the priority of their creator.
+/// Runs `start` at a lower priority, which the threads that it spawns inherit.
 pub(crate) fn giving_way<T: Send>(start: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let creator = thread::Builder::new().spawn_scoped(scope, || {

@@ -7,7 +7,7 @@ use quorate_gateway::Usage;
 
 use crate::host::resources::Resources;
 
-/// One sixteenth of all memory is reserved for needs other than stored data.
+/// One sixteenth of all memory is reserved for uses other than stored data.
 const SPARE_PART: u64 = 16;
 
 /// Clock ticks per second in Linux's process statistics.

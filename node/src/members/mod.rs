@@ -1,4 +1,4 @@
-//! Knows the cluster's nodes: which are members, where they are, and which are reachable.
+//! Tracks the cluster's nodes: their membership, addresses and reachability.
 
 pub(crate) mod peer_directory;
 pub(crate) mod reachable;

@@ -82,7 +82,7 @@ pub(crate) struct PeerDirectory {
     founders: BTreeSet<NodeId>,
     /// The latest known configuration.
     newest: Configuration,
-    /// Addresses in the log that belong to the cluster which this one was copied from.
+    /// Addresses in the log that belong to the original cluster, if this one is a fork.
     foreign: Vec<String>,
 }
 
@@ -118,7 +118,7 @@ impl PeerDirectory {
             && !configuration.voters.is_empty()
             && *configuration != self.newest;
         if is_news {
-            // An address alone may have changed.
+            // The new configuration may differ only in an address.
             if configuration.to_string() != self.newest.to_string() {
                 tracing::info!("the members are {configuration}");
             }
@@ -207,7 +207,8 @@ impl PeerDirectory {
         self.newest.voters.iter().map(|node| node.machine()).collect()
     }
 
-    /// This node and the others as clients see them: `member` describes one by its addresses.
+    /// Describes this node and the others for clients. `member` builds a description from a node's
+    /// addresses.
     pub(crate) fn clients(
         &self,
         member: impl Fn(NodeId, &Address) -> Member,

@@ -1,4 +1,4 @@
-//! Publishes which nodes the links reach.
+//! Publishes the set of reachable nodes.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::published::{Published, Publisher};
 /// The reachable nodes. The links report only changes, but an actor that starts needs the whole set.
 pub(crate) type Reachable = Published<BTreeSet<NodeId>>;
 
-/// Returns the sender that owns the set, and the set. The sender takes the events of the links.
+/// Returns a sender for link events, and the set that those events update.
 pub(crate) fn track() -> (Sender<(NodeId, bool)>, Reachable) {
     let nodes = Publisher::<BTreeSet<NodeId>>::default();
     let reachable = nodes.reader();

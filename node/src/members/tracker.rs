@@ -1,7 +1,7 @@
 //! The task that owns the list of the cluster's nodes, saves it, and announces its changes.
 //!
-//! The members of one group are the cluster's nodes: those of the only group, and those of the shardmaster once the store
-//! places its groups.
+//! One group's membership defines the cluster's nodes. It is the only group of an unsharded store,
+//! or the shardmaster's group once automatic placement is on.
 //!
 //! ```text
 //!   engines, hosting -- Request --> tracker --> snapshot, links, clerk, gateway, members file
@@ -42,16 +42,16 @@ pub(crate) struct Subscribers {
 #[derive(Clone)]
 struct Snapshot {
     directory: Arc<PeerDirectory>,
-    /// The stage that the cluster has chosen. The data directory may not have recorded it yet.
+    /// The committed sharding stage. The data directory may not have recorded it yet.
     sharding: ShardingStage,
 }
 
 enum Request {
     /// A group has chosen these members.
     Configured(GroupId, Configuration),
-    /// The data directory has recorded this division.
+    /// The data directory has recorded that the store is sharded.
     Recorded(Division),
-    /// Save the members file, and report that.
+    /// Save the members file, and reply when done.
     Save(Sender<FileEvent>),
     /// Drop this sender, to show that all earlier requests are handled.
     Flush(oneshot::Sender<()>),
@@ -70,7 +70,8 @@ struct Tracker {
     members: Members,
 }
 
-/// Starts the tracker. The first snapshot already includes `division`, which the data directory has recorded.
+/// Starts the tracker. `division` is the switch to sharding that the data directory has recorded.
+/// The first snapshot already includes it.
 pub(crate) fn start(
     directory: PeerDirectory,
     sharding: ShardingStage,
@@ -143,12 +144,13 @@ impl Members {
         self.snapshot.get().directory.clone()
     }
 
-    /// How far the store is sharded, as far as any group has reported.
+    /// The latest sharding stage that any group has reported.
     pub(crate) fn sharding(&self) -> ShardingStage {
         self.snapshot.get().sharding
     }
 
-    /// The group whose members are the cluster's nodes. A store that began with shards has none until it places its groups.
+    /// The group whose membership defines the cluster's nodes. A store that was created sharded has
+    /// no such group until automatic placement is on.
     pub(crate) fn cluster_group(&self) -> Option<GroupId> {
         let stage = self.sharding();
         if stage.is_placed() { Some(MASTERS) } else { (!stage.is_sharded()).then_some(GROUP) }
@@ -167,13 +169,14 @@ impl Members {
         })
     }
 
-    /// Returns the sender on which the node reports the division that it has recorded.
+    /// Returns the sender on which the node reports that it has recorded the switch to sharding.
     pub(crate) fn divisions(&self) -> Sender<Division> {
         let members = self.clone();
         Sender::from_fn(move |from, division| members.request(from, Request::Recorded(division)))
     }
 
-    /// Saves the members file. Drops `reply` instead if the node's settings hold the same.
+    /// Saves the members file. If the node's settings already list the same members, it only drops
+    /// `reply`.
     pub(crate) fn save(&self, me: Name, reply: Sender<FileEvent>) {
         self.request(me, Request::Save(reply));
     }

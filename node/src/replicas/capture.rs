@@ -8,13 +8,13 @@ use quorate_runtime::{Mailbox, Sender};
 
 type Rsm = Mailbox<ToRsm<Machine>>;
 
-/// Captures a group's state as of now, or as of the consistent snapshot with this id, which all groups take together.
+/// Captures a group's current state, or its part of the consistent snapshot with this id.
 pub(crate) fn ask(rsm: &Rsm, snapshot_id: Option<u64>, reply: Sender<Captured>, me: Name) {
     let Some(id) = snapshot_id else { return read(rsm, Command::Capture, reply, me) };
     let replica = rsm.clone();
     submit(rsm, id, Command::Cut(id), me, move |outcome| match outcome {
         Outcome::Done(Reply::Count(1)) => read(&replica, Command::CaptureOf(id), reply.clone(), me),
-        // No operation spans groups yet.
+        // Cross-group operations are not enabled yet, so a plain capture is consistent.
         Outcome::Done(Reply::Count(_) | Reply::Error(KvError::FeatureLevel { .. })) => {
             read(&replica, Command::Capture, reply.clone(), me);
         }

@@ -46,7 +46,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The pause before a failed request is repeated.
 const RETRY: Duration = Duration::from_millis(100);
-/// A directory's incarnation in a group holds the replica epoch from this bit upward.
+/// The replica epoch occupies the bits of a replica's incarnation from this one upward.
 pub const REPLICA_EPOCH_SHIFT: u32 = 48;
 
 /// The disk, the settings and the callbacks that a node needs to host replicas.
@@ -57,7 +57,8 @@ pub struct HostingConfig {
     pub dir: PathBuf,
     /// Whether the directory was made when the cluster was formed.
     pub is_founder: bool,
-    /// The groups that the store began with, and their founders. A store that began with shards has group 0.
+    /// The store's initial groups and their founders. They include group 0 if the store was created
+    /// sharded.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// The number of shards that an unsharded store is split into.
     pub shards: u16,
@@ -69,11 +70,11 @@ pub struct HostingConfig {
     pub open: Box<dyn Fn(NamedInboxes)>,
     /// Stops other nodes from reaching the actors of a group.
     pub close: Box<dyn Fn(GroupId)>,
-    /// Gets each group's members, as its engine and its peers report them.
+    /// Receives each group's members, as reported by its engine and its peers.
     pub heard: Sender<(GroupId, Configuration)>,
-    /// Gets the division that shards the store, once the directory has recorded it.
+    /// Receives the switch to sharding, once the data directory has recorded it.
     pub divided: Sender<Division>,
-    /// Gets the reason when the node is no longer a member of the cluster.
+    /// Receives the reason when the node is no longer a member of the cluster.
     pub removed: Sender<(GroupId, String)>,
 }
 
@@ -86,7 +87,7 @@ pub struct Hosted {
     pub placement: Mailbox<ToPlacement>,
 }
 
-/// The state of a whole node that hosting reads. The simulator has none of it.
+/// The node-wide state that the hosting task reads. The simulator omits it.
 #[derive(Default)]
 pub(crate) struct NodeState {
     pub(crate) members: Option<Members>,
@@ -237,7 +238,8 @@ impl Hosting {
         Ok(())
     }
 
-    /// Makes the division durable, and then starts the shardmaster's group and the placement.
+    /// Persists the switch to sharding, and then starts the shardmaster's group and the placement
+    /// actor.
     async fn record_division(&mut self, division: Division) -> Result<(), HostingError> {
         let founders = self.settings.groups.get(&MASTERS).cloned();
         let formation = founders.map_or_else(|| division.members(), Configuration::of);
@@ -261,7 +263,7 @@ impl Hosting {
     fn config(&self, group: GroupId, formation: &Configuration) -> GroupConfig {
         let mut machines: Vec<NodeId> =
             formation.voters.iter().map(|node| node.machine()).collect();
-        // The order of the settings decides which migrator acts first.
+        // The node order in the settings decides which migrator acts first.
         machines = self.settings.groups.get(&group).cloned().unwrap_or(machines);
         let mut config = (self.settings.config)(group, machines);
         if !self.settings.groups.contains_key(&group) {
@@ -334,7 +336,8 @@ impl Hosting {
     }
 
     fn on_admitted(&mut self, (group, node, members): Begin) -> Result<(), HostingError> {
-        // A restarted membership actor may report twice, and that of an earlier replica epoch may report late.
+        // A restarted membership actor may report twice, and an actor from an earlier replica epoch
+        // may report late.
         if !self.awaited.get(&group).is_some_and(|replica| replica.is_named(node, &members)) {
             return Ok(());
         }
@@ -373,7 +376,7 @@ impl Hosting {
         }
     }
 
-    /// Returns once the list is durable. On a full disk that takes until there is room.
+    /// Returns once the list is durable. On a full disk, it waits for free space.
     async fn save(&self) {
         let (me, path, bytes) =
             (self.name(), self.settings.dir.join(REPLICAS_FILE), self.list.encode());
@@ -385,7 +388,7 @@ impl Hosting {
     }
 }
 
-/// Repeats a request until its answer is a success.
+/// Retries a request until it succeeds.
 async fn insist<A: Send + 'static>(request: impl Fn(Sender<A>), is_done: impl Fn(A) -> bool) {
     while !timeout(PATIENCE, ask(&request)).await.ok().flatten().is_some_and(&is_done) {
         sleep(RETRY).await;

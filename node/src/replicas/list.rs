@@ -1,4 +1,5 @@
-//! The file that lists a node's replicas, once the store places its groups. Until then, the node's settings name them.
+//! The file that lists a node's replicas under automatic placement. Before that, the node's
+//! settings list them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,16 +15,16 @@ use crate::error::{FormatError, StateFileError};
 /// The format of the file that this version writes, and the newest that it reads.
 pub const REPLICA_LIST_FORMAT: u32 = 1;
 
-/// The groups that a data directory takes part in.
+/// The groups that have a replica in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaList {
-    /// The division of the store. There is no file without one.
+    /// The members at the time when the store was sharded. The file exists only from then on.
     pub division: Option<Division>,
     /// Each group with its first members.
     pub groups: BTreeMap<GroupId, Configuration>,
     /// The replica epoch of each group: how often the directory has left it (PLACEMENT-5).
     pub stays: BTreeMap<GroupId, u32>,
-    /// The groups that it has left, and may still have files of.
+    /// The groups that the node has left, whose files may still exist.
     pub discarded: BTreeSet<GroupId>,
 }
 

@@ -42,7 +42,8 @@ struct Admission {
 
 /// A read-only view of the membership in one group. A restarted membership actor reads it too.
 ///
-/// Each part has one owner, which publishes a change before it tells the actor. So a restart misses no change.
+/// Each field has one owner, which publishes a change before it notifies the actor. A restarted
+/// actor therefore misses no change.
 #[derive(Clone)]
 pub struct MembershipView {
     /// The [`GroupReplica`] owns it.
@@ -104,7 +105,8 @@ impl GroupReplica {
         self.links.clone()
     }
 
-    /// Returns a sender that hands the group to the placement, with a level that all nodes support.
+    /// Returns a sender that puts the group under automatic placement. It takes a feature level
+    /// that all nodes support.
     pub(crate) fn placer(&self) -> Sender<FeatureLevel> {
         self.placer.clone()
     }
@@ -201,7 +203,7 @@ impl GroupReplica {
         members.admitted(self.config.me) == Some(node)
     }
 
-    /// Takes the member id under which the group has admitted the node.
+    /// Records the member id under which the group has admitted the node.
     pub(crate) fn admitted(mut self, node: NodeId, members: Configuration) -> Self {
         tracing::info!(group = %self.config.group, %node, "joined: {members}");
         (self.config.me.node, self.config.admitted) = (node, Some(members));

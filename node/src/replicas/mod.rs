@@ -7,7 +7,7 @@
 //!   the member id and members of a group     see `MembershipView`     membership.rs
 //! ```
 //!
-//! Everything else reads their snapshots through `set.rs`.
+//! Other modules read snapshots of the running replicas through `set.rs`.
 
 mod capture;
 pub(crate) mod hosting;

@@ -1,4 +1,4 @@
-//! Runs the placement actor: surveys the node's replicas for it, and carries out its messages.
+//! Runs the placement actor: collects the replicas' reports for it, and executes its outputs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,17 +38,17 @@ use crate::{
     replicas::set::{Replicas, Routing},
 };
 
-/// A survey omits the answers that take longer.
+/// The timeout of a survey. Later replies are omitted.
 const SURVEY: Duration = Duration::from_millis(500);
 
-/// The most large keys in a replica's report.
+/// The maximum number of large keys in a replica's report.
 const LARGE_KEYS_MAX: usize = 8;
 
 #[derive(Clone)]
 struct Wiring {
     services: Services,
     replicas: Replicas,
-    /// Each run of the actor continues with it.
+    /// Survives restarts of the actor.
     routing: Arc<Publisher<Routing>>,
     peers: Peers<Message>,
     orders: Sender<Order>,
@@ -83,7 +83,8 @@ pub(super) fn start(
     };
     let surveying = survey_all(services.clone(), replicas.clone(), mailbox.clone(), asked);
     let surveying = actix_rt::spawn(surveying).abort_handle();
-    // A reused client id does no harm: each command has its own number, or is repeated until it takes effect.
+    // Reusing a client id is harmless: each command carries its own number, or is retried until it
+    // takes effect.
     let client_id = services.node.wall_ms() << 16 | u64::from(config.me.0);
     let sharing = share_all(replicas.clone(), name, client_id, told);
     let sharing = actix_rt::spawn(sharing).abort_handle();
@@ -120,7 +121,7 @@ pub(crate) fn pause(clerk: &Mailbox<ToClerk>) -> Sender<(bool, Sender<bool>)> {
 }
 
 impl Wiring {
-    /// Sets the groups whose clients the replicas serve. The status omits the others.
+    /// Sets the groups for which this node serves clients. The status omits the other groups.
     fn serve(&self, groups: BTreeSet<GroupId>, me: Name) {
         let has_lost_one =
             self.routing.get().serving.as_ref().is_some_and(|before| !before.is_subset(&groups));
@@ -181,7 +182,7 @@ fn submit<M: StateMachine>(
     rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
 }
 
-/// Submits one command at a time to each group, and drops those that come meanwhile.
+/// Submits one command at a time to each group, and drops commands that arrive meanwhile.
 async fn share_all(
     replicas: Replicas,
     me: Name,
@@ -252,7 +253,7 @@ fn read(replicas: &Replicas, group: GroupId, me: Name) -> Receiver<()> {
     receiver
 }
 
-/// Sends a request at once, and returns its future answer.
+/// Sends a request immediately, and returns a future for the reply.
 fn request<A: Send + 'static>(
     deadline: Instant,
     send: impl FnOnce(Sender<A>),

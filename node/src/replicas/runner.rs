@@ -1,4 +1,5 @@
-//! Starts and stops the actors of replicas on their threads, and publishes the set of those that run.
+//! Starts and stops the replicas' actors on their threads, and publishes the set of running
+//! replicas.
 
 use std::sync::{Arc, mpsc};
 
@@ -25,8 +26,9 @@ use crate::{
 
 /// The only writer of the [`ReplicaSet`]. It is a part of the hosting task.
 ///
-/// The links and the gateway run on the thread of that task. So a new replica either finds their change in `reachable` or
-/// `listener`, or is in the set when they announce it.
+/// The links and the gateway run on the same thread as that task, so a new replica misses none of
+/// their updates. It either reads an update from `reachable` or `listener`, or is already in the
+/// set when the update is announced.
 pub(super) struct Runner {
     set: Publisher<ReplicaSet>,
     /// The threads that run the groups, assigned round-robin. If empty, the groups run on this thread.
@@ -36,7 +38,7 @@ pub(super) struct Runner {
 }
 
 impl Runner {
-    /// Starts with no replica. `sharding` is the stage that the node's settings prove.
+    /// Creates a runner without replicas. `sharding` is the stage implied by the node's settings.
     pub(super) fn new(
         threads: usize,
         sharding: ShardingStage,
@@ -58,7 +60,7 @@ impl Runner {
         self.set.get().sharding
     }
 
-    /// Hands the groups to the placement, once the division is durable.
+    /// Puts the groups under automatic placement, once the switch to sharding is durable.
     pub(super) fn hand_to_placement(&mut self, division: Division, me: Name) {
         self.set.update(|set| {
             set.sharding = ShardingStage::of_division(Some(&division));

@@ -27,7 +27,7 @@ use crate::{
     replicas::{capture, membership::MembershipView},
 };
 
-/// The replicas of a node, which come and go as the plan says. Clones read the same snapshots.
+/// A node's replicas, which change with the placement plan. Clones read the same snapshots.
 #[derive(Clone, Default)]
 pub struct Replicas {
     set: Published<ReplicaSet>,
@@ -43,11 +43,11 @@ pub struct Replicas {
 pub(super) struct ReplicaSet {
     pub(super) stores: BTreeMap<GroupId, Arc<KvGroup>>,
     pub(super) master: Option<Arc<Group<ShardMaster>>>,
-    /// One for each group, also while the node awaits admission.
+    /// One per group, including groups that have not admitted the node yet.
     pub(super) memberships: BTreeMap<GroupId, Membership>,
-    /// The division that the data directory has recorded.
+    /// The switch to sharding, as recorded in the data directory.
     pub(super) division: Option<Division>,
-    /// The stage that the settings and that division prove.
+    /// The sharding stage implied by the settings and `division`.
     pub(super) sharding: ShardingStage,
 }
 
@@ -62,16 +62,17 @@ pub(super) struct Membership {
     pub(super) replica_epoch: u32,
 }
 
-/// What the plan means for this node's clients. The placement actor owns it.
+/// The client routing derived from the plan. The placement actor owns it.
 #[derive(Clone, Default)]
 pub(super) struct Routing {
-    /// The groups whose clients the replicas serve, once there is a plan. The others are arriving or leaving.
+    /// The groups for which this node serves clients, once there is a plan. Its other replicas are
+    /// joining or leaving.
     pub(super) serving: Option<BTreeSet<GroupId>>,
     /// The latest key counts of all groups, by database.
     pub(super) key_counts: BTreeMap<GroupId, Vec<[u64; 2]>>,
 }
 
-/// The receiver of the changes of keys, while a client wants them. The gateway owns it.
+/// Receives key changes while a client subscribes to them. The gateway owns it.
 pub(crate) type Listener = Published<Option<Sender<Changed>>>;
 
 impl Routing {
@@ -138,12 +139,12 @@ impl Replicas {
         memberships.chain(master).chain(stores).chain(&self.tasks).for_each(AbortHandle::abort);
     }
 
-    /// The division that the data directory has recorded, if any.
+    /// The switch to sharding, if the data directory has recorded one.
     pub(super) fn division(&self) -> Option<Division> {
         self.set().division.clone()
     }
 
-    /// How far the store is sharded, as far as the data directory has recorded it.
+    /// The sharding stage that the data directory has recorded.
     pub(crate) fn sharding(&self) -> ShardingStage {
         self.set().sharding
     }
@@ -178,7 +179,8 @@ impl Replicas {
         }
     }
 
-    /// For each group and database, the keys, and how many of them expire. Empty until the store places its groups.
+    /// The number of keys and of expiring keys, by group and database. Empty until automatic
+    /// placement is on.
     pub(crate) fn key_counts(&self) -> BTreeMap<GroupId, Vec<[u64; 2]>> {
         self.routing().key_counts.clone()
     }

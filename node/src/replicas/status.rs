@@ -10,7 +10,7 @@ use quorate_runtime::Sender;
 
 use crate::{ask::answer, group::settings::MASTERS, replicas::set::Replicas};
 
-/// Asks every replica at once, and returns the future status. That is `None` if a replica loses the request.
+/// Queries all replicas concurrently. The future yields `None` if a replica loses the request.
 pub(crate) fn collect(
     replicas: &Replicas,
     me: Name,

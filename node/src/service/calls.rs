@@ -42,7 +42,8 @@ pub(super) struct Calls<M: ReplicatedMachine> {
 }
 
 impl<M: ReplicatedMachine> Calls<M> {
-    /// Forwards calls until the node is to stop. Returns the waiter for the stop, unless all handles are gone.
+    /// Forwards calls until a stop is requested. Returns the requester's channel, or `None` if all
+    /// handles were dropped.
     pub(super) async fn serve(
         self,
         orders: &mut UnboundedReceiver<Order<M>>,

@@ -1,7 +1,8 @@
 //! A replicated service of your own: a [`ReplicatedMachine`] on real nodes.
 //!
-//! Each machine runs one node of the service, within any program. The nodes agree on every command by the same actors as
-//! those of the key/value store, keep it on disk, and apply it to a state machine on each of them.
+//! Each machine runs one node of the service, embedded in your program. The nodes use the same
+//! actors as the key/value store to agree on each command, persist it, and apply it to their state
+//! machines.
 //!
 //! ```text
 //!   your program      thread of the node
@@ -10,7 +11,7 @@
 //!                                   your machine
 //! ```
 //!
-//! This service has one node, and counts:
+//! This example runs a counter on a single node:
 //!
 //! ```
 //! use quorate_node::service::machine::{Context, Decoder, ReplicatedMachine, Section, Writer, decode_whole};
@@ -59,7 +60,7 @@
 //! # }
 //! ```
 //!
-//! `docs/use/own-service.md` is the manual, and `node/examples/service.rs` a whole service.
+//! `docs/use/own-service.md` is the manual, and `node/examples/service.rs` is a complete example.
 
 mod calls;
 mod config;

@@ -167,7 +167,7 @@ fn begin<M: ReplicatedMachine>(
     Ok(replica)
 }
 
-/// Waits until the state has been recovered; `None` if no handle is left meanwhile.
+/// Waits until the state is recovered. Returns `None` if all handles are dropped meanwhile.
 async fn ready<M: ReplicatedMachine>(
     replica: &OnceLock<Group<M>>,
     me: Name,

@@ -23,8 +23,8 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 const SHORT_BYTES: usize = 256 * 1024;
 
 impl Journal {
-    /// Makes the next segment short, if it is filled with zeros. A journal that is hardly used then
-    /// takes little time and space.
+    /// Makes the next segment small, if zero-filling is on. A rarely used journal then takes little
+    /// time and space.
     pub(crate) fn begin_short(&mut self) {
         self.begins_short = self.options.zero_fill;
     }

@@ -32,9 +32,9 @@ pub(super) struct SegmentScan {
 
 /// Reads one segment and appends its records to `records`, if given.
 ///
-/// `below` is the first sequence number of the next segment, if any. That segment's writer had
-/// synced or read exactly the blocks before it, and never wrote to this segment again
-/// (`begin_segment`). Later data in this segment was therefore never durable. It may still exist,
+/// `below` is the first sequence number of the next segment, if any. When that segment was created,
+/// exactly the blocks before `below` had been synced or read, and this segment was never written
+/// again (`begin_segment`). Any later data here was therefore never durable. It may still exist,
 /// whole or in part, if a failed sync also lost the truncation meant to undo it.
 pub(super) fn scan(
     file: &Path,

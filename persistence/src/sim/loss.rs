@@ -83,7 +83,7 @@ impl State {
     /// Randomly keeps, tears or drops each unsynced change.
     pub(super) fn lose_unsynced(&mut self) {
         let State { rng, inodes, dirs, .. } = self;
-        // Some crashes lose everything, some nothing, most of them a bit of each.
+        // Some crashes lose all unsynced changes and some lose none, but most lose a random part.
         let odds = [0.0, 1.0, 0.5, 0.5, 0.8, 0.2][rng.random_range(0..6)];
         for inode in inodes.values_mut() {
             for (_, change) in std::mem::take(&mut inode.unsynced) {

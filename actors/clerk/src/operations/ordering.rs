@@ -17,8 +17,8 @@ use crate::{
     spanning::shards_of,
 };
 
-/// The minimum number of parked operations to resend when their stream advances. Each ended
-/// operation adds two. The limit exists because they may all arrive too early again.
+/// The minimum number of parked operations to resend when their stream advances. Each completed
+/// operation allows two more. Resends are limited because they may all arrive too early again.
 const RELEASED_MIN: usize = 32;
 
 /// The group whose chain an operation joins, which is the group that has all its keys. `shard` is
@@ -101,8 +101,8 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Updates the chains after these operations found that their shards have moved. Returns the
-    /// streams that must first wait for their attempts to end. Until then a chain spans groups, and
-    /// advances by one write per round trip.
+    /// streams that must first wait for attempts in flight. Until those end, a chain spans groups
+    /// and advances by one write per round trip.
     pub(super) fn follow_moves(&mut self, serials: &[u64], routes: &Routes) -> BTreeSet<Stream> {
         let moved = |serial: &u64| {
             let Pending { stream, shard, place, .. } = **self.pending.get(serial)?;

@@ -190,7 +190,7 @@ fn clerk_reports_writes_in_doubt_as_unknown() {
         assert_eq!(scene.reported(), [(1, Outcome::Unknown), (2, Outcome::Maybe)]);
         scene.submit(vec![(4, put("c"))]);
         scene.after(1500).await;
-        // The deadline: a read had no effect, a write may have one.
+        // At the deadline, a read is refused, but a write has an unknown outcome.
         let no_quorum = Outcome::Refused(Refusal::NoQuorum);
         assert_eq!(scene.reported(), [(3, no_quorum), (4, Outcome::Unknown)]);
     });
@@ -346,7 +346,7 @@ fn duplicate_refusal_does_not_apply_to_a_later_sessionless_attempt() {
         scene.after(200).await;
         let later = scene.sent();
         assert!(second.len() == 1 && !later.is_empty(), "it is sent again");
-        // The second copy may have made that version.
+        // The second attempt may have created that version.
         scene.answer(&later[0], other_version());
         scene.after(1).await;
         assert_eq!(scene.reported(), [(1, Outcome::Maybe)]);

@@ -149,7 +149,7 @@ fn nodes(group: GroupId) -> Vec<NodeId> {
     (1..=3).map(|node| NodeId(10 * group.0 + node)).collect()
 }
 
-/// A clerk without a configuration, on a node without replicas.
+/// Runs `test` with a clerk that has no configuration, on a node without replicas.
 fn unplaced(test: impl AsyncFnOnce(Scene)) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -178,7 +178,7 @@ fn unplaced(test: impl AsyncFnOnce(Scene)) {
     });
 }
 
-/// A clerk that knows four shards: A has 0 and 1, and B has 2 and 3.
+/// Runs `test` with a clerk that knows four shards: A has 0 and 1, and B has 2 and 3.
 fn scene(test: impl AsyncFnOnce(Scene)) {
     unplaced(async |scene| {
         scene.configure(1, [A, A, B, B]).await;

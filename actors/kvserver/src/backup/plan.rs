@@ -1,14 +1,14 @@
-//! Which group's copy of a shard is taken, while shards move.
+//! Chooses which group's copy of a migrating shard goes into a backup.
 //!
 //! The groups are captured one after another, so a shard that moves meanwhile may appear twice or not at all. The
 //! backup must hold every write that was acknowledged before the first capture.
 //!
-//! A given-up copy is complete only until another group serves the shard. So all groups must be at
-//! the same configuration n. By then all moves of n - 1 are done, and only those of n are under
-//! way. A shard is taken from its owner in n, if the owner serves it. If the owner still awaits it,
-//! the shard is taken from the sender. That is safe because the sender was captured after the
-//! backup began, and the owner had not served the shard yet. In any other case the groups are
-//! captured again.
+//! The former owner's copy is current only until the new owner serves the shard. So all groups must
+//! be at the same configuration n. By then all moves of n - 1 are done, and only those of n are
+//! under way. A shard is taken from its owner in n, if the owner serves it. If the owner still
+//! awaits it, the shard is taken from the sender. That is safe because the sender was captured
+//! after the backup began, and the owner had not served the shard yet. In any other case the groups
+//! are captured again.
 
 use std::{collections::BTreeMap, fmt};
 

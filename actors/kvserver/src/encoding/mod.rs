@@ -1,7 +1,8 @@
 //! The encodings of operations in logs and on links.
 //!
-//! A command is written by its number from feature level 2 on, and by its name before. Those that commit `01e41cb` had
-//! keep its encoding below that level, and on links ([`level_0`]). Every encoding stays readable for ever.
+//! A command is encoded by number from feature level 2 on, and by name below it. The commands of
+//! release `01e41cb` keep that release's encoding below level 2 and on links ([`level_0`]). Every
+//! encoding stays readable forever.
 
 mod level_0;
 
@@ -104,7 +105,7 @@ impl Serialize for Named {
 /// A command encoded as its number, Unix time, rarely used fields and arguments.
 pub(crate) struct Numbered(RedisCall);
 
-/// Whether it reads, the database, the hash slots and the user.
+/// The rarely used fields: the read-only flag, the database, the hash slots and the user.
 type Rare = (bool, Database, Vec<(u16, u16)>, Bytes);
 
 impl Serialize for Numbered {

@@ -42,8 +42,8 @@ impl Job {
     }
 }
 
-/// The keys that a claim covers in addition to the named ones. Each variant includes the previous
-/// ones.
+/// The keys that a claim covers in addition to the named ones. Each variant is a superset of the
+/// previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Span {
     #[default]
@@ -52,7 +52,7 @@ pub(super) enum Span {
     Slots(u16, u16),
     /// All keys of the store.
     Store,
-    /// All keys of the store, and the lenders list their names.
+    /// All keys of the store. The lenders also send the key names.
     Listed,
 }
 
@@ -112,7 +112,7 @@ impl Claim {
         self.has_shared_state = true;
     }
 
-    /// Adds a key, or raises its need.
+    /// Adds a key, or increases how much of it must be copied.
     pub(super) fn add(&mut self, key: &Key, need: Need) {
         let claimed = self.keys.entry(key.clone()).or_insert(need);
         *claimed = need.max(*claimed);

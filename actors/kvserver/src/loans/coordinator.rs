@@ -23,7 +23,7 @@ use crate::{KvError, Op, Reply, once, shards::table::Table};
 const OPERATIONS_MAX: usize = 64 * 1024;
 /// The maximum total size of deferred operations.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The maximum number of returns that are resent to one lender at a time.
+/// The maximum number of `Return` messages that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
 
 /// A loan that its lender may still hold.
@@ -31,7 +31,7 @@ const REPEATED_RETURNS_MAX: usize = 1024;
 enum Unsettled {
     /// It belongs to this operation.
     InUse(u64),
-    /// The coordinator repeats the return until the lender confirms it.
+    /// The coordinator resends `Return` until the lender confirms it.
     Returning(Peer, Arc<Effect>),
 }
 
@@ -87,8 +87,8 @@ impl Coordinator {
             if let Some(op) = operation.job.op().filter(|_| caller.scope < table.shards() / parts) {
                 let slot = op.hash_slots().next().map_or(0, |slot| slot.number());
                 let own = ShardId::of_slot(slot, table.shards()).0;
-                // In the other scopes the request would count as done, so the client's next write
-                // could overtake it.
+                // A copy in another scope would mark the request as done, so the client's next
+                // write could overtake it.
                 let others =
                     (caller.scope * parts..(caller.scope + 1) * parts).filter(|s| *s != own);
                 others.for_each(|scope| scopes.retract(Caller { scope, ..*caller }));
@@ -186,7 +186,7 @@ impl Coordinator {
             operation.loans.get(&lender).filter(is_open)?;
             coordinator.give_back_if(operation, |_| true, turn);
             operation.redirect(owners, turn.table);
-            // The first detour usually leads to the shard.
+            // The first redirection usually finds the shard.
             if operation.detours > 0 {
                 return Coordinator::pause(number, operation, turn);
             }
@@ -289,7 +289,7 @@ impl Coordinator {
         all
     }
 
-    /// Lets `step` work on an operation. Ends the operation if `step` returns a reply.
+    /// Runs `step` on an operation. Ends the operation if `step` returns a reply.
     fn with(
         &mut self,
         number: u64,
@@ -335,8 +335,8 @@ impl Coordinator {
         plan.retain(|group, (_, claim)| {
             !operation.loans.get(group).is_some_and(|loan| loan.covers(claim))
         });
-        // The coordinator answers itself within this entry, which may make the other requests
-        // unnecessary.
+        // The coordinator's own loan is handled within this entry, which may make the other
+        // requests unnecessary.
         if let Some(own) = plan.remove_entry(&me) {
             plan = BTreeMap::from([own]);
         }
@@ -450,7 +450,7 @@ impl Coordinator {
         turn.outputs.completed.push((caller, reply));
     }
 
-    /// Returns the keys of some lenders unchanged.
+    /// Releases the keys of the selected lenders without changing them.
     fn give_back_if(
         &mut self,
         operation: &mut Operation,

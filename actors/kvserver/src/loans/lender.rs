@@ -69,7 +69,7 @@ impl Settled {
     }
 }
 
-/// The loans that a group has given or promised.
+/// The loans that a group has granted or queued.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Lender {
     loans: BTreeMap<LoanId, Loan>,

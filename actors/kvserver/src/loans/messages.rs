@@ -68,15 +68,15 @@ fn is_first_level(level: &FeatureLevel) -> bool {
     *level == Op::LOANS
 }
 
-/// What a lender hands over.
+/// The data that a lender sends when it grants a loan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     /// The copies, or `None` if they exceed one message.
     pub(super) copies: Option<Arc<Copies>>,
     /// Whether the lender is at its memory limit.
     pub(super) is_full: bool,
-    /// For a claim on the whole store: the lender's shards. `neighbours` has the groups that it
-    /// exchanges shards with.
+    /// For a claim on the whole store: the lender's shards. `neighbours` lists the groups that it
+    /// is migrating shards to or from.
     pub(super) shards: Vec<ShardId>,
     pub(super) neighbours: Vec<Peer>,
     /// How often the lender's shards were split.

@@ -26,8 +26,10 @@
 //!     coordinator aborts an operation only while no attempt is under way.
 //! LOANS-3. A loan takes effect once, however often its messages arrive.
 //! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. This prevents deadlocks.
-//! LOANS-5. A shard that is wanted elsewhere takes no new operations, then no new loans, and moves when it has neither.
-//! LOANS-6. A group that serves a shard has the newest users, functions and settings, or a change of them holds its locks.
+//! LOANS-5. A shard that is about to migrate first stops accepting operations, then loans. It moves
+//! once the open ones have ended.
+//! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is
+//! locked by a change to them.
 
 mod claim;
 mod consistent_snapshots;
@@ -90,7 +92,8 @@ pub(crate) struct Loans {
     #[serde(rename = "home")]
     coordinator: Coordinator,
     lender: Lender,
-    /// The shards that their new owners have asked for, with the configurations that move them.
+    /// The shards that their new owners have requested, each with the number of the configuration
+    /// that moves it.
     closing: BTreeSet<(ShardId, u64)>,
     #[serde(rename = "cuts")]
     pub(crate) consistent_snapshots: ConsistentSnapshots,
@@ -224,8 +227,8 @@ impl Loans {
             }
     }
 
-    /// The span of an operation. After a split, a clerk's read of one old shard covers several new
-    /// ones, and must still not lock the whole store.
+    /// The span of an operation. A clerk's read of one shard may cover several after a split, but
+    /// must not lock the whole store.
     fn span(&self, op: &Op, table: &Table) -> Span {
         let is_local_read = || {
             let slots = || op.hash_slots().map(|slot| slot.number());
@@ -253,7 +256,7 @@ impl Loans {
         store: &mut Store,
         table: &Table,
     ) -> Result<Reply, Box<Access>> {
-        // Keys of the operation's own shard need no record, unless some are lent.
+        // Accesses to the operation's own shard need no tracking, unless some of its keys are lent.
         if self.lender.locks().holds_any(store.served().into_inner()) {
             store.serve_nothing();
         }
@@ -364,7 +367,8 @@ impl Loans {
         is_closing(&self.closing, shard)
     }
 
-    /// Returns whether a shard can leave now. If not, it closes, and [`Loans::take_drained`] reports it later.
+    /// Returns whether a shard can migrate now. If not, marks it as closing, and
+    /// [`Loans::take_drained`] reports it later.
     pub(crate) fn close(&mut self, shard: ShardId, number: u64, table: &Table) -> bool {
         let is_drained = self.is_drained(shard, table);
         if !is_drained {

@@ -41,7 +41,7 @@ pub(super) struct Operation {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Phase {
-    /// The operation waits for this many earlier operations of its client.
+    /// The operation waits for this number of earlier operations from the same client.
     Behind(u8),
     Borrowing,
     /// A shard is moving. [`Step::Resume`](super::messages::Step) ends the pause.
@@ -144,7 +144,7 @@ impl Operation {
                 claim.keys.insert(key.clone(), *need);
             }
         }
-        // The executor works on its own entries, so it copies none.
+        // The executor accesses its own keys directly, so it copies none.
         if let Some((_, claim)) = plan.get_mut(&self.executor) {
             claim.keys.values_mut().for_each(|need| *need = Need::Version);
             claim.span = claim.span.min(Span::Store);
@@ -203,7 +203,7 @@ impl Operation {
         shards.map(|(shard, _)| shard.slots(table.shards()).into_inner()).collect()
     }
 
-    /// The order for the executor. `None` if it exceeds one message.
+    /// The execution request for the executor. `None` if it exceeds one message.
     pub(super) fn order(&self, coordinator: GroupId) -> Option<Order> {
         let lent = self
             .loans

@@ -67,7 +67,8 @@ pub(crate) struct Relay {
     /// The session in which the relay submits the messages that it receives.
     client_id: u64,
     last_serial: u64,
-    /// The serials of the submitted messages. A repetition keeps the serial, so the rsm holds one copy.
+    /// The serials of the submitted messages. A resent message keeps its serial, so the rsm
+    /// deduplicates it.
     submitted: BTreeMap<(GroupId, StepId), u64>,
     by_serial: BTreeMap<u64, (GroupId, StepId)>,
 }
@@ -191,7 +192,8 @@ impl Relay {
             self.last_serial
         });
         self.by_serial.insert(serial, id);
-        // The coordinator repeats a lost message, and a repeated one has no effect. So no reply needs to be kept.
+        // No reply needs to be cached: the coordinator resends lost messages, and duplicates have
+        // no effect.
         let command = Command::Loan { from: from.clone(), message };
         Request { client_id: self.client_id, serial, acked_below: serial, after: 0, command }
     }

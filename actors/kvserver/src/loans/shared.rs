@@ -49,7 +49,8 @@ struct Broadcast {
     reply: Reply,
 }
 
-/// What a group knows about its copy of the shared state. It keeps its default below feature level 5.
+/// Metadata of a group's copy of the shared state. It keeps its default value below feature level
+/// 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sharing {
     /// Whether all groups have reached the level. Until then, each shard executes a change
@@ -95,8 +96,8 @@ impl Sharing {
         }
     }
 
-    /// Resets the version, so that the next shard's state is accepted. Versions restart after all
-    /// groups have left a store.
+    /// Resets the version, so that the state sent with the next incoming shard is accepted.
+    /// Versions restart after all groups have left a store.
     pub(crate) fn forget_version(&mut self) {
         (self.version, self.broadcast) = (0, None);
     }

@@ -1,4 +1,4 @@
-//! The entries by which a group receives a shard, chunk by chunk.
+//! Applies the log entries that store an incoming shard, chunk by chunk.
 
 use std::ops::RangeInclusive;
 
@@ -140,8 +140,8 @@ impl Machine {
         is_sound
     }
 
-    /// Returns the lead that converts a chunk's deadlines, or `None` if those that were converted
-    /// before have become too late.
+    /// Returns the clock offset for converting a chunk's deadlines. Returns `None` if the offset
+    /// has drifted so far that keys from earlier chunks would expire late.
     fn clock_lead(
         &self,
         at: At,
@@ -180,7 +180,7 @@ impl Machine {
         }
     }
 
-    /// Returns false if the pair does not follow from those before it.
+    /// Returns false if the pair is inconsistent with the preceding ones.
     fn store_pair(&mut self, Pair { key, value, version, extras }: &Pair, since: i64) -> bool {
         let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
         let address = Address::new(extras.database, key);

@@ -43,7 +43,7 @@ const HAS_LIMIT: u32 = 1 << 30;
 const HAS_FUNCTIONS: u32 = 1 << 29;
 const HAS_USERS: u32 = 1 << 28;
 const HAS_LOANS: u32 = 1 << 27;
-/// The length that stands for separate sizes of the table and the rounds.
+/// A sentinel length: the sizes of the table and the rounds are stored separately.
 const HAS_SIZES: u32 = HAS_LOANS - 1;
 
 /// The rounds of outgoing shards, and the keys that have changed during them.

@@ -107,14 +107,14 @@ impl Machine {
     }
 }
 
-/// Each `add_` method continues after the cursor, and returns whether all the rest has fitted.
+/// Each `add_` method continues after the cursor, and returns whether all remaining items fit.
 struct ChunkBuilder<'a> {
     store: &'a Store,
     chunk: &'a mut Chunk,
     after: &'a Cursor,
     bytes: usize,
     bytes_max: usize,
-    /// What a pair counts besides its key and value.
+    /// The size overhead of a pair, beyond its key and value.
     pair_bytes: usize,
     /// The log time that deadlines are relative to.
     since: u64,
@@ -248,14 +248,15 @@ impl<'a> ChunkBuilder<'a> {
         self.pass(place, bytes)
     }
 
-    /// Moves the cursor behind a place. Returns true.
+    /// Moves the cursor past a hash slot and hash. Always returns true.
     fn pass(&mut self, (slot, hash): (u16, u32), bytes: usize) -> bool {
         self.bytes += bytes;
         self.chunk.next = Some(Cursor::Hash(slot, hash));
         true
     }
 
-    /// Has the receiver remove what earlier rounds have put into a hash slot, or at one hash of it.
+    /// Tells the receiver to delete the keys that earlier rounds stored in a hash slot, or under
+    /// one hash in it.
     fn replace(&mut self, slot: u16, hash: Option<u32>) {
         if let Some(round) = &mut self.chunk.round {
             round.replaced.push((slot, hash));

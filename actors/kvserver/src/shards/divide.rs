@@ -1,4 +1,5 @@
-//! An unsharded machine becomes a sharded one, and shards split. No key moves: only the sessions follow the new bounds.
+//! Converts an unsharded machine to a sharded one, and splits shards. No keys move; only the
+//! sessions are reassigned to the new shards.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use super::{
 use crate::{Op, Reply};
 
 impl Machine {
-    /// Prepares the machine for a configuration with more shards than it has, if it can adopt that now.
+    /// Splits the shards to match the next configuration, if it has more shards and can be adopted
+    /// now.
     pub(super) fn split_for(&mut self, next: &Configuration, scopes: &mut Scopes<Reply>) {
         if self.store.level() < FeatureLevel::GROWTH {
             return;
@@ -47,7 +49,8 @@ impl Machine {
         self.loans.split(parts, table, scopes);
     }
 
-    /// Whether an operation is on all keys and names no hash slots. Only the node of an unsharded store sends that.
+    /// Whether an operation is keyspace-wide and names no hash slots. Only a node of an unsharded
+    /// store sends such operations.
     pub(super) fn assumes_unsharded(&self, op: &Op, table: &Table) -> bool {
         self.store.level() >= FeatureLevel::GROWTH
             && op.key().is_none()
@@ -69,8 +72,8 @@ impl Machine {
     }
 }
 
-/// The table of a group that has all keys as one shard. `None` unless `first` is a store's first configuration, and gives
-/// every shard to one group.
+/// Returns the table of a group that holds all keys in one shard. Returns `None` unless `first` is
+/// configuration 1 and assigns every shard to the same group.
 fn unsharded(first: &Configuration) -> Option<Table> {
     let group = first.owner(ShardId(0))?;
     if first.number != 1 || first.owners.iter().any(|owner| *owner != group) {

@@ -1,4 +1,5 @@
-//! A group reports the memory of its shards to the placement, and learns how much the other groups use.
+//! Reports the memory use of a group's shards to the placement actor, and records how much the
+//! other groups use.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_redis::ENTRY_BYTES;

@@ -1,10 +1,11 @@
-//! The machine of a group: the store, and which shards of it are the group's.
+//! A group's state machine: the store, and the table of the shards that the group owns.
 //!
-//! A group adopts configurations one by one, each as an entry of its log. The keys and sessions of an outgoing shard
-//! travel in chunks, each an entry of the other log. The group serves the shard meanwhile, and sends what changes in
-//! further rounds. When little is left, an entry gives the shard up, and no more operations on it run here. The new group
-//! serves it after the last chunk, and confirms; then it is deleted here. So a shard is unavailable only during its last
-//! round.
+//! A group adopts configurations one at a time, each as a log entry. It sends the keys and sessions
+//! of an outgoing shard in chunks, and each chunk becomes an entry in the new owner's log. The
+//! group keeps serving the shard meanwhile, and sends the changes in further rounds. When few
+//! changes remain, a log entry gives the shard up: the group stops serving it. The new owner serves
+//! the shard after the last chunk and confirms the transfer, and the old owner then deletes it. A
+//! shard is thus unavailable only during its last round.
 
 mod arrivals;
 mod checkpoint;
@@ -97,19 +98,19 @@ impl Machine {
         self.table.iter().flat_map(Table::served)
     }
 
-    /// The state as it is at this index. Copies one pointer per hash slot, and a word per shard.
+    /// Captures the state at this index. Copies one pointer per hash slot, and one word per shard.
     pub fn capture(&self, index: Index) -> Capture {
         Capture::of(&self.store, self.table.as_ref(), index)
     }
 
-    /// Sets the size up to which a lender copies a value unasked. Tests lower it, so that their
-    /// values count as large. It is not replicated.
+    /// Sets the maximum size of a value that a lender copies without being asked. Tests lower it,
+    /// so that their values count as large. It is not replicated.
     pub fn set_small_bytes_max(&mut self, bytes: u64) {
         self.store.set_small_bytes_max(bytes);
     }
 
-    /// Executes a read that is no client's. Deadlines that leave the group count from `at`, since
-    /// the last entry may be old.
+    /// Executes an internal read. Exported deadlines are relative to `at`, since the last entry may
+    /// be old.
     fn inspect(&self, at: At, command: &Command) -> Reply {
         let time_ms = at.time_ms.max(self.store.time_ms());
         match command {
@@ -135,7 +136,8 @@ impl Machine {
         }
     }
 
-    /// Lets `step` work on the loans, then gives up the shards that have waited for them. An unsharded machine has none.
+    /// Runs `step` on the loans, and then gives up the shards that were waiting for loans to end.
+    /// An unsharded machine has no loans.
     fn with_loans(
         &mut self,
         scopes: &mut Scopes<Reply>,

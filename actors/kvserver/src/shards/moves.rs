@@ -1,4 +1,4 @@
-//! The entries by which a group adopts configurations, gives up shards and deletes them.
+//! Applies the log entries that adopt configurations, give up shards and delete them.
 
 use std::{ops::RangeInclusive, sync::Arc};
 

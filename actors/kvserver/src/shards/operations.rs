@@ -45,7 +45,7 @@ impl Machine {
     /// Whether a read needs keys of other groups, or keys that are lent.
     pub(super) fn awaits_keys(&self, read: &Op) -> bool {
         let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
-        // A poll only says when to try again, so it may be wrong.
+        // A poll only tells the client when to retry, so a wrong result is harmless.
         table.is_some_and(|table| !self.loans.reaches(read, table) && !read.is_poll())
     }
 
@@ -61,7 +61,7 @@ impl Machine {
         self.with_loans(scopes, |loans, parts| loans.defer(caller, op, access.as_deref(), parts))
     }
 
-    /// Executes an operation, unless it turns out to need a key that is out of reach.
+    /// Executes an operation, unless it turns out to need a key that is lent or in another group.
     fn apply_now(
         &mut self,
         op: &Op,

@@ -2,11 +2,11 @@
 //!
 //! An entry of the old owner's log begins each round. The first round carries the whole shard. Each
 //! later one carries the keys and sessions that changed during the round before it. A round leaves
-//! out the keys that have changed since it began, because the next one carries them. So every
-//! replica supplies the same data, however far it has applied the log.
+//! out the keys that have changed since it began, because the next one carries them. Every replica
+//! therefore supplies the same data, even if some have applied more of the log.
 //!
-//! The last round begins with the entry that gives the shard up. A shard that is given up without a
-//! round before that travels whole, in the format of older versions.
+//! The entry that gives the shard up begins the last round. If there was no earlier round, the
+//! whole shard is sent at once, in the format of older versions.
 
 use std::{cmp::Reverse, collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
@@ -23,13 +23,13 @@ use super::{
 };
 use crate::{Key, Reply, Store};
 
-/// This round is the last one, however much is left. So a move ends under any load.
+/// The maximum number of rounds. It ensures that a migration ends under any write load.
 pub const ROUNDS_MAX: u32 = 12;
 /// A changed key of this size is reported, because it alone may hold up the last round.
 pub const LARGE_KEY_BYTES: u64 = 1024 * 1024;
-/// The most keys that are reported for a shard.
+/// The maximum number of large keys reported per shard.
 const LARGE_KEYS_MAX: usize = 8;
-/// The most entries that one log entry searches for them.
+/// The maximum number of keys examined per log entry in the search for large keys.
 const SEARCHED_MAX: usize = 16 * 1024;
 
 /// The current round of an outgoing shard.
@@ -125,7 +125,7 @@ impl Machine {
 
     fn enter(&mut self, shard: ShardId, mut round: Round) {
         match round.number {
-            // The first round is only requested whole, and no key has changed before it.
+            // The first round sends the whole shard, so it needs no list of changes.
             1 => (round.keys, round.clients) = Default::default(),
             _ => round.large_keys = large_keys(&self.store, &round.keys),
         }

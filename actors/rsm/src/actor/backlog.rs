@@ -30,7 +30,7 @@ impl<M: ReplicatedMachine> Backlog<M> {
         )
     }
 
-    /// Keeps a message, or refuses its requests if too many wait.
+    /// Queues a message, or refuses its requests if the backlog is full.
     pub(crate) fn push(&mut self, from: Name, message: Message<M>, me: Name) {
         if let Message::Submit(submit) = &message {
             if self.requests + submit.requests.len() > self.requests_max {

@@ -18,17 +18,17 @@ use crate::{
     sessions::Scopes,
 };
 
-/// The time that a replica has to load a checkpoint that it has fetched, and to ask for the log after it.
+/// The time allowed for a replica to load a fetched checkpoint and request the log after it.
 const LOADING: Duration = Duration::from_secs(30);
 
-/// A smaller checkpoint is fetched and loaded within a few round trips.
+/// A checkpoint below this size is fetched and loaded within a few round trips.
 const QUICK_BYTES_MAX: u64 = 1 << 20;
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
     /// Log bytes since the last checkpoint started.
     bytes_since: u64,
-    /// State bytes discarded since then. At most the last checkpoint still contains them.
+    /// Bytes of state deleted since then. The last checkpoint may still contain them.
     garbage_bytes: u64,
     /// The checkpoint being written.
     saving: Option<Position>,
@@ -48,7 +48,7 @@ pub(crate) struct Checkpoints {
     discards_log: bool,
     /// Other replicas are fetching a checkpoint and will need the log after it.
     is_fetched: bool,
-    /// Node uptime until which they may still be loading it.
+    /// Node uptime until which those replicas may still be loading the checkpoint.
     loaded_by: Duration,
     /// Number of checkpoints taken locally.
     taken: u64,
@@ -105,8 +105,9 @@ impl Checkpoints {
         }
     }
 
-    /// The log bytes to keep (RSM-5). Without the log after a fetched checkpoint, its receiver would
-    /// fetch the next one, and so on for ever. A log longer than the state is not worth keeping.
+    /// The log bytes to keep (RSM-5). A replica that fetches a checkpoint needs the log after it,
+    /// or it would have to fetch checkpoints forever. A log larger than the state is not worth
+    /// keeping.
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
         let is_awaited = self.is_fetched || now < self.loaded_by;
         let state = self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum());
@@ -201,7 +202,8 @@ impl Checkpoints {
         if let Some(position) = self.saving.take_if(|saving| saving.index == index) {
             (self.taken, self.written_bytes) = (self.taken + 1, written_bytes);
             ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
-            // Under load, the log grows during a checkpoint by more than a healthy replica lags.
+            // Under load, the entries appended during a checkpoint already cover the lag of a
+            // healthy replica.
             let keeps_generation =
                 !self.discards_log && self.log_bytes() <= self.log_bytes_max(now, ports);
             self.kept_from = if keeps_generation { self.last.index.next() } else { index.next() };

@@ -36,7 +36,7 @@ impl IdleWatch {
         IdleWatch { bytes_max, after: IDLE_AFTER, last_progress: Default::default() }
     }
 
-    /// Starts a period of observation if the log is long. Returns its length.
+    /// Starts an observation period if the log is large. Returns the period's duration.
     pub(crate) fn observe(&mut self, checkpoints: &Checkpoints) -> Option<Duration> {
         self.last_progress = checkpoints.progress();
         (checkpoints.log_bytes() > self.bytes_max).then_some(self.after)

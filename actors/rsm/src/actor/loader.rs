@@ -122,7 +122,7 @@ impl<M: ReplicatedMachine> Loader<M> {
         self.reading != Reading::Nothing || self.behind.is_some()
     }
 
-    /// Repeats or probes the pending request, which may be lost.
+    /// Resends the pending request or queries its status, since it may have been lost.
     pub(crate) fn retry(&mut self, is_starting: bool, ports: &Ports) {
         match (self.reading, self.behind) {
             (Reading::File(index), _) => ports.probe(index),

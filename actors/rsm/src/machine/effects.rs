@@ -1,4 +1,4 @@
-//! What the rsm tells a machine, and what the machine asks for in return.
+//! A machine's inputs from the rsm, and the effects that it requests.
 
 use quorate_protocol::FeatureLevel;
 
@@ -30,8 +30,8 @@ impl<'a, M: ReplicatedMachine> Context<'a, M> {
     }
 }
 
-/// What happens to a machine between commands. Only the first two inputs come from the log, so only
-/// they may change the replicated state.
+/// An event other than a command. Only the first two variants come from the log, so only they may
+/// change the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Input {
@@ -41,7 +41,8 @@ pub enum Input {
     Level(FeatureLevel),
     /// The commands of an entry are applied. The rsm takes `completed` and `garbage` next.
     BatchApplied,
-    /// A listener has come or gone. The machine records its changes only while there is one.
+    /// A listener was added or removed. The machine records its changes only while it has a
+    /// listener.
     Listener(bool),
     /// The rsm takes `changes` next.
     Report,
@@ -54,8 +55,9 @@ pub enum Input {
     },
 }
 
-/// What a machine wants the rsm to do. It is not part of the state. A write may add any effect. An
-/// [`Input`] names those that the rsm takes next, so that a machine can also hand them over in bulk.
+/// The actions that a machine requests from the rsm. They are not part of the state. A write may
+/// add any effect. Each [`Input`] documents which effects the rsm collects after it, so a machine
+/// can also emit them in bulk.
 #[non_exhaustive]
 pub struct Effects<M: ReplicatedMachine> {
     /// Answer these deferred commands ([`Policy::is_deferred`](super::Policy::is_deferred)).

@@ -79,8 +79,8 @@ pub enum Admission<R> {
     },
     /// The machine refuses it with this reply.
     Refused(R),
-    /// The machine refuses it, but this replica may only lag. The rsm asks again after a read
-    /// barrier.
+    /// The machine refuses it, but possibly only because this replica lags. The rsm asks again
+    /// after a read barrier.
     Provisional(R),
 }
 

@@ -69,7 +69,7 @@ pub trait Decoder<M>: Send {
 #[error("found an image of part {0}, but the machine has no parts")]
 pub(crate) struct NoParts(pub(crate) u32);
 
-/// Returns a decoder that makes a small machine from all of its bytes at once.
+/// Returns a decoder that buffers a small snapshot and decodes it in one step.
 pub fn decode_whole<M>(
     make: impl FnOnce(&[u8]) -> Result<M, RestoreError> + Send + 'static,
 ) -> Box<dyn Decoder<M>> {
