@@ -142,8 +142,8 @@ fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal
     }
 }
 
-/// Checks that the caller is not a copy. Returns false if this node must first reach the caller at
-/// its address.
+/// Checks that the caller does not run on a copied directory. Returns false if this node must first
+/// dial the caller's address.
 fn judge_copy(hub: &Hub, hello: &Hello) -> Result<bool, Refusal> {
     let Err(mismatch) = hub.retained.copies.on_called(hello.from, hello.history.as_ref()) else {
         return Ok(true);
@@ -163,8 +163,8 @@ fn own_welcome(hub: &Hub) -> Welcome {
     Welcome { cluster_id, from: me, founder, protocol, history: hub.retained.copies.history() }
 }
 
-/// Answers a Hello, then waits until this node has reached the caller too. The caller waits for the same, so the answer
-/// has to come first.
+/// Replies to a Hello, and then waits until this node has dialled the caller too. The caller waits
+/// for the same, so replying first avoids a deadlock.
 async fn welcome(hub: &Hub, stream: &mut Stream, hello: &Hello) -> Result<Peer, Rejection> {
     let (me, peer, mut out) = (hub.identity.me, hello.from.node, Vec::new());
     frame::encode_welcome(&own_welcome(hub), &mut out);

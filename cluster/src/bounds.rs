@@ -19,7 +19,7 @@ pub const UNLINKED_ENVELOPES_MAX: usize = 64;
 /// Maximum number of bytes queued for a link that is down.
 pub const UNLINKED_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of connections with a pending handshake. One more closes the oldest.
+/// Maximum number of connections with a pending handshake. Beyond it, the oldest is closed.
 pub const STRANGERS_MAX: usize = 64;
 
 /// Size limits and timeouts for links.

@@ -23,7 +23,8 @@ pub struct CopyCheck {
     pub expelled: Sender<String>,
 }
 
-/// The state of copy detection. Without a check, the node behaves like a version that predates it.
+/// The state of copy detection. Without a `CopyCheck`, the node behaves like an older version that
+/// has none.
 pub(crate) struct Copies {
     check: Option<RefCell<CopyCheck>>,
     saved: RefCell<Vec<u8>>,

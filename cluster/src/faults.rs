@@ -1,8 +1,8 @@
 //! Network fault injection, per link and direction.
 //!
 //! The rules are pure, and both the cluster actor and the simulator use them. Any code that handles
-//! an envelope from a to b looks up the switches of a → b. In a real cluster both ends do, so a
-//! switch set at both ends applies twice.
+//! an envelope from a to b applies the faults of a → b. In a real cluster both ends do so, and a
+//! fault set at both ends therefore applies twice.
 
 use std::time::Duration;
 

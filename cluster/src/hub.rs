@@ -53,7 +53,7 @@ pub(crate) enum Delayed {
 /// Accepted connections.
 #[derive(Default)]
 struct InboundConnections {
-    /// Connections before their handshakes, oldest first.
+    /// Connections with a pending handshake, oldest first.
     unidentified: BTreeMap<u64, AbortHandle>,
     /// The one connection per peer that may deliver envelopes.
     admitted: BTreeMap<NodeId, (u64, AbortHandle)>,
@@ -187,7 +187,8 @@ impl Hub {
         }
     }
 
-    /// Injected faults spare the debug endpoints, which are needed to show and heal the faults.
+    /// Injected faults do not affect the debug endpoints, which are needed to show and clear the
+    /// faults.
     fn verdict(&self, (from, to): (NodeId, NodeId), receiver: Role, class: Class) -> Verdict {
         let faults = self.retained.faults.borrow();
         if faults.is_none() || receiver == Role::Outside {

@@ -22,7 +22,7 @@ pub enum Message {
     Connected(LinkEvent),
     /// From a task of this actor: an established connection is gone.
     Disconnected(LinkEvent),
-    /// A task of this actor panicked, and so does the actor.
+    /// A task of this actor panicked. The actor then panics too.
     TaskPanicked(TaskPanic),
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The initial estimate of how fast a busy machine sends, writes and syncs, in bytes per
 /// microsecond (8 MB/s).
 const BYTES_PER_US: u64 = 8;
-/// This many bytes add nothing to the timeout.
+/// The number of bytes in flight that do not extend the timeout.
 const FREE_BYTES: u64 = 1024 * 1024;
 /// Maximum number of times that the time per byte doubles.
 const DOUBLED_MAX: u32 = 10;

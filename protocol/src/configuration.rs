@@ -23,8 +23,8 @@ pub struct Configuration {
     pub outgoing: BTreeSet<NodeId>,
     /// The members that get the log and have no vote.
     pub learners: BTreeSet<NodeId>,
-    /// Each machine's latest generation since the group was formed. A removal adds an unowned
-    /// generation, so that no earlier generation can become a member again.
+    /// Each machine's latest generation since the group was formed. A removal adds a generation
+    /// that belongs to no directory, so that no earlier generation can rejoin.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lives: BTreeMap<NodeId, Generation>,
     /// Set once by [`Change::Divide`]. `lives` is never empty then, so the encoding stays unambiguous.
@@ -32,7 +32,8 @@ pub struct Configuration {
     pub division: Option<Box<Division>>,
 }
 
-/// The cluster at the moment when the shardmaster's group took over its members.
+/// The cluster's members at the switch to sharding, when the shardmaster's group took over the
+/// membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Division {
     /// The voters at that moment.
@@ -56,8 +57,8 @@ pub const EXPECTED_MAX: usize = 16;
 pub struct Generation {
     /// The generation number, from 1; 0 if the machine was never admitted by a change.
     pub number: u16,
-    /// The directory that was given this generation, so that a repeated request gets the same
-    /// generation. For an expected machine, this is its join ticket, or 0 if it has none.
+    /// The directory that was assigned this generation, so that a repeated request gets the same
+    /// one. For an expected machine, this is its join ticket, or 0 if it has none.
     pub incarnation: Incarnation,
     /// The machine's address. `None` for a removed member, and if the founding address still
     /// applies.
@@ -96,7 +97,8 @@ pub enum Change {
     Remove(NodeId),
     /// Assigns an unused node number to a new machine, which is then expected to join.
     Join {
-        /// The requester draws it at random. A repeated request gets the same number.
+        /// A random id chosen by the requester. A retry with the same ticket gets the same node
+        /// number.
         ticket: Incarnation,
         /// The machine's address.
         address: Address,
@@ -263,8 +265,9 @@ impl Configuration {
         }
     }
 
-    /// Returns the change that gives a machine this address. It names the machine's next generation, so a copy that
-    /// arrives after a removal does not bring the machine back. Generation 0, as older versions send it, is never stale.
+    /// Returns the change that sets a machine's address. The change names the machine's next
+    /// generation, so a duplicate that arrives after a removal does not bring the machine back.
+    /// Older versions send generation 0, which never counts as stale.
     pub fn locate(&self, machine: NodeId, address: Address) -> Change {
         Change::Locate(
             machine.in_generation(self.last_generation(machine).saturating_add(1)),
@@ -272,8 +275,8 @@ impl Configuration {
         )
     }
 
-    /// Returns the change that removes a machine. It names the machine's next generation, so a copy that arrives after the
-    /// machine has joined again does not remove it.
+    /// Returns the change that removes a machine. The change names the machine's next generation,
+    /// so a duplicate that arrives after the machine has rejoined has no effect.
     pub fn removal(&self, machine: NodeId) -> Change {
         Change::Remove(machine.in_generation(self.last_generation(machine).saturating_add(1)))
     }
@@ -464,8 +467,8 @@ impl Configuration {
                 if next.voters.is_empty() {
                     return Err(ChangeError::Impossible("it is the last member"));
                 }
-                // Add an unowned generation, so the removed node can be told that its own is
-                // obsolete.
+                // Add a generation that belongs to no directory, so the removed node can be told
+                // that its generation is obsolete.
                 let number = next_generation(self.lives.get(&machine))?;
                 let incarnation = Incarnation(0);
                 next.lives.insert(machine, Generation { number, incarnation, address: None });

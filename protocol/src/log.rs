@@ -219,8 +219,8 @@ pub enum Event {
         /// The position after the last entry.
         position: Position,
     },
-    /// A local read that came before the request `id` is linearizable once everything below `from`
-    /// is applied.
+    /// Local reads that arrived before request `id` are linearizable once all entries below `from`
+    /// are applied.
     Barrier {
         /// The highest request of its epoch that this reply covers.
         id: ProposalId,

@@ -10,10 +10,10 @@
 //! That leader's later timestamps advance only by elapsed time. The next leader starts from a
 //! timestamp already in the log. So no leader adds more time than has passed.
 //!
-//! A new leader also counts the time in which the group had no leader. On Raft the leader has all
-//! earlier entries, so it counts from the last timestamp that it received. On Paxos each acceptor
-//! does the same, and the leader takes the lowest count of its majority. A restart loses the count,
-//! and keys then expire that much later.
+//! A new leader also counts the time during which the group had no leader. On Raft the leader has
+//! all earlier entries, so it measures from the last timestamp that it received. On Paxos each
+//! acceptor does the same, and the leader takes the lowest value from its majority. A restart loses
+//! the measurement, and keys then expire that much later.
 //!
 //! Below feature level 1, each replica timestamps its own batches.
 

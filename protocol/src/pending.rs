@@ -108,8 +108,8 @@ pub struct PendingRequests<R> {
     watched: Option<TimeoutSet>,
     timeout: AdaptiveTimeout,
     me: NodeId,
-    /// This node's last completed requests. The rsm may repeat one before it learns the result, and no second report of
-    /// its completion would come.
+    /// This node's most recently completed requests. The rsm may retry one before it learns the
+    /// result, and the completion would not be reported again.
     settled: VecDeque<ProposalId>,
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::NodeId;
 
-/// Whether more than half of the voters agree. `extra` adds votes, and is 0 unless an error is planted.
+/// Whether more than half of the voters agree. `extra` adds votes, and is 0 unless a bug is
+/// planted.
 pub fn is_majority(
     voters: &BTreeSet<NodeId>,
     agrees: impl Fn(NodeId) -> bool,

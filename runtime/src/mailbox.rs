@@ -22,7 +22,7 @@ impl<M: Send + 'static> actix::Message for Delivery<M> {
     type Result = ();
 }
 
-/// A read-only look at an actor's core. See [`Mailbox::inspect`].
+/// A read-only query on an actor's core. See [`Mailbox::inspect`].
 pub struct Inspection(Box<Inspector>);
 
 type Inspector = dyn FnOnce(&dyn Any) + Send;
@@ -81,8 +81,8 @@ impl<M: Message> Mailbox<M> {
         self.recipient.do_send(Delivery { from, enqueued_at, cause, message });
     }
 
-    /// Reads from the actor's core, after the messages that were sent before. The core takes no step,
-    /// so its messages need no return address. The result may not be durable yet.
+    /// Reads from the actor's core after all earlier messages are handled. The query bypasses the
+    /// core's handlers, so it needs no message type of its own. The result may not be durable yet.
     pub fn inspect<C: Core<Inbound = M> + 'static, T: 'static>(
         &self,
         read: impl FnOnce(&C) -> T + Send + 'static,

@@ -207,9 +207,9 @@ impl Node {
         self.0.base
     }
 
-    /// The random seed for the actors of a group. It changes whenever the group leaves the node.
-    /// Actors draw their client ids from it, so with the same seed a returning group's requests
-    /// would look like duplicates.
+    /// The random seed for a group's actors. It changes whenever the group leaves the node. Actors
+    /// derive their client ids from it, so reusing it would make a returning group's requests look
+    /// like duplicates.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
         let departures = self.departures().get(&group).copied().unwrap_or_default();
         self.0.seed.wrapping_add(departures.wrapping_mul(0x9e37_79b9_7f4a_7c15))

@@ -3,8 +3,8 @@
 //! A message carries the id of the step that sent it. A message between nodes carries nothing extra: sender and
 //! receiver both record a fingerprint of its bytes. While the tracer is off, a step reads one flag.
 //!
-//! Formatting the message and the core's state is most of a traced step's cost. So a reader limits
-//! how many steps get such a description.
+//! Most of the cost of tracing a step is formatting the message and the core's state. The trace
+//! reader therefore limits how many steps are described in full.
 
 use std::{
     cell::{Cell, RefCell},
@@ -239,7 +239,8 @@ impl Tracer {
         self.is_on.store(is_on, Relaxed);
     }
 
-    /// Describes at least the steps among the next `events`. Notes always have their text.
+    /// Ensures that the steps among the next `events` events are described in full. Notes always
+    /// have their text.
     pub fn describe_next(&self, events: u64) {
         self.last_described_id.fetch_max(self.last_id.load(Relaxed) + events, Relaxed);
     }

@@ -261,8 +261,8 @@ impl<M: WireMessage> Directory<M> {
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
         let mut entries = self.entries();
         let Entries { here, nodes, diverted } = &mut *entries;
-        // A replica that is about to be dropped still gets its own messages. Messages from others
-        // are diverted, because it would lose them.
+        // A replica that is about to be dropped still gets the messages that it sends to itself.
+        // Other messages are diverted, because it would lose them.
         let is_own = node == self.node && from.group == group && here.contains_key(&group);
         let node = match nodes.get(&group) {
             Some(nodes) if !is_own && !nodes.is_empty() && !nodes.contains(&node) => {

@@ -349,8 +349,8 @@ impl Acceptor {
         if ballot < self.promised && !is_planted(Bug::ConfirmsTheDeposed) {
             return self.nack(from, ballot, out);
         }
-        // A promise counts for another proposer only once it is durable, and `promised` reflects it
-        // by then. So this reply need not wait for the disk, and neither do reads or leader probes.
+        // This reply need not wait for the disk, which speeds up reads and leader probes. A promise
+        // to another proposer counts only once it is durable, and `promised` includes it by then.
         out.send_at_once(Outbound::Answer(from, Answer::Confirmed { ballot, id }));
     }
 

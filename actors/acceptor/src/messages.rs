@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub struct Ballot {
     /// Increases with every campaign. 0 means no ballot.
     pub round: u64,
-    /// `None` in the null ballot, and in a ballot that is promised so that no proposer uses it.
+    /// `None` in the null ballot, and in a ballot that an acceptor promises only to block lower
+    /// ones.
     pub proposer: Option<Member>,
 }
 
@@ -422,7 +423,7 @@ impl fmt::Display for Message {
 }
 
 impl Answer {
-    /// Returns a Nack that refuses nothing and only reports that `promised` is in use.
+    /// Returns a Nack that rejects no request, and only announces that ballot `promised` is in use.
     pub fn heard(promised: Ballot) -> Answer {
         Answer::Nack { refused: Ballot::NONE, promised }
     }

@@ -86,7 +86,8 @@ impl StepStart {
         StepStart { ballot: learner.votes.ballot(), forgotten, below, next: learner.next }
     }
 
-    /// Checks the step that began with this state. Only a subscription may go back in the log.
+    /// Checks the step that began with this state. Only a subscription may move the delivery
+    /// position backwards.
     fn check(self, learner: &Learner, is_subscription: bool) {
         let end = StepStart::of(learner);
         assert!(end.ballot >= self.ballot, "LEARNER-8: {end:?} follows {self:?}");

@@ -1,4 +1,4 @@
-//! Fetches missing chosen values from other learners, and answers their requests.
+//! Fetches missing chosen values from other learners, and serves their fetches.
 
 use std::collections::BTreeSet;
 
@@ -44,10 +44,10 @@ impl Learner {
         let others: Vec<NodeId> = others.into_iter().collect();
         let claimant = Some(self.claimed.1.machine()).filter(|node| *node != me);
         let Some(node) = self.fetches.target(claimant, &others) else { return };
-        // A learner loses its state on restart, and old votes do not show whether they were chosen.
-        // So no learner may know a chosen slot, which must then be proposed again (PMS 2.3). But a
-        // node that has forgotten the slot has it in a checkpoint. Wait for that checkpoint as long
-        // as such a node replies.
+        // A chosen slot may be unknown to all learners, since they lose their state on restart and
+        // old votes do not show whether they were chosen. The slot must then be proposed again (PMS
+        // 2.3). But if a node has forgotten the slot, it has it in a checkpoint. Wait for that
+        // checkpoint as long as such a node replies.
         if self.fetches.count_attempt(self.me, &self.members, others.len()) {
             let from = self.reach();
             if from < self.chosen_below() {

@@ -16,7 +16,8 @@ pub(crate) struct Fetches {
     is_armed: bool,
     /// The nodes that were asked for the first missing slot and do not know it either.
     ignorant: BTreeSet<NodeId>,
-    /// The nodes that were asked for the first missing slot and have forgotten it, so a checkpoint is needed.
+    /// The nodes that were asked for the first missing slot and have trimmed it, so a checkpoint is
+    /// needed.
     forgetful: BTreeSet<NodeId>,
 }
 

@@ -16,8 +16,8 @@ use crate::{
 };
 
 impl Learner {
-    /// Marks the initial members as the founders, even if they have generations. The founders of a
-    /// group that a running cluster creates may have them.
+    /// Marks the initial members as the founders, even if their generations are not 0. That can
+    /// happen in a group that is created in a running cluster.
     pub fn of_founder(mut self) -> Self {
         self.members.formed = self.mode == Mode::Log;
         self.members.begin();
@@ -129,8 +129,8 @@ impl Learner {
         }
     }
 
-    /// Returns all voters since the last durable state, if one was removed without a replacement or
-    /// some are unknown. They may hold the only durable copies of the values they chose
+    /// Returns all voters since the last durable state, if one of them was removed without a
+    /// replacement or if some are unknown. They may hold the only durable copies of chosen values
     /// (LEARNER-7).
     fn leaving(&self, newest: &Configuration) -> Option<BTreeSet<NodeId>> {
         let Members { initial, saved, membership, .. } = &self.members;

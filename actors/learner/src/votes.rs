@@ -31,7 +31,7 @@ impl Votes {
         }
         self.ballot = ballot;
         self.through = Round(0);
-        // Votes of older ballots are proposed again, or asked for by slot.
+        // The values voted for in older ballots will be proposed again, or fetched by slot.
         if !is_planted(Bug::FormerVotesKept) {
             self.voted.clear();
         }

@@ -106,7 +106,7 @@ pub struct Wiring {
     pub peers: Directory<Message>,
     /// The node's files actor.
     pub files: Mailbox<FilesMessage>,
-    /// The file that says which member this node is, and where to report that it is durable.
+    /// The path of the file with this node's member id, and the receiver of its save confirmation.
     pub record: (PathBuf, Sender<FileEvent>),
     /// Gets the feature level of the group from the rsm.
     pub level: Sender<FeatureLevel>,

@@ -112,7 +112,8 @@ pub struct MembershipCore<R, O> {
     removal_notices: RemovalNotices,
     full_disks: FullDisks,
     levels: Levels,
-    /// Whether the placement promotes the learners. Otherwise each asks for its own vote.
+    /// Whether the placement actor promotes learners. Otherwise each learner requests its own
+    /// promotion.
     is_placed: bool,
     warned: bool,
     /// The latest known generation of this machine.
@@ -166,7 +167,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
         MembershipCore { levels: self.levels.at_least(level), ..self }
     }
 
-    /// Leaves the group's learners and feature level to the placement, as [`Inbound::Placed`] does.
+    /// Lets the placement actor manage the group's learners and feature level, as
+    /// [`Inbound::Placed`] does.
     pub fn placed(mut self) -> Self {
         self.on_placed(FeatureLevel::FIRST);
         self
@@ -209,7 +211,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
             return;
         }
         let wants = self.is_joiner().then(|| match self.state {
-            // MEMBERSHIP-2. It repeats the request that gave it its name.
+            // MEMBERSHIP-2. A node that has a member id repeats the request that assigned it.
             MembershipState::Named(node, _) | MembershipState::Member(node) => {
                 node.generation().saturating_sub(1)
             }
@@ -227,7 +229,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
         out.set_timer(Timer::Again, after, after * 3 / 2);
     }
 
-    /// Asks for a vote once the local engine has learned of its own admission, and so has the state before it.
+    /// Requests promotion to voter once the local engine has learned of its own admission, and so
+    /// has all earlier state.
     fn seek_vote(&self, out: &mut Out<Self>) {
         let MembershipState::Member(learner) = self.state else { return };
         if self.is_placed || !self.configuration.awaits_promotion(learner) {
@@ -299,13 +302,14 @@ impl<R: Clone, O> MembershipCore<R, O> {
                         me.node
                     )));
                 } else if is_news {
-                    // That generation went to an earlier directory of this machine, which is also
-                    // lost.
+                    // That generation was assigned to an earlier directory of this machine, which
+                    // is also lost.
                     self.ask(out);
                 }
             }
             MembershipState::Named(..) | MembershipState::Gone => {}
-            // MEMBERSHIP-3. A generation never returns, so any report of its replacement remains true.
+            // MEMBERSHIP-3. A replaced generation never returns, so even a stale report of its
+            // replacement is true.
             MembershipState::Member(node)
                 if last > node.generation()
                     && (configuration.member_at(*node).is_some_and(|next| next != *node)
@@ -383,7 +387,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         }
     }
 
-    /// Sends a change to all members. The leader makes it.
+    /// Sends a change to all members. The leader executes it.
     fn broadcast_change(&self, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
         let others = self.others();
@@ -638,8 +642,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
         }
     }
 
-    /// Stores a testimony about this machine's previous generation. Passes any other, which a
-    /// newcomer has relayed, to the engine.
+    /// Stores a testimony about this machine's previous generation. Any other testimony was relayed
+    /// by a newcomer, and goes to the engine.
     fn on_testimony(&mut self, testimony: Testimony, out: &mut Out<Self>) {
         let me = self.config.me.node.machine();
         if testimony.lost.machine() == me {

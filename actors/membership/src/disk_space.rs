@@ -33,7 +33,8 @@ impl FullDisks {
     }
 
     pub(crate) fn majority_has_room(&self, now: &Configuration, peers: &Peers) -> bool {
-        // A silent node counts as full, since it cannot help to form a majority with free space.
+        // An unreachable node counts as full, since it cannot be part of a majority with free
+        // space.
         let all_count = peers.reachable().is_empty() || self.is_empty();
         let answers = |node: NodeId| all_count || peers.answers(node);
         let has_room =

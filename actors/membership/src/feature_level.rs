@@ -5,8 +5,8 @@
 //! version at one moment, even if a report from before a downgrade arrives late. Older versions do not know these
 //! messages, and get none.
 //!
-//! The placement may move a group to any node. So such a group follows the level that the whole cluster supports, once
-//! it has [`FeatureLevel::GROWTH`].
+//! The placement actor may move a group to any node. From [`FeatureLevel::GROWTH`] on, such a group
+//! therefore follows the level that the whole cluster supports.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,7 +30,7 @@ struct Support {
     answered: u64,
 }
 
-/// What is new in a report.
+/// The new information in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum News {
     /// The machine had no current report.
@@ -50,7 +50,7 @@ pub(crate) struct Levels {
     supports: FeatureLevel,
     /// A level that the whole cluster supports. The group rises to it without reports.
     least: FeatureLevel,
-    /// The highest level that the members may agree on among themselves.
+    /// The highest level that the members may adopt by their own agreement.
     most: FeatureLevel,
     /// The group's feature level, as last reported by the local rsm.
     level: FeatureLevel,
@@ -77,7 +77,7 @@ impl Levels {
         Levels { least, ..self }
     }
 
-    /// Follows the cluster, whose nodes all support `level`.
+    /// Sets the target to `level`, which all nodes of the cluster support.
     pub(crate) fn follow_cluster(&mut self, level: FeatureLevel) {
         self.least = self.least.max(level.min(self.supports));
         self.most = self.most.min(FeatureLevel::GROWTH);

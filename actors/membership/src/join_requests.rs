@@ -1,6 +1,6 @@
-//! How long and how often a node asks its peers for the members.
+//! The retry schedule of a node's join requests.
 
-/// Maximum number of unanswered requests by which a founder checks that it is still a member.
+/// Maximum number of unanswered requests that a founder sends to check that it is still a member.
 const MEMBERSHIP_CHECKS_MAX: u32 = 8;
 
 /// The progress of this node's join requests.

@@ -1,9 +1,9 @@
 //! Membership: a node joins its group, and the group adds, replaces and removes nodes.
 //!
-//! 2015 Lab 5. A node that has lost its disk has forgotten its promises and votes, so that member
-//! is gone for good. The node asks to join, and becomes a member under a new name: the same machine
-//! in its next generation. A majority of intact members must agree on this in the group's log. That
-//! is necessary and sufficient.
+//! 2015 Lab 5. A node that has lost its disk has forgotten its promises and votes, so its member id
+//! can never be used again. The node asks to join, and gets a new member id: the same machine in
+//! its next generation. A majority of intact members must agree on this in the group's log. That is
+//! necessary and sufficient.
 //!
 //! ```text
 //!   n3, blank                  n1                       engine of n1
@@ -25,38 +25,38 @@
 //! The last bytes of a disk are reserved for promises, which reads need too.
 //!
 //! # Invariants
-//! MEMBERSHIP-1. An engine starts only under a name that its group has given to this directory, and
-//!     only after the name is on disk. A directory that was created when the group was formed uses
-//!     the plain node number.
-//! MEMBERSHIP-2. A directory that crashes before it saves its name gets the same name again, and no
-//!     other directory ever gets it. A join request names the generation that it replaces, as far
-//!     as it knows. So a delayed request from a directory that was lost too replaces no member.
-//!     A directory that has a name never asks for a later one.
-//! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. This waits
-//!     until the removal is chosen and the configuration is no longer joint, since its vote may be
-//!     needed until then. A machine that is removed without a replacement also waits, as does its
-//!     operator, until a majority of the remaining members confirms. Each confirms once everything
-//!     agreed with the machine's vote is durable there (Paxos: LEARNER-7; Raft: a node that commits
-//!     the removal has the log before it).
+//! MEMBERSHIP-1. An engine starts only under a member id that its group has assigned to this
+//! directory, and only after the id is on disk. A directory that was created when the group was
+//! formed uses the plain node number.
+//! MEMBERSHIP-2. A directory that crashes before it saves its member id gets the same id again, and
+//! no other directory ever gets that id. A join request names the latest generation that its sender
+//! knows, which it wants to replace. A delayed request from a directory that has since been lost
+//! therefore replaces no member. A directory that has an id never asks for a later one.
+//! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. The notice
+//! waits until the removal is chosen and the configuration is no longer joint, since the member's
+//! vote may be needed until then. If a machine is removed without a replacement, it and its
+//! operator also wait until a majority of the remaining members confirms. A member confirms once it
+//! has persisted everything that was chosen with the machine's vote (Paxos: LEARNER-7; Raft: a node
+//! that commits the removal has the log before it).
 //! MEMBERSHIP-4. A machine that is not a member becomes one only if the log expects it.
-//! MEMBERSHIP-5. A change is reported as made when a majority has agreed on it. It is reported as
-//!     not made when it was never proposed or is impossible. Otherwise its outcome is reported as
-//!     unknown.
+//! MEMBERSHIP-5. A change is reported as done when a majority has agreed on it. It is reported as
+//! refused when it was never proposed or is impossible. Otherwise its outcome is reported as
+//! unknown.
 //!
 //! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has
-//!     reported as supported within the last few seconds: see `feature_level.rs`. A group that is made while the cluster
-//!     runs begins at the level that making it needs.
-//! MEMBERSHIP-7. From feature level 5, a further member is a learner until it has the group's state.
+//! reported as supported within the last few seconds: see `feature_level.rs`. A group that is
+//! created in a running cluster starts at the level that its creation requires.
+//! MEMBERSHIP-7. From feature level 5, an added member is a learner until it has the group's state.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see
 //! `sole_survivor.rs`.
 //!
 //! # Deviations
-//! - Lab 5 lets a blank replica return when it has heard from a majority of intact ones. It is not
-//!   enough to ask them what was promised: a ballot that counted a promise of the old generation
-//!   may finish its quorum after they have answered. So each member that a newcomer asks makes a
-//!   promise itself.
+//! - Lab 5 lets a replica with an empty disk rejoin once it has heard from a majority of intact
+//!   replicas. Asking them for their promises is not enough: a ballot that counted a promise from
+//!   the old generation may complete its quorum after they have replied. So each member that a
+//!   newcomer asks also makes a new promise.
 
 #[cfg(feature = "actor")]
 mod actor;

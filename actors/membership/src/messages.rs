@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename = "Message")]
 pub enum Inbound<R, O> {
-    /// From another node: it asks for the members, and may ask to join them. Answered by Members.
+    /// From another node: requests the member list, and optionally admission. The reply is Members.
     #[serde(rename = "Petition")]
     JoinRequest {
         /// The incarnation of the sender's data directory.
         incarnation: Incarnation,
-        /// `None` only asks for the members. Otherwise the directory wants to replace its machine's member, and this is
-        /// the last generation that it knows. The request is stale if the group knows a later one.
+        /// `None` only requests the member list. Otherwise the directory wants to replace its
+        /// machine's member, and this is the latest generation that it knows. The request is stale
+        /// if the group knows a later one.
         wants: Option<u16>,
     },
     /// The answer to JoinRequest: the last configuration that the sender knows to be chosen.
@@ -97,7 +98,8 @@ pub enum Inbound<R, O> {
     /// From the rsm of this node: the feature level of the group.
     #[serde(skip)]
     Level(FeatureLevel),
-    /// From the node: the placement decides about this group, and all nodes of the cluster support this level.
+    /// From the node: the placement actor manages this group, and all nodes of the cluster support
+    /// this level.
     #[serde(skip)]
     Placed(FeatureLevel),
 }

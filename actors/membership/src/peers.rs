@@ -1,4 +1,4 @@
-//! What a node knows about the machines of its group.
+//! A node's view of the other machines in its group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,8 +82,8 @@ impl Peers {
             && now.has_quorum(|node| self.reported.get(&node.machine()).is_some_and(knows))
     }
 
-    /// Returns why removing a machine is unsafe now: the reachable nodes are not a majority of the
-    /// remaining members, or of the current ones.
+    /// Returns an error text if removing a machine is unsafe now, because the reachable nodes are
+    /// not a majority of the current or of the remaining members.
     pub(crate) fn danger_without(&self, machine: NodeId, now: &Configuration) -> Option<String> {
         let me = self.me;
         let answers = |node: NodeId| self.answers(node);

@@ -1,4 +1,4 @@
-//! Removed machines that may not know it, since they no longer get the log.
+//! Notifies removed machines. They no longer get the log, so they may not know of their removal.
 
 use std::collections::BTreeMap;
 

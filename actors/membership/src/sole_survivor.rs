@@ -1,8 +1,8 @@
 //! Relays a testimony, the state of one voter, to another voter that it cannot reach.
 //!
-//! When one of three nodes has lost its disk, its newcomer may meet the other two only at different
-//! times. After waiting a while, it asks each for a testimony and carries it to the other. With
-//! that, one of them can continue alone and admit the newcomer.
+//! When one of three nodes has lost its disk, its replacement may never reach the other two at the
+//! same time. After a delay, it asks each of them for a testimony and relays it to the other. One
+//! of them can then continue alone and admit the replacement.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,11 @@ use quorate_protocol::{
 
 /// Number of unsuccessful join requests after which the newcomer asks for testimonies.
 const FIRST_AFTER: u32 = 8;
-/// Number of join requests after which it asks again. The other two may have been in contact since,
-/// but too briefly.
+/// Number of join requests after which the newcomer asks for testimonies again. The other two
+/// voters may have been in contact meanwhile, but too briefly to admit it.
 const AGAIN_AFTER: u32 = 128;
 
-/// What a node needs to carry testimonies as a newcomer, or to give one as a voter.
+/// The state for relaying testimonies as a newcomer, and for giving one as a voter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Testimonies {
     /// The testimony of each machine, collected while this node waits for admission.
@@ -60,11 +60,12 @@ impl Testimonies {
     pub(crate) fn lost_voter(&self, member: Member, now: &Configuration) -> Option<NodeId> {
         let voters = now.voters.union(&now.outgoing).copied();
         let lost = voters.filter(|node| node.machine() == member.node.machine()).min();
-        // A request from a directory that was lost since is stale, like its join request.
+        // If the sender's directory has since been lost, its request is stale, like its join
+        // request.
         let takes_its_place =
             now.after(&Change::Replace(member)).is_ok() && now.admitted(member) != lost;
-        // If a second machine has lost its disk too, no voter can continue. Only recovering one of
-        // the disks helps, so neither may be fenced.
+        // If a second machine has lost its disk too, no voter can continue alone. Only restoring
+        // one of the disks helps, so neither machine may be fenced.
         let is_blank = |(node, incarnation): (&NodeId, &Incarnation)| {
             let other = Member { node: *node, incarnation: *incarnation };
             let is_missed = *node != member.node.machine() && now.has_voter_at(*node);

@@ -306,7 +306,7 @@ fn expected_machine_is_admitted_when_it_asks_to_join() {
     assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
 }
 
-/// MEMBERSHIP-2. As a member it would be a voter that never runs.
+/// MEMBERSHIP-2. If it were admitted, it would be a voter that never runs.
 #[test]
 fn re_added_node_cannot_rejoin_with_its_old_data_directory() {
     let joined = formed().after(&join(7)).unwrap().after(&Change::Add(member(4, 7))).unwrap();
@@ -314,7 +314,7 @@ fn re_added_node_cannot_rejoin_with_its_old_data_directory() {
     let expecting = removed.after(&removed.locate(NodeId(4), address(4))).unwrap();
     let mut old = membership(member(4, 7), MembershipState::Member(NodeId(4).in_generation(1)));
     step(&mut old, Membership::start);
-    // One report is no majority, so it does not stop yet.
+    // One report is not a majority, so the node does not stop yet.
     assert!(receive(&mut old, 1, members_message(expecting.clone())).is_empty());
     let outbound = step(&mut old, |old, out| old.on_timer(Timer::Again, out));
     let [Outbound::Peers(_, join_request), ..] = &outbound[..] else { panic!("{outbound:?}") };
@@ -653,7 +653,7 @@ fn voter_does_not_testify_that_a_live_member_is_lost() {
     assert!(asked(&receive(&mut one, 3, testify(7, 1))).is_empty(), "it is a member");
     assert!(asked(&receive(&mut one, 3, testify(8, 0))).is_empty(), "it comes too late");
     assert_eq!(asked(&receive(&mut one, 3, testify(8, 1))), lost(1));
-    // As while the configuration after next is pending.
+    // This state occurs while the configuration after the next one is pending.
     let next = replaced(7).after(&Change::Replace(member(2, 9))).unwrap();
     let mut one = knowing(1, &Configuration { outgoing: replaced(7).voters, ..next });
     assert!(asked(&receive(&mut one, 3, testify(7, 1))).is_empty(), "it is a member of both");

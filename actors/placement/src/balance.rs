@@ -1,4 +1,4 @@
-//! Evens out shards and leaders. The functions know neither nodes' states nor the plan.
+//! Balances shards and leaders. These functions do not depend on node state or on the plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,25 +6,27 @@ use quorate_protocol::{GroupId, NodeId};
 
 use crate::{memory::Memory, messages::Size};
 
-/// Smaller stores and lighter loads are spread by the number of shards alone.
+/// Below these thresholds for size and load, shards are balanced by count alone.
 const BYTES_MIN: u64 = 1024 * 1024;
 const LOAD_MIN: u64 = 500;
-/// Groups count as even while the heaviest exceeds the lightest by less than this fraction of their mean.
+/// Groups count as balanced while the heaviest exceeds the lightest by less than this fraction of
+/// their mean.
 const TOLERANCE: f64 = 0.2;
-/// The most bytes that one configuration moves, so that a pause soon takes effect. At least one shard moves.
+/// The maximum bytes that one configuration moves, so that a pause takes effect soon. At least one
+/// shard always moves.
 const ROUND_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// A shard's part of the store's bytes and load.
+/// A shard's share of the store's bytes and load.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Weight {
     /// The shares of all shards add up to 1.
     pub(crate) share: f64,
-    /// The part of the share outside the heaviest hash slot.
+    /// The share without the shard's heaviest hash slot.
     pub(crate) divisible: f64,
     pub(crate) bytes: u64,
 }
 
-/// Weighs the shards. Bytes and load count alike.
+/// Computes the shards' weights. Bytes and load count equally.
 pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
     let sum = |of: &[Size]| of.iter().fold(0, |sum: u64, one| sum.saturating_add(one.total));
     let measures = [(sizes, BYTES_MIN), (load, LOAD_MIN)].into_iter();
@@ -47,8 +49,8 @@ pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
     (0..sizes.len()).map(weight).collect()
 }
 
-/// Gives the shards of other groups to `serving`, and moves shards among those until they are even. Only shards
-/// that fit move. Returns their number.
+/// Moves all shards to the groups in `serving`, and balances them among those groups. A shard moves
+/// only if it fits in memory. Returns the number of moved shards.
 pub(crate) fn spread_shards(
     owners: &mut [GroupId],
     weights: &[Weight],
@@ -64,12 +66,13 @@ pub(crate) fn spread_shards(
     }
     let before = owners.to_vec();
     let (mut bytes, mut tolerance) = (0, TOLERANCE / serving.len().max(1) as f64);
-    // Each move lowers the sum of squares, and the bound ends the loop in spite of rounding.
+    // Each move lowers the sum of squared weights. The bound guarantees termination despite
+    // rounding errors.
     for _ in 0..4 * owners.len() {
         let mut lightest: Vec<(GroupId, (f64, usize))> = sums.clone().into_iter().collect();
         lightest
             .sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
-        // Without a limit, no shard suits another group unless one suits the lightest.
+        // Without a memory limit, only the lightest group needs to be tried as a destination.
         lightest.truncate(if memory.limit > 0 { usize::MAX } else { 1 });
         let by_share =
             |one: &usize, other: &usize| weights[*one].share.total_cmp(&weights[*other].share);
@@ -79,7 +82,7 @@ pub(crate) fn spread_shards(
         let shard_for = |(to, (least, _)): (GroupId, (f64, usize))| {
             let fits = |shard: &usize| memory.admits_shard(*shard, to);
             let homeless = (0..owners.len()).filter(|shard| !sums.contains_key(&owners[*shard]));
-            // A shard of more than half the gap would only swap the roles of the two groups.
+            // Moving a shard heavier than half the gap would only reverse the imbalance.
             let evens = |shard: &usize| {
                 let Some((sum, _)) = sums.get(&owners[*shard]) else { return false };
                 let (gap, share) = (sum - least, weights[*shard].share);
@@ -97,13 +100,15 @@ pub(crate) fn spread_shards(
             .and_modify(|(sum, count)| (*sum, *count) = (*sum - share, *count - 1));
         sums.entry(to).and_modify(|(sum, count)| (*sum, *count) = (*sum + share, *count + 1));
         owners[shard] = to;
-        // Once shards move, they go on well below the threshold, so that noise does not start the next round.
+        // Once shards move, balance well below the threshold, so that noise does not trigger
+        // another round.
         (bytes, tolerance) = (bytes + size, tolerance.min(TOLERANCE / 4.0 / serving.len() as f64));
     }
     owners.iter().zip(&before).filter(|(after, before)| after != before).count()
 }
 
-/// Reorders the nodes of groups until no chain of handovers evens out the first nodes further.
+/// Reorders each group's nodes to balance the preferred leaders, which come first. Stops when no
+/// chain of leader handovers improves the balance.
 pub(crate) fn spread_leaders(groups: &mut BTreeMap<GroupId, Vec<NodeId>>) {
     loop {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -121,7 +126,8 @@ pub(crate) fn spread_leaders(groups: &mut BTreeMap<GroupId, Vec<NodeId>>) {
     }
 }
 
-/// Takes a group from `leader`. The next node may pass on one of its own, until a node has room.
+/// Moves one group's leadership away from `leader`. The new leader may hand over another group in
+/// turn, until a node with spare capacity is reached.
 fn hand_over(
     groups: &mut BTreeMap<GroupId, Vec<NodeId>>,
     leader: NodeId,

@@ -25,11 +25,12 @@ use crate::{
 /// The intervals between surveys: short while something moves or memory is tight, and long otherwise.
 const BUSY: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(1);
-/// A dissolving group stays for this long after nothing needs it, since a late message may still name it.
+/// How long an unused dissolving group is kept, since a late message may still refer to it.
 const LINGER: Duration = Duration::from_secs(3);
-/// The first bytes say little about the pace. An estimate needs the remaining bytes divided by this number.
+/// Early progress says little about the transfer rate. An estimate is shown only after the moved
+/// bytes reach the remaining bytes divided by this number.
 const PACE_PARTS: u64 = 20;
-/// The least time between two requests for another leader of a group.
+/// The minimum time between two leadership transfer requests for a group.
 const HANDOVER: Duration = Duration::from_secs(2);
 
 /// The startup configuration of a placement actor.
@@ -67,16 +68,16 @@ pub struct Placer {
     /// A feature level that all nodes support.
     level: FeatureLevel,
     load: Load,
-    /// Since when nothing has needed each dissolving group.
+    /// The time at which each dissolving group became unused.
     unused_since: BTreeMap<GroupId, Duration>,
-    /// When this node last asked for another leader of each group.
+    /// When this node last requested a leadership transfer for each group.
     handovers: BTreeMap<GroupId, Duration>,
-    /// When this node last told each group about its neighbours.
+    /// When this node last sent each group the memory use of the other groups on its nodes.
     shared_at: BTreeMap<GroupId, Duration>,
     is_settled: bool,
     /// The bytes that were left to move at the last survey.
     bytes_left: u64,
-    /// The bytes that have moved since nothing was left, and the time that took.
+    /// The bytes moved since the current series of moves began, and the time that took.
     moved: (u64, Duration),
 }
 
@@ -102,14 +103,14 @@ impl Placer {
         }
     }
 
-    /// Begins the surveys, if the store places its groups.
+    /// Starts the surveys, if automatic placement is on.
     pub fn start(&mut self, out: &mut Out<Self>) {
         if self.sharding().is_placed() {
             self.ask_survey(out);
         }
     }
 
-    /// How far the store is sharded, as far as the node has recorded it.
+    /// The sharding stage that the node has recorded.
     pub fn sharding(&self) -> ShardingStage {
         let first = ShardingStage::of_settings(self.config.is_sharded);
         first.max(ShardingStage::of_division(self.division.as_ref()))
@@ -127,7 +128,7 @@ impl Placer {
         Some(Progress { settled, seconds_left: pace.map(seconds), ..now })
     }
 
-    /// Whether the last survey has seen these members of the cluster, or later ones.
+    /// Whether the last survey saw this cluster membership, or a later one.
     pub fn has_seen(&self, members: &Members) -> bool {
         self.cluster.changes() >= members.changes()
     }
@@ -154,7 +155,7 @@ impl Placer {
                 .then_some(*group)
         };
         out.send(Outbound::Survey(self.survey.replicas.iter().filter_map(lags).collect()));
-        // The answer sets the timer again, unless it is lost.
+        // The reply resets the timer. This timeout covers a lost reply.
         self.survey_after(2 * IDLE, out);
     }
 
@@ -203,7 +204,7 @@ impl Placer {
 
     fn on_surveyed(&mut self, mut survey: Survey, out: &mut Out<Self>) {
         let Some(division) = self.division.clone() else { return };
-        // A pause of this node does not count as silence of the others.
+        // Time during which this node was suspended does not count against the other nodes.
         let elapsed = (out.now - std::mem::replace(&mut self.surveyed_at, out.now)).min(2 * IDLE);
         self.load.note(std::mem::take(&mut survey.load), out.now);
         if survey.plan.number < self.survey.plan.number {
@@ -229,7 +230,7 @@ impl Placer {
             elapsed,
         );
         let view = self.view();
-        // The plan waits only briefly for a node that has got its number and does not report.
+        // The plan waits only briefly for a joining node that has a number but sends no reports.
         let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !view.is_absent(*node);
         let has_members = self.cluster.learners.is_empty()
             && !self.cluster.is_joint()
@@ -248,7 +249,7 @@ impl Placer {
         self.survey_after(if self.is_settled && !memory.is_tight() { IDLE } else { BUSY }, out);
     }
 
-    /// Follows the cluster's members, and counts the silence of each.
+    /// Tracks the cluster's members, and the time since each one last reported.
     fn follow_cluster(&mut self, division: &Division, elapsed: Duration) {
         let own = self.survey.replicas.get(&MASTERS).map(|replica| &replica.members);
         let known = own.filter(|members| !members.voters.is_empty());
@@ -259,14 +260,16 @@ impl Placer {
             self.cluster.members().into_iter().map(NodeId::machine).chain(expected).collect();
         machines.iter().for_each(|node| _ = self.nodes.entry(*node).or_default());
         self.nodes.values_mut().for_each(|heard| heard.silence += elapsed);
-        // A node that still reports may be newer than this node's list, or may have to learn of its removal.
+        // Keep a node that still reports. It may have joined after this node's last update, or may
+        // need to learn of its removal.
         self.nodes.retain(|node, heard| machines.contains(node) || heard.silence < 5 * IDLE);
     }
 
     /// Raises this node's replicas to the level that all nodes support.
     fn follow_level(&mut self, out: &mut Out<Self>) {
         let heard = self.nodes.values().flat_map(|heard| &heard.report.replicas);
-        // The groups of a store that began with shards may have risen before it placed its groups, each with its own nodes.
+        // In a store that was created sharded, each group may have raised its level independently
+        // before automatic placement began.
         let of_all = heard
             .chain(&self.survey.replicas)
             .filter(|(group, _)| **group == MASTERS || !self.config.is_sharded);
@@ -318,7 +321,8 @@ impl Placer {
         self.hear(me, report);
     }
 
-    /// Orders the replicas that the plan gives this node, and drops those that have no group.
+    /// Starts the replicas that the plan assigns to this node, and drops those that no longer
+    /// belong to a group.
     fn follow_plan(&self, is_current: bool, out: &mut Out<Self>) {
         let (me, view) = (self.config.me, self.view());
         let Survey { plan, replicas, .. } = &self.survey;
@@ -328,7 +332,8 @@ impl Placer {
         for (&group, own) in replicas {
             let is_elsewhere =
                 plan.groups.get(&group).is_some_and(|at| at.hosts().all(|node| node != me));
-            // This plan may be one that the node replays after a restart. The group may count on its vote by now.
+            // This may be an old plan that the node replays after a restart. The group may depend
+            // on the node's vote by now.
             let leaders = view.leader(group).and_then(|leader| view.replica(group, leader));
             let is_unwanted =
                 is_current && leaders.is_some_and(|leader| !leader.members.awaits(me));
@@ -354,7 +359,8 @@ impl Placer {
         });
     }
 
-    /// Whether this node acts for a group: it leads, or it votes and no live node leads.
+    /// Whether this node is responsible for a group: it is the leader, or it is a voter and the
+    /// group has no live leader.
     fn acts_for(&self, group: GroupId) -> bool {
         let (me, view) = (self.config.me, self.view());
         let own = view.replica(group, me).filter(|own| own.is_ready);

@@ -10,24 +10,28 @@
 //!   on the leader of g0      compute the plan's next step from the reports, and submit it               planner.rs
 //! ```
 //!
-//! A replica moves in four steps. The plan names the new node. The group admits it as a learner, and it copies the state.
-//! The plan then drops the old node, so that clerks turn away from it. The group swaps the two in one change, and the old
-//! node deletes its files. Below feature level 5, the new replica votes first, and a second change removes the old one.
+//! A replica moves in four steps. The plan names the new node. The group admits that node as a
+//! learner, which copies the state. The plan then drops the old node, so that clerks stop using it.
+//! Finally the group swaps the two in one membership change, and the old node deletes its files.
+//! Below feature level 5, the new replica becomes a voter first, and a second change removes the
+//! old one.
 //!
 //! # Invariants
 //! PLACEMENT-1. A revision takes effect only on the plan and the configuration that it was computed from.
-//! PLACEMENT-2. A voter goes only in exchange for a learner that has the state, or when all nodes of the plan are voters
-//!     and a majority of them answers. That holds for the voter of a lost node too, since the node may return.
+//! PLACEMENT-2. A voter is removed only in exchange for a learner that has caught up, or when all
+//! planned nodes are voters and a majority of them is responsive. This also applies to the voter of
+//! a lost node, since the node may return.
 //! PLACEMENT-3. A group is deleted only when every group has adopted a configuration without it, no shard is in transit,
 //!     and no loan concerns it.
-//! PLACEMENT-4. A node counts as lost only if a majority of the nodes has not heard from it for the plan's time, and
-//!     enough nodes remain for all replicas.
-//! PLACEMENT-5. A data directory founds a group at most once. Each later replica epoch has another incarnation, so
-//!     the directory never votes under a name whose promises it has deleted. The node's `replicas` file counts the epochs.
+//! PLACEMENT-4. A node counts as lost only if a majority of the nodes has not heard from it for the
+//! plan's `lost_after_s`, and enough nodes remain for all replicas.
+//! PLACEMENT-5. A data directory is a founder of a group at most once. Each later replica epoch has
+//! a different incarnation, so the directory never votes under a member id whose promises it has
+//! deleted. The node's `replicas` file counts the epochs.
 //! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of another
 //!     shard would fail halfway.
-//! PLACEMENT-7. A move begins only if it takes no node above the memory limit. Only a cache that has lost a node evicts
-//!     keys for a move.
+//! PLACEMENT-7. A move begins only if it pushes no node above the memory limit. The exception is a
+//! cache that has lost a node: it may evict keys to make room.
 
 #[cfg(feature = "actor")]
 mod actor;

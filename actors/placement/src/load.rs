@@ -6,7 +6,7 @@ use quorate_shardmaster::ShardId;
 
 use crate::messages::Size;
 
-/// The rates are averages over about this time, so that a burst moves no shard.
+/// The approximate averaging window of the rates. It keeps a short burst from moving shards.
 const MEMORY: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug, Default)]

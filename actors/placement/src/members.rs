@@ -1,4 +1,4 @@
-//! Brings the members and the leader of a group in line with the plan.
+//! Reconciles a group's members and leader with the plan.
 
 use quorate_protocol::{
     Address, Change, Configuration as Members, GroupId, NodeId,
@@ -16,7 +16,8 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
         return removal_of_node(view, now);
     }
     let placement = view.plan.groups.get(&group)?;
-    // A node that still runs a former replica would be admitted under that replica's incarnation.
+    // Skip a node that still runs a former replica, since it would be admitted under that replica's
+    // incarnation.
     let is_missing = |node: &NodeId| {
         !now.awaits(*node)
             && view.is_live(*node)
@@ -36,7 +37,8 @@ pub(crate) fn change(view: Overview<'_>, group: GroupId, me: NodeId) -> Option<C
         let leads = |node: NodeId| node == me && own.leads;
         let extra = now.voters.iter().map(|voter| voter.machine()).filter(is_extra);
         return match extra.min_by_key(|node| (view.is_live(*node), leads(*node))) {
-            // A leader hands over first, which spares the group an election. It may need the learner for that.
+            // A leader transfers leadership before it leaves, which avoids an election. The learner
+            // may be needed as its successor.
             Some(node) if leads(node) => {
                 let has_successor = placement.nodes.iter().any(|node| now.has_voter_at(*node));
                 (!has_successor).then_some(Change::Promote { learner, replaced: None })
@@ -76,8 +78,8 @@ fn removal_of_node(view: Overview<'_>, now: &Members) -> Option<Change> {
     leaving.find(may_go).map(|node| now.removal(node))
 }
 
-/// Whether a majority of a group has confirmed that a node is no member. Until then, a lost disk may make the group need
-/// the node's vote again.
+/// Whether a majority of a group has confirmed a node's removal. Until then, a disk loss could make
+/// the node's vote necessary again.
 fn does_without(view: Overview<'_>, group: GroupId, node: NodeId) -> bool {
     let Some(now) = view.furthest(group).map(|furthest| &furthest.members) else { return false };
     let confirms = |voter: NodeId| {
@@ -90,7 +92,7 @@ fn does_without(view: Overview<'_>, group: GroupId, node: NodeId) -> bool {
     now.member_at(node).is_none() && now.has_quorum(confirms)
 }
 
-/// Whether a majority of the voters without `gone` answers.
+/// Whether a majority of the voters is responsive, not counting `gone`.
 fn keeps_majority(view: Overview<'_>, group: GroupId, now: &Members, gone: NodeId) -> bool {
     let rest = Members::of(now.voters.iter().copied().filter(|voter| voter.machine() != gone));
     rest.has_quorum(|voter| view.votes(group, voter.machine(), now))

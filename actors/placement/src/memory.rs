@@ -1,8 +1,8 @@
-//! The memory of each node: what its groups may use, and which moves fit.
+//! Accounts for each node's memory: how much its groups may use, and which moves fit.
 //!
-//! A shard counts on the nodes that it moves to from the moment that the move begins, which reserves its room. It counts
-//! once on a node that has both groups. So no node counts more than the whole store, and a further node never lowers
-//! what fits.
+//! A shard counts against its destination nodes from the start of its move, which reserves the
+//! space. It counts only once on a node that hosts both groups. No node is therefore charged for
+//! more than the whole store, and adding a node never reduces capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,10 @@ use quorate_protocol::{GroupId, NodeId};
 
 use crate::{messages::MemoryReport, overview::Overview};
 
-/// Clients may fill this much memory between two idle surveys.
+/// The amount of memory that clients may fill between two idle surveys.
 const TIGHT_BYTES: u64 = 256 * 1024 * 1024;
-/// A group gets a new report when its neighbours' memory has changed by its free room divided by this number.
+/// A group gets an update when its neighbours' memory use has changed by more than its free memory
+/// divided by this number.
 const ROOM_PARTS: u64 = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -20,7 +21,7 @@ struct Shard {
     bytes: u64,
     /// Whether its group can evict a key.
     can_evict: bool,
-    /// The groups that have it or get it, and their nodes.
+    /// The groups that hold or are receiving the shard, and their nodes.
     groups: BTreeSet<GroupId>,
     nodes: BTreeSet<NodeId>,
 }
@@ -91,7 +92,8 @@ impl Memory {
 
     fn has_room(&self, node: NodeId, bytes: u64) -> bool {
         let used = self.used.get(&node).copied().unwrap_or_default();
-        // The write that fills a node goes beyond the limit, so one key may exceed it.
+        // An empty node accepts any size, because the write that fills a node may exceed the limit,
+        // and so may a single key.
         bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit
     }
 
@@ -120,8 +122,9 @@ impl Memory {
         }
     }
 
-    /// What a group should now be told about its neighbours, if anything. `own` is its present report. `may_repeat` says
-    /// that the neighbours have had time to evict their part.
+    /// Returns an update on the memory use of a group's neighbours, if one is due. `own` is the
+    /// group's latest report. `may_repeat` means that the neighbours have had time to evict their
+    /// share.
     pub(crate) fn news_for(
         &self,
         group: GroupId,
@@ -139,7 +142,7 @@ impl Memory {
         };
         let now = match own.limit {
             0 => (0, 0),
-            // The neighbours' reports may be older than the policy.
+            // The neighbours' reports may predate a change of the eviction policy.
             _ if own.is_cache => (on_fullest(|_| true), 0),
             _ => (on_fullest(|_| true), on_fullest(|shard| !shard.can_evict)),
         };
@@ -149,8 +152,8 @@ impl Memory {
         let change = now.0.abs_diff(known.0).max(now.1.abs_diff(known.1));
         let is_news = match room {
             Some(room) => change > room / ROOM_PARTS,
-            // Each report above the limit makes the group evict its part. A repeated report would make it evict the
-            // neighbours' part too.
+            // Each update above the limit makes the group evict its share of the excess. Repeating
+            // it too early would make the group evict its neighbours' share too.
             None => change > 0 || own.can_evict && may_repeat,
         };
         is_news.then_some(now)

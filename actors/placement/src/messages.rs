@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub enum Message {
     /// From another node's placement actor, at least once a second.
     Report(Arc<Report>),
-    /// From the node: it has recorded the division, which shards the store and starts the placement.
+    /// From the node: it has recorded the switch to sharding, which starts automatic placement.
     #[serde(skip)]
     Divided(Division),
     /// From the node: the answer to [`Outbound::Survey`].
@@ -69,10 +69,10 @@ pub struct Survey {
     pub load: Vec<u32>,
 }
 
-/// What a node tells the others about itself.
+/// A node's report to the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// A node that has missed the division learns of it here.
+    /// The switch to sharding, for nodes that have missed it.
     pub division: Division,
     /// The number of the plan that the node has.
     pub plan: u64,
@@ -80,7 +80,7 @@ pub struct Report {
     pub replicas: BTreeMap<GroupId, ReplicaReport>,
     /// The operations per second of its clients, by shard.
     pub load: Vec<Size>,
-    /// The nodes that it has not heard from for the plan's time.
+    /// The nodes that it has not heard from for the plan's `lost_after_s`.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -116,9 +116,10 @@ pub struct ShardsReport {
     pub moving: u32,
     /// The bytes of each shard that it serves.
     pub sizes: Vec<(ShardId, Size)>,
-    /// The groups that its loans concern.
+    /// The groups that it has open loans with.
     pub partners: BTreeSet<GroupId>,
-    /// The keys that hold up a move because they are large and keep changing, described for people.
+    /// Readable descriptions of the keys that delay a move because they are large and keep
+    /// changing.
     pub large_keys: Vec<String>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
@@ -142,7 +143,8 @@ pub struct MemoryReport {
     pub is_cache: bool,
     /// The bytes that count towards the limit, for each shard that is here or on its way.
     pub shards: Vec<(ShardId, u64)>,
-    /// What the group was last told: the bytes of its neighbours, and the part that no eviction frees.
+    /// The last update that the group received: its neighbours' bytes, and how many of them cannot
+    /// be evicted.
     pub neighbours: Option<(u64, u64)>,
 }
 
@@ -155,12 +157,12 @@ pub struct Size {
     pub heaviest: u64,
 }
 
-/// A change of the replicas that a node has.
+/// An instruction that changes a node's set of replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Record the division, and take part in the shardmaster's group.
+    /// Record the switch to sharding, and start a replica of the shardmaster's group.
     Divide(Division),
-    /// Take part in a group, which began with these members.
+    /// Start a replica of a group with these initial members.
     Add(GroupId, Members),
     /// Stop the replica that has this replica epoch, and delete its files.
     Drop(GroupId, u32),
@@ -187,12 +189,12 @@ pub enum Outbound {
     Share {
         /// The group.
         group: GroupId,
-        /// The configuration that says which shards are the group's own.
+        /// The number of the configuration that determines the group's own shards.
         number: u64,
-        /// The bytes of the other shards, and the part that no eviction frees.
+        /// The bytes of the other shards, and how many of them cannot be evicted.
         neighbours: (u64, u64),
     },
-    /// To the local shardmaster, with a sentence for the log.
+    /// To the local shardmaster: a revision of the plan, with a description to log.
     Revise(Command, String),
     /// To the node: the latest [`ShardsReport::keys`] of each group.
     Counted(BTreeMap<GroupId, Vec<[u64; 2]>>),

@@ -14,16 +14,16 @@ use crate::{
 pub(crate) const MASTERS: GroupId = GroupId(0);
 /// A node counts as live while its last report is younger than this.
 const LIVE: Duration = Duration::from_secs(3);
-/// A copy to a node is given up when the node is silent for this long.
+/// A replica copy is abandoned if its destination node sends no report for this long.
 const ABSENT: Duration = Duration::from_secs(15);
 
 /// What is known about one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard {
     pub(crate) report: Arc<Report>,
-    /// The previous report. It shows how far a replica was a moment ago.
+    /// The previous report. It shows each replica's progress a moment ago.
     pub(crate) earlier: Arc<Report>,
-    /// How long this node has run without a report from it.
+    /// The time since its last report, counted only while this node was running.
     pub(crate) silence: Duration,
     pub(crate) has_reported: bool,
 }
@@ -104,18 +104,19 @@ impl<'a> Overview<'a> {
         self.is_live(node) && name.is_some_and(|name| members.voters.contains(&name))
     }
 
-    /// Whether a node votes in a group, and has its state.
+    /// Whether a node is a voter of a group and has caught up.
     pub(crate) fn has_caught_up(self, group: GroupId, node: NodeId) -> bool {
         self.is_current(group, node, |members, name| members.voters.contains(&name))
     }
 
-    /// Whether a node is a learner that the placement may promote, and has the group's state.
+    /// Whether a node is a learner that has caught up and may be promoted.
     pub(crate) fn has_learned(self, group: GroupId, node: NodeId) -> bool {
         let level = self.furthest(group).map_or(self.level, |one| one.level.max(self.level));
         level >= FeatureLevel::ONE_STORE && self.is_current(group, node, Members::awaits_promotion)
     }
 
-    /// Whether a node is live, has a role in a group, and has applied all that any replica had a moment ago.
+    /// Whether a node is live, has a role in a group, and has reached the highest index that any
+    /// replica had applied a moment ago.
     fn is_current(
         self,
         group: GroupId,
@@ -155,7 +156,8 @@ impl<'a> Overview<'a> {
         let level = self.level.max(FeatureLevel::GROWTH);
         let furthest = self.furthest(group).filter(|one| one.level >= level);
         furthest.and_then(|furthest| furthest.shards.as_ref()).is_some_and(|own| {
-            // Until then it would take an equal part of the memory limit.
+            // Until a group knows its neighbours' memory use, it assumes an equal share of the
+            // limit.
             let knows_neighbours = own.memory.as_ref().is_some_and(|own| own.neighbours.is_some());
             own.configuration == self.configuration.number
                 && own.moving == 0
@@ -179,14 +181,14 @@ impl<'a> Overview<'a> {
         self.plan.groups.iter().filter(move |(_, at)| at.stage == stage).map(|(group, _)| *group)
     }
 
-    /// The live nodes that stay and could get a replica of a group.
+    /// The live nodes that are not leaving and could host a replica of a group.
     pub(crate) fn candidates(self, at: &'a Placement) -> impl Iterator<Item = NodeId> + 'a {
         self.staying()
             .into_iter()
             .filter(move |node| self.is_live(*node) && !at.nodes.contains(node))
     }
 
-    /// Whether a group needs a further replica.
+    /// Whether a group needs another replica.
     pub(crate) fn lacks_replica(self, at: &Placement) -> bool {
         let is_needed = match at.stage {
             Stage::Forming => false,
@@ -196,7 +198,7 @@ impl<'a> Overview<'a> {
         is_needed && at.nodes.iter().filter(|node| self.stays(**node)).count() < self.replicas()
     }
 
-    /// Whether a group needs a further replica that fits on no node.
+    /// Whether a group needs another replica, but no node has room for it.
     pub(crate) fn is_too_large(self, group: GroupId, memory: &Memory) -> bool {
         let at = self.plan.groups.get(&group).filter(|_| memory.limit > 0);
         at.filter(|at| at.moving.is_none() && self.lacks_replica(at)).is_some_and(|at| {
@@ -205,7 +207,8 @@ impl<'a> Overview<'a> {
         })
     }
 
-    /// The smallest of those groups. It gives shards away until its replica fits.
+    /// The smallest group that is too large for any node. It gives shards away until its replica
+    /// fits.
     pub(crate) fn shrinking(self, memory: &Memory) -> Option<GroupId> {
         let large =
             self.groups_in(Stage::Serving).filter(|group| self.is_too_large(*group, memory));
@@ -231,8 +234,8 @@ impl<'a> Overview<'a> {
         sizes
     }
 
-    /// The key counts of each group. `None` unless the reports count each shard once, since groups report at different
-    /// moments of a move.
+    /// The key counts of each group. `None` if the reports do not cover each shard exactly once,
+    /// which can happen during a move.
     pub(crate) fn keys(self) -> Option<BTreeMap<GroupId, Vec<[u64; 2]>>> {
         let of = |group: &GroupId| Some((*group, self.furthest(*group)?.shards.as_ref()?));
         let reports =

@@ -1,4 +1,5 @@
-//! Computes the next step of the plan. Every step follows from the present state, so any node can continue.
+//! Computes the next step of the plan. Each step depends only on the current state, so any node can
+//! take over.
 
 use std::{
     cmp::Reverse,
@@ -20,19 +21,19 @@ use crate::{
     overview::Overview,
 };
 
-/// A store keeps at least this many replicas once it has the nodes.
+/// The minimum number of replicas, once the store has enough nodes.
 const REPLICAS_MIN: usize = 3;
 /// Shards split until each group can have this many.
 const SHARDS_PER_GROUP_MIN: usize = 8;
-/// Shards split no further. A command on all keys asks each shard.
+/// The maximum number of shards. It is limited because a keyspace-wide command queries every shard.
 const SHARDS_MAX: usize = 4096;
 
-/// A successor of the plan, with the configuration that goes with it.
+/// The next plan, with its shard configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     pub(crate) plan: Plan,
     pub(crate) configuration: Configuration,
-    /// What it does and why.
+    /// A description of the step and its reason.
     pub(crate) text: String,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) config: &'a Config,
     pub(crate) view: Overview<'a>,
     pub(crate) memory: &'a Memory,
-    /// The dissolving groups that nothing has needed for a while.
+    /// The dissolving groups that have been unused for a while.
     pub(crate) unused: BTreeSet<GroupId>,
 }
 
@@ -77,7 +78,8 @@ impl Planner<'_> {
             .or_else(|| self.spread_leaders())
     }
 
-    /// Builds a step. The configuration follows the nodes of the plan, and gets a new number if it changes.
+    /// Builds a step. The configuration takes its nodes from the plan, and gets a new number if it
+    /// changes.
     fn step(&self, text: String, change: impl FnOnce(&mut Plan, &mut Configuration)) -> Step {
         let (mut plan, mut next) = (self.view.plan.clone(), self.view.configuration.clone());
         change(&mut plan, &mut next);
@@ -152,7 +154,7 @@ impl Planner<'_> {
             .then(|| self.step(text, |plan, _| _ = plan.leaving.insert(node)))
     }
 
-    /// Ends the move of a replica that has caught up, or that never will.
+    /// Ends the move of a replica that has caught up or can no longer catch up.
     fn finish_move(&self) -> Option<Step> {
         self.view.plan.groups.iter().find_map(|(group, placement)| {
             let ReplicaMove { from, to } = placement.moving?;
@@ -173,7 +175,8 @@ impl Planner<'_> {
         })
     }
 
-    /// Gives a replica back to the voter that still has it, if its successor has fallen silent before the swap.
+    /// Cancels a move if the new replica's node has stopped responding before the swap. The old
+    /// voter keeps its replica.
     fn undo_move(&self) -> Option<Step> {
         let view = self.view;
         let mut groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Forming);
@@ -227,7 +230,8 @@ impl Planner<'_> {
         })
     }
 
-    /// The replicas of each node that stays, once the moves have ended. Dissolving groups do not count.
+    /// The number of replicas on each remaining node after all moves have ended. Dissolving groups
+    /// do not count.
     fn counts(&self) -> BTreeMap<NodeId, usize> {
         let mut counts: BTreeMap<NodeId, usize> =
             self.view.staying().into_iter().map(|node| (node, 0)).collect();
@@ -240,7 +244,7 @@ impl Planner<'_> {
         counts
     }
 
-    /// The live nodes that stay, those with the fewest replicas first.
+    /// The live nodes that are not leaving, ordered by ascending replica count.
     fn emptiest(&self) -> Vec<NodeId> {
         let counts = self.counts();
         let mut nodes: Vec<NodeId> =
@@ -249,7 +253,8 @@ impl Planner<'_> {
         nodes
     }
 
-    /// Makes or dissolves a group, until each node can lead one. A store on no more nodes than replicas has one group.
+    /// Creates or dissolves a group, aiming for one group per node. A store with no more nodes than
+    /// replicas has a single group.
     fn count_groups(&self) -> Option<Step> {
         let (view, staying) = (self.view, self.view.staying());
         let wanted = match view.plan.groups_wanted {
@@ -299,13 +304,13 @@ impl Planner<'_> {
         }))
     }
 
-    /// Whether a node can take a replica of a group now. It copies one at a time.
+    /// Whether a node can take a replica of a group now. A node copies only one replica at a time.
     fn can_take(&self, node: NodeId, placement: &Placement) -> bool {
         let mut moves = self.view.plan.groups.values().filter_map(|at| at.moving);
         !placement.nodes.contains(&node) && moves.all(|moving| moving.to != node)
     }
 
-    /// Takes replicas from the nodes that leave, and brings each group to its number of replicas.
+    /// Moves replicas off leaving nodes, and brings each group to its target number of replicas.
     fn repair_replicas(&self) -> Option<Step> {
         let (view, wanted) = (self.view, self.view.replicas());
         let (emptiest, counts) = (self.emptiest(), self.counts());
@@ -319,7 +324,8 @@ impl Planner<'_> {
             let leaving = nodes.iter().copied().filter(|node| !view.stays(*node));
             let from = leaving.min_by_key(|node| view.is_live(*node));
             if view.lacks_replica(placement) {
-                // The emptiest node gets it, even if that takes until its present copy has ended.
+                // Choose the node with the fewest replicas, even if it must finish another copy
+                // first.
                 let fits = |node: &NodeId| self.memory.admits_replica(group, *node);
                 let to =
                     emptiest.iter().copied().filter(|node| !nodes.contains(node)).find(fits)?;
@@ -377,7 +383,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Halves all shards if they are too few, or if one is too heavy to be spread evenly.
+    /// Splits every shard in two if there are too few shards, or if one is too heavy to balance.
     fn split(&self, weights: &[Weight], groups: usize) -> Option<Step> {
         let heavy = weights.iter().position(|weight| weight.divisible * groups as f64 > 0.5);
         let why = match heavy {
@@ -397,7 +403,7 @@ impl Planner<'_> {
         ))
     }
 
-    /// Whether the groups and shards have come to rest, and all nodes answer.
+    /// Whether no group or shard is moving, and all nodes are responsive.
     fn is_calm(&self) -> bool {
         let view = self.view;
         view.have_all_adopted()
@@ -408,7 +414,7 @@ impl Planner<'_> {
 
     fn spread_replicas(&self) -> Option<Step> {
         let (view, counts) = (self.view, self.counts());
-        // Uneven replicas may be the reason why a leaving node's do not fit.
+        // Rebalancing may free the space that a leaving node's replicas need.
         let makes_room = view.have_all_adopted() && view.shrinking(self.memory).is_some();
         if !self.is_calm() && !makes_room {
             return None;

@@ -1,4 +1,5 @@
-//! What moves, why, and how long it will take. Operators read it as JSON.
+//! The progress report for operators, as JSON: the moves under way, their reasons and their
+//! remaining time.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +20,9 @@ pub struct Progress {
     pub manual: bool,
     /// How many nodes hold each key.
     pub replicas: u8,
-    /// The number of groups that an operator has asked for; 0 lets it follow the number of nodes.
+    /// The number of groups that an operator has requested; 0 derives it from the number of nodes.
     pub groups_wanted: u16,
-    /// A node that is silent for this many seconds has to leave.
+    /// A node that is unresponsive for this many seconds is removed.
     pub lost_after_s: u32,
     /// The number of shards.
     pub shards: u16,
@@ -31,7 +32,7 @@ pub struct Progress {
     pub moves: Vec<Move>,
     /// The bytes that these moves have yet to copy.
     pub bytes_left: u64,
-    /// How long that takes at the recent pace, once there is one.
+    /// The estimated remaining time at the recent transfer rate, if known.
     pub seconds_left: Option<u64>,
     /// The nodes of the cluster.
     pub nodes: Vec<NodeLoad>,
@@ -48,9 +49,9 @@ pub struct Progress {
 /// One change that is under way.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// What happens.
+    /// A description of the change.
     pub what: String,
-    /// Why.
+    /// The reason for the change.
     pub why: String,
     /// The bytes that it has yet to copy.
     pub bytes_left: u64,
@@ -59,20 +60,20 @@ pub struct Move {
 const WAITS_FOR_MEMORY: &str = "waits for memory";
 
 impl Move {
-    /// Whether it goes on only when an operator makes room.
+    /// Whether the move is blocked until an operator frees memory.
     pub fn waits_for_memory(&self) -> bool {
         self.what.ends_with(WAITS_FOR_MEMORY)
     }
 }
 
-/// What one node carries.
+/// The replicas and load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeLoad {
     /// Its number.
     pub node: u32,
-    /// Whether it reports.
+    /// Whether it is sending reports.
     pub live: bool,
-    /// Whether it gives away its replicas.
+    /// Whether its replicas are being moved away.
     pub leaving: bool,
     /// The groups that it has a replica of.
     pub groups: Vec<u32>,
@@ -84,7 +85,7 @@ pub struct NodeLoad {
     pub requests_per_s: u64,
 }
 
-/// What one group carries.
+/// The shards and load of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupLoad {
     /// Its number.
@@ -104,7 +105,7 @@ pub struct GroupLoad {
 }
 
 impl Progress {
-    /// Says why a node cannot be removed now, if it cannot.
+    /// Returns the reason why a node cannot be removed now, if any.
     pub fn objection_to_removing(&self, node: NodeId) -> Option<String> {
         let others = self.nodes.iter().filter(|one| one.node != node.0 && !one.leaving);
         let (rest, live) =
@@ -117,7 +118,7 @@ impl Progress {
                 "without {node} no majority of the nodes would answer. Start the others first, or remove them instead"
             ));
         }
-        // The replicas of a silent node have to go somewhere in any case.
+        // Skip the memory check for an unresponsive node, since its replicas must move in any case.
         self.nodes.iter().find(|one| one.node == node.0 && one.live)?;
         let each = self.memory_bytes.saturating_mul(rest.min(self.replicas.into())) / rest;
         (each > self.memory_limit).then(|| {
@@ -129,7 +130,7 @@ impl Progress {
         })
     }
 
-    /// Describes the cluster. The caller knows whether it is settled, and the pace.
+    /// Builds the report. The caller supplies the settled flag and the remaining time.
     pub(crate) fn of(view: Overview<'_>) -> Progress {
         let Overview { plan, configuration, cluster, .. } = view;
         let (sizes, load) = (view.sizes(), view.load());
@@ -252,7 +253,7 @@ pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
     moves
 }
 
-/// Whether a group has to give away a replica or its shards, and nothing of it fits elsewhere.
+/// Whether a group must move a replica or its shards, but none of them fits elsewhere.
 fn waits_for_memory(view: Overview<'_>, memory: &Memory, group: GroupId, at: &Placement) -> bool {
     let mut shards = view.configuration.shards_of(group).peekable();
     let shrinking = view.shrinking(memory);

@@ -1,4 +1,4 @@
-//! The planner's decisions, on a cluster that carries out every step at once.
+//! Tests the planner on a model cluster that completes every step instantly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ struct Cluster {
     configuration: Configuration,
     members: Members,
     down: BTreeSet<NodeId>,
-    /// The nodes that have given up on those that are down.
+    /// The nodes that report the down nodes as lost.
     impatient: BTreeSet<NodeId>,
     /// The groups that do not know yet that they may borrow keys.
     unable: BTreeSet<GroupId>,
@@ -39,7 +39,8 @@ fn nodes(numbers: impl IntoIterator<Item = u32>) -> Vec<NodeId> {
 }
 
 impl Cluster {
-    /// Three nodes that have sharded their store, and were joined by others.
+    /// Builds a cluster of three founders that have sharded their store, plus nodes that joined
+    /// later.
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
         let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));
@@ -63,7 +64,7 @@ impl Cluster {
         Overview { plan, configuration, cluster: members, nodes, level: FeatureLevel::ONE_STORE }
     }
 
-    /// Has every node report that it has done what the plan says.
+    /// Makes every node report that it has carried out the plan.
     fn report(&mut self) {
         let size = |shard: quorate_shardmaster::ShardId| {
             let slots = shard.slots(self.configuration.shards()).map(self.bytes);
@@ -127,7 +128,7 @@ impl Cluster {
             .next(&division)
     }
 
-    /// Takes steps until there is none. Returns how many shards have changed their group.
+    /// Runs the planner until no step remains. Returns the number of shards that moved.
     fn settle(&mut self) -> usize {
         let mut moved = 0;
         for _ in 0..500 {

@@ -23,8 +23,9 @@
 //!     shards move as this balance allows.
 //! SHARDMASTER-4. The same commands in the same order produce the same configurations. Nothing
 //!     depends on an unordered map, time or randomness.
-//! SHARDMASTER-5. The number of shards only multiplies. No clerk gets a configuration with more shards than some
-//!     group has, because a group keeps its sessions by shard.
+//! SHARDMASTER-5. The number of shards changes only by whole multiples. A clerk gets a
+//! configuration with more shards only after every group has split, because groups keep their
+//! sessions by shard.
 //!
 //! # Deviations
 //! - An invalid change is refused and creates no configuration: a Join of a member or of a group

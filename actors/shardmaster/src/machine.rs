@@ -62,7 +62,8 @@ impl ShardMaster {
         Ok(())
     }
 
-    /// Makes an operator's change of the shards. `pins` takes the shards out of the placement actor's hands.
+    /// Applies an operator's change of the shard assignment. `pins` turns off automatic shard
+    /// balancing.
     fn by_hand(
         &mut self,
         pins: bool,

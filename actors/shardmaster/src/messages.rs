@@ -48,7 +48,8 @@ pub struct Configuration {
     pub owners: Vec<GroupId>,
     /// The nodes of each group, in the order in which they were named.
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// How often the shards were split. Groups that agree on it mean the same by a shard's number.
+    /// The number of shard splits so far. Shard numbers are comparable only between groups with the
+    /// same count.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub splits: u8,
 }
@@ -58,7 +59,8 @@ fn is_zero(count: &u8) -> bool {
 }
 
 impl Configuration {
-    /// Returns the same assignment with each shard cut into `parts`. Shard `s` becomes those from `s * parts` on.
+    /// Returns the same assignment with each shard split into `parts`. The parts of shard `s` are
+    /// numbered from `s * parts`.
     pub fn split(self, parts: u16) -> Configuration {
         let owners = self.owners.iter().flat_map(|owner| std::iter::repeat_n(*owner, parts.into()));
         Configuration { owners: owners.collect(), splits: self.splits + 1, ..self }

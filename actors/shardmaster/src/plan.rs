@@ -10,35 +10,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::messages::Refusal;
 
-/// The most replicas of one group.
+/// The maximum number of replicas per group.
 pub const REPLICAS_MAX: u8 = 9;
-/// The most groups of a plan.
+/// The maximum number of groups in a plan.
 pub const GROUPS_MAX: u16 = 256;
 /// The default of [`Plan::lost_after_s`].
 pub const LOST_AFTER_S: u32 = 30 * 60;
 
-/// Where the groups are, and what the operators want. Nodes start and stop replicas as it says.
+/// The placement of the groups, and the operators' settings. Nodes start and stop replicas
+/// accordingly.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// It rises with every change. 0 means that there is no plan yet.
+    /// The plan's version, which increases with every change. 0 means that there is no plan yet.
     pub number: u64,
     /// The groups that may hold shards. The shardmaster's group is on every node, and is not listed.
     pub groups: BTreeMap<GroupId, Placement>,
-    /// The highest group number so far. A group up to it that is not listed was dissolved.
+    /// The highest group number so far. Any unlisted group up to this number was dissolved.
     pub last_group: GroupId,
-    /// The nodes that give away their replicas, and are then removed.
+    /// The nodes that are being drained of replicas before their removal.
     pub leaving: BTreeSet<NodeId>,
     /// How many nodes hold each key.
     pub replicas: u8,
-    /// The number of groups that an operator has asked for; 0 lets it follow the number of nodes.
+    /// The number of groups that an operator has requested; 0 derives it from the number of nodes.
     pub groups_wanted: u16,
-    /// A node that is silent for this many seconds has to leave.
+    /// A node that is unresponsive for this many seconds is removed.
     pub lost_after_s: u32,
-    /// Whether no further move begins.
+    /// Whether new moves are suspended.
     pub is_paused: bool,
     /// Whether an operator assigns the shards. Replicas still move.
     pub is_manual: bool,
-    /// Whether the newest configuration has more shards than some group knows. Clerks get the one before.
+    /// Whether some group has not yet adopted the latest shard split. Clerks get the previous
+    /// configuration until then.
     pub is_splitting: bool,
     /// Why the newest configuration has moved shards.
     pub reason: String,
@@ -47,9 +49,9 @@ pub struct Plan {
 /// The nodes of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
-    /// The group's first members. Only their data directories start its log.
+    /// The group's initial members. Only their data directories may bootstrap its log.
     pub formation: Members,
-    /// The nodes that clerks ask. The first should lead.
+    /// The nodes that clerks contact. The first is the preferred leader.
     pub nodes: Vec<NodeId>,
     /// A replica that is being copied to another node.
     pub moving: Option<ReplicaMove>,
@@ -77,7 +79,7 @@ pub struct ReplicaMove {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
-    /// Its replicas start. It has never had a shard.
+    /// Its replicas are starting. It has never owned a shard.
     #[default]
     Forming,
     /// It may own shards.

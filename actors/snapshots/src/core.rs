@@ -84,7 +84,8 @@ pub struct SnapshotTransfer {
     pub(crate) fetch: Option<Fetch>,
     /// The checkpoint that each node is fetching.
     pub(crate) pins: BTreeMap<NodeId, Pin>,
-    /// The second newest checkpoint at the start. A node that fetches it does not know of the restart.
+    /// The second newest checkpoint at startup. It is kept because a node may still be fetching it,
+    /// unaware of the restart.
     pub(crate) former: Option<u64>,
     pub(crate) serving: BTreeMap<NodeId, Serving>,
     pub(crate) pins_armed: bool,

@@ -1,8 +1,8 @@
 //! Transfers snapshots between nodes, as files, a part at a time.
 //!
-//! Raft, section 7, has the leader send its snapshot in chunks (InstallSnapshot). Here the replica
-//! that needs one fetches it, from any node that has one, and no engine is involved: it only
-//! reports that the replica is behind ([`Behind`](quorate_protocol::log::Event::Behind)).
+//! In Raft, section 7, the leader sends its snapshot in chunks (InstallSnapshot). Here a lagging
+//! replica fetches the snapshot from any node that has one. The engine only reports that the
+//! replica is behind ([`Behind`](quorate_protocol::log::Event::Behind)).
 //!
 //! ```text
 //!   application      snapshots                    snapshots there      files (of each node)
@@ -40,8 +40,8 @@
 //! # Deviations
 //! - A checkpoint is a function of its index, the same bytes on every node, so another source can
 //!   resume a transfer. If the bytes differ, SNAPSHOTS-1 detects it and the transfer restarts.
-//! - Any node may be asked for an image by name, whether its checkpoint lists it or not. A name
-//!   stands for the same bytes everywhere.
+//! - Any node may be asked for an image by name, even if its checkpoint does not list the image. A
+//!   name identifies the same bytes on every node.
 //! - The source may send a newer checkpoint than requested, because it may have replaced the older
 //!   one in the meantime.
 //!

@@ -28,7 +28,7 @@ fn two(one: Option<Encryption>, other: Option<Encryption>) -> [Subject; 2] {
     })
 }
 
-/// Sends more than one read takes, in both directions.
+/// Sends more data than fits in one read, in both directions.
 async fn exchange(a: &mut Subject, b: &mut Subject) {
     a.event().await;
     b.event().await;

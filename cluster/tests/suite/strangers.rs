@@ -302,8 +302,8 @@ fn peer_that_violates_the_protocol_is_disconnected_and_others_are_served() {
     });
 }
 
-/// HANDSHAKE-1. Only a founder's engine sends under the plain node number. A later directory has
-/// another name.
+/// HANDSHAKE-1. Only a founder's engine may send under the plain node number. A directory that
+/// joins later has a different member id.
 #[test]
 fn non_founder_directory_may_send_only_under_its_assigned_id() {
     on_loopback(async |logs| {

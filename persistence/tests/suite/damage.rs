@@ -39,7 +39,7 @@ fn every_flipped_bit_of_a_written_block_is_detected() {
                             assert_eq!(&named, file);
                         }
                         Err(other) => panic!("{other}"),
-                        // Beyond the last block of a segment nothing is lost.
+                        // Damage after the last block of a segment loses nothing.
                         Ok((_, found)) => {
                             assert!(offset >= used, "bit {bit} at {offset} of {file:?} not found");
                             assert_eq!(found, records);

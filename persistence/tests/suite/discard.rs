@@ -1,4 +1,5 @@
-//! A discarded journal is empty and takes no space, and the directory's count of commits never falls.
+//! Tests that a discarded journal is empty and takes no space, and that the directory's commit
+//! count never decreases.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Atomic files: whole, checked, and never half replaced.
+//! Tests that atomic files are checksummed and never partly replaced.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The files actor: long requests in steps, short ones in between, and crashes anywhere.
+//! Tests the files actor: stepwise long requests, interleaved short ones, and crashes at any point.
 
 use std::{
     path::{Path, PathBuf},

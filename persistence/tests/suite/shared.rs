@@ -1,4 +1,5 @@
-//! Groups that wait together share one sync, and each recovers exactly its own records.
+//! Tests that concurrent group commits share one sync, and that each group recovers exactly its own
+//! records.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path, time::Duration};
 
@@ -110,7 +111,7 @@ fn older_versions_can_read_a_directory_until_two_groups_share_a_commit() {
     assert!(!names.iter().any(|name| name == "journal" || name.contains("shared")), "{names:?}");
 }
 
-/// Group 3 falls idle early, group 1 sometimes commits alone, and group 2 restarts.
+/// Group 3 becomes idle early, group 1 sometimes commits alone, and group 2 restarts.
 async fn mixed_load(journals: &Journals, from: u64) {
     together(journals, &GROUPS, from..=from + 2).await;
     for number in from + 3..from + 24 {
@@ -227,7 +228,7 @@ fn a_full_disk_delays_commits_and_loses_none() {
             together(journals, &GROUPS, 4..=30).await;
             let durable = journals.replies().durable.clone();
             assert!(durable[&1] < 30, "the disk is not full with {room} bytes");
-            // A replica that restarts meanwhile has all that it acknowledged.
+            // A replica that restarts meanwhile recovers everything that it acknowledged.
             journals.open(3);
             journals.settle().await;
             assert!(journals.replies().recovered[&3].starts_with(&Vec::from_iter(1..=durable[&3])));

@@ -1,4 +1,4 @@
-//! A node whose gate is closed does nothing, and loses nothing.
+//! Tests that a paused node handles no messages and loses none.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Times are counted in the buckets that they belong to.
+//! Tests that durations are counted in the right histogram buckets.
 
 use std::time::Duration;
 

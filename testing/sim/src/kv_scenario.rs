@@ -1,6 +1,6 @@
-//! The scenario that most rows of the labs' fault-tolerant key/value suites share (6.824 2016-20,
-//! Lab 3; 6.5840 2026, Lab 4): clients run while the network is partitioned and all servers are
-//! killed and restarted.
+//! The scenario shared by most of the labs' fault-tolerant key/value tests (6.824 2016-20, Lab 3;
+//! 6.5840 2026, Lab 4): clients run while the network is partitioned and all servers are killed and
+//! restarted.
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
@@ -37,7 +37,7 @@ pub struct Row {
     pub maxraftstate: Option<u64>,
     /// Whether the clients share many keys, drawn at random.
     pub has_random_keys: bool,
-    /// Whether the log may have 2 times the bytes of `maxraftstate`, as before 2020, instead of 8.
+    /// Whether the log is limited to 2 times `maxraftstate`, as before 2020, instead of 8 times.
     pub is_strict: bool,
 }
 

@@ -29,7 +29,8 @@ const REQUEST_DELAY_MAX: Duration = Duration::from_millis(26);
 const HELD: u64 = 667;
 /// The minimum delay of a held answer.
 const HELD_AT_LEAST: Duration = Duration::from_millis(200);
-/// A held answer's extra delay is drawn below a bound, which is itself drawn below this value.
+/// The maximum extra delay of a held answer. Each delay is drawn below a random bound, which is at
+/// most this value.
 const HELD_BOUND_MAX_MS: u64 = 2000;
 
 /// Sets of nodes that can reach each other. A server in no set is isolated.
@@ -73,14 +74,14 @@ struct State {
     delay: (Duration, Duration),
     unreliable: BTreeSet<NodeId>,
     deaf: BTreeSet<NodeId>,
-    /// The newest protocol that a server speaks, where that is not the oldest.
+    /// The newest protocol of each server that supports more than the oldest one.
     protocols: BTreeMap<NodeId, Protocol>,
     /// The unreliable network of the Raft labs, and its long reordering.
     is_lossy: bool,
     is_reordering: bool,
     partition: Option<Partition>,
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Links whose handshake fails. Healing does not help them.
+    /// Links whose handshake fails. `heal` does not restore them.
     refused: BTreeSet<(NodeId, NodeId)>,
     /// The extra latency of each directed link.
     slow: BTreeMap<(NodeId, NodeId), Duration>,

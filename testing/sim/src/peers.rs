@@ -17,7 +17,7 @@ use crate::world::World;
 /// How many of these peers know instance `seq` to be decided.
 ///
 /// # Panics
-/// When two of them know different values: the invariant of every row (specification, 0.3).
+/// If two peers know different values. Every test checks this invariant (specification, 0.3).
 pub async fn deciders(peers: &[Peer], seq: u64) -> usize {
     let mut value = None;
     let mut count = 0;

@@ -135,9 +135,9 @@ impl Record {
     }
 }
 
-/// Drops the versions of keys that have a Delete, and treats their versioned Puts as unconditional.
-/// A new key starts above all deleted versions in its hash slot, which a single-key history cannot
-/// know.
+/// Drops the versions of keys that are ever deleted, and treats their versioned Puts as
+/// unconditional. A recreated key starts above all deleted versions in its hash slot, which a
+/// single-key history cannot model.
 fn leave_out_versions(history: &mut History) {
     let removals = history.ops.iter().filter(|op| matches!(op.input, Input::Delete));
     let removed: BTreeSet<Blob> = removals.map(|op| op.key.clone()).collect();
@@ -165,8 +165,8 @@ fn leave_out_versions(history: &mut History) {
     }
 }
 
-/// ErrMaybe means that before this reply, the Put either took effect or was refused for its
-/// version. Each version is created once unless the key is removed, so a client that saw the next
+/// Resolves ErrMaybe outcomes. Such a Put either took effect or failed its version check before the
+/// reply. Each version is created once unless the key is removed, so a client that saw the next
 /// version reveals which happened. Otherwise the history allows both.
 pub fn resolve_maybes(history: &mut History, maybes: &BTreeSet<Blob>) {
     let mut makers: BTreeMap<(Blob, u64), Blob> = BTreeMap::new();

@@ -100,7 +100,7 @@ impl World {
     /// Whether every group keeps a majority of intact voters if a server loses its disk.
     pub fn can_lose(&self, node: NodeId) -> bool {
         if self.options.growth.is_some() {
-            // The members change meanwhile, so only one disk is lost at a time.
+            // The membership changes during such a run, so allow only one lost disk at a time.
             return !self.is_recovering.get() || self.has_recovered();
         }
         let keeps = |group: GroupId| {
@@ -204,7 +204,8 @@ impl World {
         let pending = PendingActor::<FilesActor>::new(ctx, Name::of_node(ctx.id(), Role::Files));
         let files = pending.mailbox();
         let disk: Arc<dyn Disk> = Arc::new(self.disk(ctx.id()));
-        // Clean up as opening a real data directory does. A disk that fails here fails below too.
+        // Clean up as a real node does when it opens its data directory. A disk error here recurs
+        // below.
         let grows = self.options.growth.is_some();
         let groups = if grows {
             self.trace.members().into_keys().collect()

@@ -205,7 +205,8 @@ impl Trace {
         self.state().checkers.on_outdated(node);
     }
 
-    /// Records that a server's disk was swapped. Its earlier messages no longer bind it.
+    /// Records that a server's disk was swapped. Its earlier promises and votes are no longer
+    /// checked.
     pub(crate) fn on_other_disk(&self, node: NodeId) {
         self.state().checkers.on_other_disk(node);
     }

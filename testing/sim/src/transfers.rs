@@ -1,4 +1,5 @@
-//! Clients that move money between accounts in any groups, in all the ways that borrow keys.
+//! Clients that transfer money between accounts in different groups, using every kind of
+//! cross-group operation.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -95,7 +96,8 @@ impl Tellers {
                 self.transfer(id, &pair, None, self.twice(client, op)).await;
             }
             6 | 7 => {
-                // The second write names the same shard but another key, so only its pipeline orders it.
+                // The second write goes to another key of the same shard, so only the pipeline
+                // orders the two.
                 let (beside, later) = (format!("{{{from}}}beside"), posting(id + 1, 0, 0));
                 let accounts = [[from.clone()], [beside.clone()]];
                 let first = client.attempt(command(["append", &from, &nothing]));

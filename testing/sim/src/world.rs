@@ -59,7 +59,7 @@ pub struct World {
     /// Servers that have exited or whose disk has stopped, and that must be killed.
     struck: Arc<Mutex<Vec<NodeId>>>,
     striking: Arc<Notify>,
-    /// Servers whose present directory has learned that it is no longer a member.
+    /// Servers that have learned of their removal and still have the same data directory.
     pub(crate) left: Arc<Mutex<BTreeSet<NodeId>>>,
     clients: Rc<RefCell<u32>>,
     epoch: tokio::time::Instant,
@@ -261,7 +261,8 @@ impl World {
         sets
     }
 
-    /// Splits the servers in two at random, again every 1000 to 1199 ms, until `stop`; then heals.
+    /// Splits the servers into two random sets every 1000 to 1199 ms until `stop` is set, and then
+    /// heals the network.
     pub async fn repartition(self, stop: Rc<Cell<bool>>) {
         while !stop.get() {
             self.net.partition(self.random_halves());

@@ -1,5 +1,5 @@
-//! Command bugs of the first releases stay in place until no node of those releases can be in the
-//! group.
+//! Tests that the command bugs of the first releases are preserved until no node of those releases
+//! can be in the group.
 
 use bytes::Bytes;
 use quorate_kvserver::{Op, RedisCall, Reply, Value};

@@ -1,4 +1,5 @@
-//! The groups of a sharded store without consensus: each is one machine, and a test carries their messages.
+//! A sharded store without consensus: each group is one state machine, and the test delivers their
+//! messages.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -77,7 +78,7 @@ impl Group {
         self.deliveries(outbox.map(|outbox| *outbox).unwrap_or_default())
     }
 
-    /// The messages that a relay would repeat, and those by which it would give up operations.
+    /// Returns the messages that a relay would resend, and those that would abort operations.
     pub(crate) fn unsettled(&self) -> (Vec<Delivery>, Vec<Delivery>) {
         let Reply::Unsettled(all) = self.machine.query(&Command::Unsettled) else {
             panic!("no messages")

@@ -161,7 +161,7 @@ fn object_freq_is_answered_locally_and_refused_through_the_log() {
     });
     assert!(hot > cold && cold >= 0, "{hot} {cold}");
     assert_eq!(frequency(&log, "none"), Some(Value::Null));
-    // Replicas would differ.
+    // The reply would differ between replicas.
     let ops = vec![log.call("object freq hot")];
     let reply = log.machine.apply(log.at, Op::Atomic { conditions: vec![], ops }.into());
     let Reply::Each(replies) = reply else { panic!("{reply:?}") };

@@ -1,4 +1,5 @@
-//! Operations on keys of several groups: what they cost, their limits, and how they meet other features.
+//! Tests cross-group operations: their cost, their limits, and their interaction with other
+//! features.
 
 use quorate_kvserver::{
     Command, Database, HASH_SLOT_COUNT, HashSlot, KvError, LISTED_KEYS_MAX, Machine, Need, Op,
@@ -24,7 +25,7 @@ pub(crate) fn checkpoint(machine: &Machine) -> Vec<u8> {
     machine.snapshot().flatten().collect()
 }
 
-/// Parses a command. `a`, `b` and `c` at the start of a word with a colon mean keys of the three groups.
+/// Parses a command. The prefixes `a:`, `b:` and `c:` select keys of the three groups.
 pub(crate) fn op(line: &str) -> Op {
     let word = |word: &str| match word.split_once(':') {
         Some((group @ ("a" | "b" | "c"), name)) => {
@@ -152,7 +153,7 @@ fn ttl_keeps_running_while_its_key_is_lent() {
     }
     assert_eq!(store.ask("pttl b:count"), Value::Integer(600));
     assert_eq!(store.ask("hpttl b:hash fields 1 field"), Value::Array(vec![Value::Integer(600)]));
-    // A deadline that moves to another group may only be late.
+    // A key that moves to another group may expire late, but never early.
     store.begin(3, op("rename a:lock c:lock"));
     while store.groups.deliver() {
         store.pass(100);

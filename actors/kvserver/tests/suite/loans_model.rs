@@ -1,7 +1,8 @@
 //! A model of loans: it explores every order in which the real machines can apply a few operations and their messages.
 //!
-//! A message that was ever sent may arrive at any time, repeatedly or never. A coordinator may give up an operation at any time.
-//! Each group is restored from its checkpoint after every step, which stands for a crash of all its replicas.
+//! Any sent message may arrive at any time, repeatedly or never. A coordinator may abort an
+//! operation at any time. Each group is restored from its checkpoint after every step, which
+//! simulates a crash of all its replicas.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,7 +22,8 @@ use crate::{
 
 /// Operations append their names to keys. Key `n` is in shard `n`, which begins at group `n + 1`.
 struct World {
-    /// Each operation with the keys that it changes. Its number is its client, and its name.
+    /// Each operation with the keys that it changes. Its index serves as its client id and its
+    /// name.
     ops: Vec<(Op, Vec<usize>)>,
     /// Whether values count as large, so that lenders execute operations.
     has_large_values: bool,
@@ -141,7 +143,8 @@ impl Explorer<'_> {
             let outcome = |(client, reply): (u64, Reply)| match reply {
                 Reply::Redis(Value::Integer(_)) | Reply::Each(_) => Some((client as usize, true)),
                 Reply::Error(KvError::Unavailable) => Some((client as usize, false)),
-                // Nothing here is large. With a planted error, the executor notices that it lacks a lock.
+                // No value here is large. With a planted bug, this error means that the executor
+                // lacks a lock.
                 Reply::Error(KvError::TooMuchToBorrow) if has_planted_error() => {
                     Some((client as usize, false))
                 }
@@ -170,7 +173,8 @@ impl Explorer<'_> {
         Ok(step.sent.clone())
     }
 
-    /// The values that can be read at one moment must show whole operations in one order.
+    /// Checks that the values readable at one moment show only complete operations, in a single
+    /// order.
     fn check_values(&self, state: &State) -> Result<(), &'static str> {
         let readable = |at: usize| {
             state.groups.iter().find_map(|local| self.locals[*local].values[at].clone())
@@ -199,7 +203,8 @@ impl Explorer<'_> {
         }
     }
 
-    /// All messages in flight are lost. What the relays repeat must end every loan, with no operation given up.
+    /// Drops all messages in flight. The relays' retransmissions must then end every loan, without
+    /// aborting any operation.
     fn check_progress(&mut self, state: &State, moves: &[usize]) -> Result<(), &'static str> {
         let mut state = State { sent: BTreeSet::new(), ..state.clone() };
         for _ in 0..20 {
@@ -208,7 +213,7 @@ impl Explorer<'_> {
             }
             let repeats = state.groups.iter().flat_map(|local| &self.locals[*local].repeats);
             let mut in_flight: VecDeque<usize> = moves.iter().chain(repeats).copied().collect();
-            // An operation that waits for a shard asks again without end.
+            // Bound the loop, since an operation that waits for a shard retries forever.
             for _ in 0..12 {
                 let Some(message) = in_flight.pop_front() else { break };
                 in_flight.extend(self.deliver(&mut state, message)?);
@@ -218,7 +223,8 @@ impl Explorer<'_> {
     }
 }
 
-/// Explores the runs of a world, the shortest first, up to `states_max`. Returns the states and whether they were all.
+/// Explores a world breadth-first, up to `states_max` states. Returns the number of states and
+/// whether the search was complete.
 fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static str> {
     let (locals, local_numbers, messages, message_numbers, steps) = Default::default();
     let mut explorer = Explorer { world, locals, local_numbers, messages, message_numbers, steps };

@@ -48,7 +48,7 @@ fn configure(number: u64) -> Command {
 }
 
 fn op(rng: &mut ChaCha8Rng) -> Command {
-    // Some keys gather in few hash slots.
+    // Concentrate some keys in a few hash slots.
     let number = rng.random_range(0..150);
     let key = match number % 3 {
         0 => format!("{{tag{}}}{number}", number % 2),

@@ -1,4 +1,5 @@
-//! A shard is copied in rounds while it is served. It must arrive as it was given up (KV-5).
+//! Tests copying a shard in rounds while it is served. The copy must equal the shard's state at
+//! handover (KV-5).
 
 use bytes::Bytes;
 use quorate_kvserver::{
@@ -22,7 +23,7 @@ const SHARD: ShardId = ShardId(0);
 const SHARDS: u16 = 64;
 const OLD: u32 = 1;
 const NEW: u32 = 2;
-/// The request of a group's own actors.
+/// The request id of commands from a group's own actors.
 const OWN: (u64, u64, u64) = (0, 0, 0);
 
 /// The nth hash tag of the shard.
@@ -130,7 +131,7 @@ impl Move {
         chunk_of(self.groups.group(OLD), &cursor, bytes_max).unwrap()
     }
 
-    /// Carries the rest of a round, and returns its chunks.
+    /// Transfers the rest of a round, and returns its chunks.
     fn round(&mut self, bytes_max: u32) -> Vec<Chunk> {
         let mut chunks = vec![];
         while chunks.is_empty() || self.cursor().is_some_and(|next| !next.is_between_rounds()) {
@@ -187,7 +188,7 @@ const WRITES: [&str; 27] = [
 
 /// Applies a random write, which may stay deferred, and lets some time pass.
 fn write(scene: &mut Move, tags: &[String], rng: &mut ChaCha8Rng) {
-    // Commands on all keys are rare, or no shard would ever be large.
+    // Keep keyspace-wide commands rare, or no shard would ever grow large.
     let kinds = if rng.random_ratio(1, 8) { WRITES.len() } else { WRITES.len() - 3 };
     let words = WRITES[rng.random_range(0..kinds)].split(' ').map(|word| match word {
         "K" => format!("{}{}", tags.choose(rng).unwrap(), rng.random_range(0..8)),
@@ -220,7 +221,7 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         if scene.is_served(OLD) && rng.random_bool(load) {
             (0..rng.random_range(0..3)).for_each(|_| write(&mut scene, &tags, rng));
         }
-        // Lent keys hold back the last round. Its sessions are then not known here.
+        // Lent keys delay the last round, in which case its sessions are not known here.
         if scene.is_served(OLD) && rng.random_bool(0.7) {
             scene.groups.deliver_all();
         }

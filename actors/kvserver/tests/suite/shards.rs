@@ -187,7 +187,8 @@ impl Replica {
     }
 }
 
-/// A and B after configuration 1, in which A has everything, and 2, in which B gets shards 2 and 3.
+/// Returns groups A and B after two configurations. In the first, A owns all shards. In the second,
+/// B gets shards 2 and 3.
 fn pair() -> (Replica, Replica) {
     let (mut a, mut b) = (Replica::new(A), Replica::new(B));
     for group in [&mut a, &mut b] {

@@ -46,7 +46,7 @@ fn configure(store: &mut Store, next: &Arc<Configuration>) {
     (1..=3).for_each(|id| _ = store.groups.run(id, (0, 0, 0), Command::Configure(next.clone())));
 }
 
-/// Has a group give up a shard. Returns the entry by which the new owner receives it.
+/// Makes a group give up a shard. Returns the log entry that delivers it to the new owner.
 fn give_up(store: &mut Store, group: u32, (shard, number): (ShardId, u64)) -> Command {
     store.groups.run(group, (0, 0, 0), Command::GiveUp { shard, number });
     let chunk = Command::Piece { shard, number, after: Default::default(), bytes_max: u32::MAX };

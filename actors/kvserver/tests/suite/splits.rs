@@ -1,4 +1,4 @@
-//! Groups split their shards before the clerks hear of it.
+//! Tests requests from clerks that have not yet learned of a shard split.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! WATCH on an absent key: it notices a key that has existed in between, and ignores the other keys of the hash slot.
+//! Tests WATCH on an absent key: it detects that the key was created and deleted, and ignores other
+//! keys in the hash slot.
 
 use quorate_kvserver::{Command, Machine, Need, Op, Reply, Value, Watched};
 use quorate_protocol::FeatureLevel;

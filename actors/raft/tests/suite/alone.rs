@@ -1,4 +1,4 @@
-//! RAFT-10: two of three voters are left that do not reach each other.
+//! RAFT-10: two of three voters survive but cannot reach each other.
 
 use crate::common::{Solo, append, appended, node, proposal, request_vote, vote};
 use quorate_protocol::{

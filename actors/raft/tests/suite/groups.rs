@@ -240,7 +240,8 @@ fn leadership_transfers_to_the_named_peer() {
     }
 }
 
-/// Section 6: a learner gets the log and has no vote: neither is it counted, nor does it campaign.
+/// Section 6: a learner receives the log, but does not count towards a quorum and does not
+/// campaign.
 #[test]
 fn learner_replicates_the_log_but_does_not_vote() {
     let mut world = World::new(5, &[]);
@@ -252,7 +253,7 @@ fn learner_replicates_the_log_but_does_not_vote() {
     let leader = world.leader().unwrap();
     agree(&mut world, 2);
     assert_eq!(world.nodes[&node(4)].applied, 2);
-    // With the learner there are three of four: still no majority of the voters.
+    // Three of four members are up including the learner, but that is not a majority of the voters.
     let followers: Vec<u32> = (1..=3).filter(|number| *number != leader).collect();
     for follower in &followers {
         world.kill(node(*follower));
@@ -320,7 +321,8 @@ fn joint_configuration_needs_a_majority_of_both_voter_sets() {
         let (former, replaced) = (other_than(&world, leader), newcomer(other_than(&world, leader)));
         world.change(Change::Replace(world.member(former, 1)));
         world.run_until(5000, "a joint configuration", |world| members(world, leader).is_joint());
-        // From now on the leader reaches one of the two only, which makes a majority of one configuration.
+        // From now on the leader reaches only one of the two, so it has a majority in only one
+        // voter set.
         let side = [leader, if old_side { former } else { replaced }];
         let rest: Vec<u32> =
             world.nodes.keys().map(|id| id.0).filter(|number| !side.contains(number)).collect();

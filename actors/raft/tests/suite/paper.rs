@@ -617,8 +617,8 @@ fn only_the_leader_accepts_an_offer() {
     assert_eq!(output.events(), [Event::Offered { id: proposal(1, 1).id, at }]);
 }
 
-/// Section 8: a leader answers no read before it has committed an entry of its own term, nor before
-/// a majority has answered a round that was sent after the read came.
+/// Section 8: a leader answers a read only after it has committed an entry of its own term, and
+/// after a majority has acknowledged a heartbeat round that began after the read arrived.
 #[test]
 fn reads_wait_for_a_commit_in_the_current_term_and_a_heartbeat_round() {
     let mut solo = leader(THREE, &[1, 1]);

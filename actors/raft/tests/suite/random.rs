@@ -213,7 +213,7 @@ fn random_schedules_cover_the_required_scenarios() {
         leaders > 100 && installed > 50 && reads > 500 && changes > 20,
         "{leaders} leaders, {installed} snapshots offered, {reads} reads, {changes} changes"
     );
-    // Few runs pass a message on, so this looks at as many as each of the tests above plays.
+    // Relaying is rare, so check as many runs as each of the tests above does.
     let passes_on = |run: Run| run.world.delivered.contains_key("PassOn");
     assert!(appeals > 0, "no run appeals");
     assert!(passed_on > 0 || (31..=150).map(play).any(passes_on), "no run passes a message on");

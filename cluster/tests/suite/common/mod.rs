@@ -1,5 +1,5 @@
 #![allow(dead_code, reason = "each test file uses its own part of this")]
-//! Nodes with nothing but a cluster actor, on real loopback sockets and one thread.
+//! Test nodes that run only a cluster actor, on real loopback sockets and one thread.
 
 use std::{
     collections::BTreeMap,

@@ -123,7 +123,7 @@ fn flip(disk: &SimDisk, known: &Model, options: JournalOptions, seed: u64, figur
     }
 }
 
-/// Runs a script up to every operation of the disk.
+/// Runs a script repeatedly, stopping it at each disk operation in turn.
 fn explore(script: &[Op], options: JournalOptions, seed: u64, figures: &mut Figures) {
     for operations in 0.. {
         let disk = SimDisk::new(seed);

@@ -30,7 +30,7 @@ pub(super) struct Image {
     member: Member,
     disk: SimDisk,
     lineage: Lineage,
-    /// The commits that it shares with its original.
+    /// The number of commits that the copy shares with its original.
     commits: u64,
 }
 
@@ -97,8 +97,8 @@ impl Copies {
         self.shake_hands();
     }
 
-    /// All running servers shake hands and report their commits. Returns the server that a majority
-    /// expels, if any.
+    /// Runs handshakes between all running servers, which report their commit counts. Returns the
+    /// server that a majority expels, if any.
     pub(super) fn shake_hands(&mut self) -> Option<NodeId> {
         let servers = self.world.servers();
         let running = servers.iter().filter(|node| self.world.runs(**node));
@@ -151,8 +151,8 @@ impl Copies {
     }
 
     /// Runs copies of all disks in a separate world, with a client that writes. The copies also
-    /// contact the original of `called`, whose address is in their log. Returns the final state of
-    /// that server's copy.
+    /// contact the original server `called`, whose address is in their log. Returns the final state
+    /// of that server's copy.
     pub(super) fn run_elsewhere(
         &mut self,
         called: NodeId,

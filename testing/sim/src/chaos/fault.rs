@@ -184,7 +184,7 @@ pub enum Fault {
     },
     /// A client subscribes to key changes, so the replicas of one server track them.
     Subscribe {
-        /// The server that the copies contact.
+        /// The server whose replicas track the changes.
         node: NodeId,
         /// The duration in milliseconds.
         ms: u64,
@@ -280,7 +280,7 @@ const KINDS: [(Kind, &str); 24] = [
 ];
 
 impl Kind {
-    /// Whether this kind is drawn from a separate generator, so that it leaves the rest of a seed's
+    /// Whether this kind is drawn from a separate generator, which leaves the rest of a seed's
     /// schedule unchanged.
     fn is_apart(self) -> bool {
         self >= Kind::Upgrades

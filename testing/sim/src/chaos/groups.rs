@@ -205,7 +205,7 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
     }
 }
 
-/// Waits until every replica can lend keys, and has no loan. Otherwise reports `rule` as broken.
+/// Waits until every replica supports loans and has none open. Otherwise reports `rule` as broken.
 pub(super) async fn await_loans(
     world: &World,
     groups: &Groups,

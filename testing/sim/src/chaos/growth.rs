@@ -31,11 +31,11 @@ pub enum Resize {
     Add(NodeId),
     /// A server is removed, unless fewer than three would remain.
     Remove(NodeId),
-    /// Sets the number of groups; 0 lets it follow the servers.
+    /// Sets the number of groups; 0 derives it from the number of servers.
     Groups(u16),
     /// Sets the replicas of each group.
     Replicas(u8),
-    /// Sets the seconds after which a silent server is lost.
+    /// Sets the number of seconds after which an unresponsive server counts as lost.
     LostAfter(u32),
     /// Stops starting new moves.
     Pause,
@@ -114,7 +114,7 @@ pub async fn resize(world: &World, changes: &[Resize]) -> Result<(), Violation> 
     settle(world, &admin).await.map(|_| ())
 }
 
-/// Checks that no replacement leaves a group with fewer voters than the store began with.
+/// Checks that no replacement leaves a group with fewer voters than it had initially.
 pub(super) async fn guard_voters(world: World) {
     loop {
         for (group, members) in world.trace.members() {
@@ -132,7 +132,7 @@ fn cluster(world: &World) -> Configuration {
     world.trace.members().remove(&MASTERS).unwrap_or_default()
 }
 
-/// Sends a change to every engine of a group. The leader makes it.
+/// Sends a membership change to every engine of a group. The leader executes it.
 fn request(world: &World, group: GroupId, change: &Change) {
     for node in world.servers().into_iter().filter(|node| world.runs(*node)) {
         let Some(hosted) = world.node(node).hosted.clone() else { continue };

@@ -364,7 +364,7 @@ impl Player {
         })
     }
 
-    /// Makes the operator's changes one after the other. Returns its clerk.
+    /// Applies the operator's changes one at a time. Returns the operator's clerk.
     async fn operate(self: Rc<Self>, mut resizes: UnboundedReceiver<Resize>) -> Client {
         let (world, admin) = (&self.world, Client::new(&self.world, vec![]));
         while let Some(resize) = resizes.recv().await {
@@ -426,7 +426,7 @@ impl Player {
         Ok(())
     }
 
-    /// Checks that no key stays lent, and that all transfers and reads have one order.
+    /// Checks that no key stays lent, and that all transfers and reads fit one serial order.
     async fn check_accounts(
         &self,
         client: &Client,

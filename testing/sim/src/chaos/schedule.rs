@@ -325,7 +325,8 @@ impl Schedule {
         schedule
     }
 
-    /// Adds the operator's changes, and stretches the run so that clients and faults meet the moves.
+    /// Adds the operator's changes, and stretches the run so that client operations and faults
+    /// overlap with the moves.
     fn grow(&mut self, rng: &mut Rng) {
         self.newest = true;
         let end = self.steps.last().map_or(1, |step| step.at_ms.max(1));

@@ -24,9 +24,9 @@ use crate::{
 /// The numbers of sorted set members and scores. They are small so that collisions are frequent.
 const MEMBERS: u64 = 5;
 const SCORES: u64 = 7;
-/// How long a store is full.
+/// How long the store is kept at its memory limit.
 const FULL: Duration = Duration::from_millis(300);
-/// A client waits for less than this before its element is pushed.
+/// The maximum time that a client blocks before its element is pushed.
 const PUSH_AFTER_MS_MAX: u64 = 900;
 /// The times to live of expiring values.
 const TTLS_MS: [u64; 3] = [50, 600, 4_000];

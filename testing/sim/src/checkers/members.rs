@@ -1,5 +1,5 @@
-//! Checks the names of members. A generation is given once, to one directory, before any actor uses it. A node that has
-//! lost its disk never uses a former one.
+//! Checks member ids. Each generation is assigned once, to one directory, before any actor uses it.
+//! A node that has lost its disk never reuses an earlier generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,8 @@ pub(super) fn has_majority_or(
     decide(&of.voters) && (!of.is_joint() || decide(&of.outgoing))
 }
 
-/// Each testimony's author, its lost voter, and the ballot or term above which the third voter may decide alone.
+/// For each testimony: its author, the lost voter, and the ballot or term above which the third
+/// voter may decide alone.
 pub(super) struct Testimonies<T>(Vec<(NodeId, NodeId, T)>);
 
 impl<T> Default for Testimonies<T> {
@@ -37,7 +38,7 @@ impl<T> Default for Testimonies<T> {
 
 impl<T: Ord> Testimonies<T> {
     pub(super) fn on_testified(&mut self, by: NodeId, lost: NodeId, above: T) {
-        // A voter that testifies no longer continues alone.
+        // A voter that testifies gives up its own right to decide alone.
         self.0.retain(|(other, about, before)| *about != lost || *other == by || *before > above);
         self.0.push((by, lost, above));
     }

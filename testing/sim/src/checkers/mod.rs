@@ -223,7 +223,7 @@ impl Checkers {
         }
     }
 
-    /// Follows the groups that the plan makes and dissolves.
+    /// Tracks the groups that the plan creates and dissolves.
     fn on_order(&mut self, order: &Order) {
         match order {
             Order::Add(group, formation) => {
@@ -319,7 +319,8 @@ impl Checkers {
         self.outdated = Some(node);
     }
 
-    /// Records that a server's disk was swapped. Its earlier messages no longer bind it.
+    /// Records that a server's disk was swapped. Its earlier promises and votes are no longer
+    /// checked.
     pub(crate) fn on_other_disk(&mut self, node: NodeId) {
         for group in self.groups.values_mut() {
             group.paxos.on_other_disk(node);

@@ -24,7 +24,7 @@ use super::{
 /// flight.
 const ROUNDS_LOOKED_AT: usize = 8;
 
-/// Above every ballot.
+/// A ballot higher than all others.
 const LAST: Ballot = Ballot { round: u64::MAX, proposer: None };
 
 type Id = Option<ProposalId>;
@@ -88,8 +88,8 @@ impl Checker {
         }
     }
 
-    /// The voters of a slot. The last configuration stands in for an instance of the library, and for a slot too far
-    /// ahead for proposals.
+    /// Returns the voters of a slot. Uses the latest configuration for the library's instances, and
+    /// for slots too far ahead to be proposed.
     fn voters(&self, slot: Slot) -> Configuration {
         let membership = &self.membership;
         let position = match slot < membership.known() {
@@ -374,9 +374,9 @@ impl Checker {
         Ok(())
     }
 
-    /// Whether a machine's acceptor counts. An acceptor that joined later waits until it has all
-    /// previously chosen values (ACCEPTOR-5). Always true for a Raft group: its newcomers catch up
-    /// first, and this checker sees no chosen slot.
+    /// Whether a machine's acceptor counts towards a quorum. One that joined later does not count
+    /// until it has all previously chosen values (ACCEPTOR-5). Always true for a Raft group: new
+    /// members catch up first, and this checker sees no chosen slots.
     pub(super) fn counts(&self, machine: NodeId) -> bool {
         let mut here = self.observed.iter().filter(|(node, _)| node.machine() == machine);
         self.bound == Slot::default()

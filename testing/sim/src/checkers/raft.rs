@@ -268,8 +268,8 @@ impl Checker {
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)
             }
-            // Relayed messages are ignored here. If the relay has altered one, the leader that
-            // counts it breaks a rule.
+            // Ignore relayed messages here. If the relay altered one, the leader that counts it
+            // will violate another rule.
             Message::PassOn { of, appeal } if *of == node => {
                 let ReplyWithRequests { term, result, round, .. } = appeal;
                 let leader = self.leaders.get(term).copied().unwrap_or(node);

@@ -1,7 +1,8 @@
 //! Checks that at most one group serves a shard.
 //!
-//! A lagging replica may still believe that it serves a shard that its group has given up, but
-//! finds out before it replies. Only the most advanced replica of each group therefore counts.
+//! A lagging replica may believe that it still serves a shard that its group has given up, but it
+//! finds out before it replies. The check therefore considers only the most advanced replica of
+//! each group.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 

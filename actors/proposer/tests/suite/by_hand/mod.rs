@@ -106,7 +106,7 @@ pub fn accepted(ballot: Ballot, round: u64) -> Message {
     Message::Answer(Answer::Accepted { ballot, round: Round(round) })
 }
 
-/// A proposer that leads by the promises of `voters`.
+/// Returns a leader that was elected with promises from `voters`.
 pub fn leader(me: NodeId, position: Position, voters: &[NodeId]) -> Proposer {
     let mut leader = proposer(me, position);
     say(&mut leader, me, Message::Log(Request::Propose(command(me, 1))));

@@ -1,5 +1,5 @@
-//! The three roles of Paxos in the world that both engines share. Disks lose unsynced writes. Machines lose their disks
-//! and rejoin in a new generation.
+//! Runs the three Paxos roles in the test world that both engines share. Disks lose unsynced
+//! writes. Machines lose their disks and rejoin in a new generation.
 //!
 //! An oracle derives the chosen values from the durable votes and each slot's configuration. Every
 //! learned value, delivered entry and read is checked against it.

@@ -1,5 +1,5 @@
-//! Raft's peers in the world that both engines share. Journals lose unsynced records. Every step checks the four
-//! multi-peer properties of Figure 3 and the guarantees of reads and offers.
+//! Runs Raft peers in the test world that both engines share. Journals lose unsynced records. Every
+//! step checks the four multi-peer properties of Figure 3 and the guarantees of reads and offers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -231,7 +231,7 @@ impl World {
         Member { node: machine.in_generation(last), incarnation: Incarnation(incarnation) }
     }
 
-    /// Adds and removes machines, one after the other, until these are the members.
+    /// Adds and removes machines one at a time until the members are exactly `machines`.
     pub fn pass_to(&mut self, machines: &[u32]) {
         for _ in 0..1000 {
             self.run_ms(10);

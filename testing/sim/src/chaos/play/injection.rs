@@ -227,7 +227,7 @@ impl Player {
         }
     }
 
-    /// A server that the others expel sets its directory aside, and starts again.
+    /// A server that the others expel quarantines its directory and restarts.
     pub(super) async fn expel_copies(self: Rc<Self>) {
         loop {
             self.world.sleep_ms(HANDSHAKE_MS).await;
