@@ -3,10 +3,7 @@
 use quorate_protocol::{Name, log::Event};
 use quorate_runtime::{DurableActor, Effects, Peers, Sender};
 
-use crate::{
-    core::{Outbound, Peer},
-    messages::Message,
-};
+use crate::{core::Peer, messages::Message, outputs::Outbound};
 
 /// The actors that a peer sends to.
 #[derive(Clone)]

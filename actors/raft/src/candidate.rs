@@ -8,9 +8,10 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Outbound, Peer, Role, Timer, to},
+    core::{Peer, Role},
     leader::Leader,
     messages::{LogIndex, Message, Term},
+    outputs::{Outbound, Timer, to},
     shared::Shared,
 };
 

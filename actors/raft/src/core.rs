@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{
     Configuration, Core, Durability, DurableCore, Fenced, Name, NodeId, Out, election_backoff,
-    log::{Event, Index, Position, Request},
+    log::{Event, Index, Position, Proposal, ProposalId, Request},
     planted_bugs::{Bug, is_planted},
 };
 
@@ -16,42 +16,16 @@ use crate::{
     invariants::StepStart,
     leader::Leader,
     log::Log,
-    messages::{Entry, LogIndex, Match, Message, PeerRole, Record, Status, Term},
+    messages::{
+        Entry, LogIndex, Match, Message, PeerRole, Record, ReplyWithRequests, Status, Term,
+    },
+    outputs::{Outbound, RaftCore, Timer, to},
     progress::Beat,
     shared::Shared,
 };
 
 /// Size of the hard state: term, vote and base.
 const HARD_STATE_BYTES: u64 = 64;
-
-/// A peer's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Timer {
-    /// The journal has not answered: see `quorate_runtime::DurableActor`.
-    Open,
-    /// The leader is silent, or the candidate has too few votes.
-    Election,
-    /// Send heartbeats, or repeat unanswered requests for votes.
-    Heartbeat,
-    /// Send the commit index to followers that lack it.
-    Linger,
-    /// Check that a majority has replied since the timer was set.
-    Quorum,
-    /// The leadership transfer timed out.
-    Transfer,
-    /// Retry pending proposals and read barriers.
-    Retry,
-}
-
-/// The peer's outgoing messages, by receiver.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Outbound {
-    /// To the peers on these nodes. A message to this peer itself signals that all earlier records
-    /// are durable.
-    Peers(Vec<NodeId>, Message),
-    /// To the rsm of this node.
-    Log(Event),
-}
 
 /// The peer's role (section 5.1) and its role-specific state.
 #[derive(Clone, Debug)]
@@ -69,10 +43,6 @@ pub struct Peer {
     reported_leader: Option<Option<NodeId>>,
     /// The last reported configuration and its log index.
     reported_configuration: Option<(LogIndex, Configuration)>,
-}
-
-pub(crate) fn to(node: NodeId, message: Message) -> Outbound {
-    Outbound::Peers(vec![node], message)
 }
 
 /// Why recovered entries form no log.
@@ -312,7 +282,7 @@ impl Peer {
         self.shared.refresh(out);
     }
 
-    pub(crate) fn on_appended(
+    fn on_appended(
         &mut self,
         from: NodeId,
         term: Term,
@@ -330,6 +300,51 @@ impl Peer {
             && (term == self.shared.term || is_planted(Bug::FormerTermMatchCounted))
         {
             leader.on_appended(&mut self.shared, from, round, result, out);
+        }
+    }
+
+    fn on_forward(
+        &mut self,
+        from: NodeId,
+        proposals: Vec<Proposal>,
+        barrier: Option<ProposalId>,
+        out: &mut Out<Self>,
+    ) {
+        // Only a leader answers. Its heartbeats tell the sender where to forward.
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_forward(&self.shared, from, proposals, barrier);
+            out.want_drained();
+        }
+    }
+
+    /// Handles a reply from `of` and the requests attached to it.
+    fn on_appeal(&mut self, of: NodeId, appeal: ReplyWithRequests, out: &mut Out<Self>) {
+        let ReplyWithRequests { term, round, result, proposals, barrier } = appeal;
+        self.on_appended(of, term, round, result, out);
+        self.on_forward(of, proposals, barrier, out);
+    }
+
+    /// Relays a message to the leader, which `of` cannot reach. A message is relayed only once, so
+    /// it cannot loop.
+    fn on_pass_on(
+        &mut self,
+        from: NodeId,
+        of: NodeId,
+        appeal: ReplyWithRequests,
+        out: &mut Out<Self>,
+    ) {
+        let is_member = self.shared.configuration().members().contains(&of);
+        if !is_member || of == self.shared.me() || self.shared.fenced.holds(of) {
+            return;
+        }
+        match &self.role {
+            Role::Leader(_) => self.on_appeal(of, appeal, out),
+            Role::Follower(Follower { leader: Some(leader), .. }) => {
+                if from == of && *leader != of {
+                    out.send_at_once(to(*leader, Message::PassOn { of, appeal }));
+                }
+            }
+            Role::Follower(_) | Role::Candidate(_) => {}
         }
     }
 
@@ -491,9 +506,11 @@ impl Peer {
         if !self.leads() {
             self.shared.arm_retry(out);
         }
-        start.check(self, out);
+        start.check(&self.shared, self.leads(), out);
     }
 }
+
+impl RaftCore for Peer {}
 
 impl Core for Peer {
     type Inbound = Message;
@@ -506,7 +523,7 @@ impl Core for Peer {
         if self.shared.fenced.holds(from) {
             return;
         }
-        let start = StepStart::of(self, out);
+        let start = StepStart::of(&self.shared, self.leads(), out);
         match message {
             Message::RequestVote { term, last_log_index, last_log_term, pre_vote, transfer } => {
                 let last = (last_log_term, last_log_index);
@@ -557,7 +574,7 @@ impl Core for Peer {
     }
 
     fn on_timer(&mut self, timer: Timer, out: &mut Out<Self>) {
-        let start = StepStart::of(self, out);
+        let start = StepStart::of(&self.shared, self.leads(), out);
         match timer {
             Timer::Open => {}
             Timer::Election => self.on_election_timer(out),
@@ -588,15 +605,21 @@ impl Core for Peer {
                     self.drive(Beat::None, out);
                 }
             }
-            Timer::Retry => self.on_retry(out),
+            Timer::Retry => match &self.role {
+                Role::Follower(follower) => {
+                    self.shared.retry(follower.leader, follower.has_leader_contact, out)
+                }
+                Role::Candidate(_) => self.shared.retry(None, false, out),
+                Role::Leader(_) => self.shared.forwarding.pending.unwatch(),
+            },
         }
         self.conclude(start, out);
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
-        let start = StepStart::of(self, out);
+        let start = StepStart::of(&self.shared, self.leads(), out);
         match &self.role {
-            Role::Follower(_) => self.forward_unsent(out),
+            Role::Follower(follower) => self.shared.forward_unsent(follower.leader, out),
             // Pending requests wait for a leader.
             Role::Candidate(_) => {}
             Role::Leader(_) => self.drive(Beat::None, out),
@@ -615,7 +638,20 @@ impl Core for Peer {
     }
 
     fn invariants(&self) {
-        self.check_invariants();
+        let shared = &self.shared;
+        shared.invariants();
+        match &self.role {
+            Role::Follower(follower) => follower.invariants(shared),
+            Role::Candidate(candidate) => candidate.invariants(shared),
+            Role::Leader(leader) => {
+                assert!(
+                    shared.voted_for == Some(shared.me()),
+                    "RAFT-8: leads without its own vote in {}",
+                    shared.term
+                );
+                leader.invariants(shared);
+            }
+        }
     }
 }
 

@@ -7,8 +7,9 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Outbound, Peer, Role, Timer, to},
+    core::{Peer, Role},
     messages::{Entry, LogIndex, Match, Message, Term},
+    outputs::{Outbound, Timer, to},
     shared::Shared,
 };
 

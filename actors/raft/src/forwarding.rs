@@ -27,9 +27,8 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Outbound, Peer, Role, Timer, to},
-    follower::Follower,
     messages::{Match, Message, ReplyWithRequests},
+    outputs::{Outbound, RaftCore, Timer, to},
     shared::Shared,
 };
 
@@ -133,7 +132,7 @@ impl Forwarding {
 
 impl Shared {
     /// Marks all pending requests to be sent to the current leader.
-    pub(crate) fn refresh(&mut self, out: &mut Out<Peer>) {
+    pub(crate) fn refresh(&mut self, out: &mut Out<impl RaftCore>) {
         let forwarding = &mut self.forwarding;
         forwarding.take(Route::Direct);
         forwarding.pending.begin_anew();
@@ -144,7 +143,7 @@ impl Shared {
 
     /// Records the pending requests and sets the retry timer, which checks whether they are still
     /// pending.
-    pub(crate) fn arm_retry(&mut self, out: &mut Out<Peer>) {
+    pub(crate) fn arm_retry(&mut self, out: &mut Out<impl RaftCore>) {
         let pending = &mut self.forwarding.pending;
         if !pending.is_watched() && !pending.is_empty() {
             let after = pending.watch(self.config.timing.retry);
@@ -153,13 +152,18 @@ impl Shared {
     }
 
     /// A leader needs no retry.
-    pub(crate) fn stop_retry(&mut self, out: &mut Out<Peer>) {
+    pub(crate) fn stop_retry(&mut self, out: &mut Out<impl RaftCore>) {
         self.forwarding.pending.unwatch();
         out.cancel_timer(Timer::Retry);
     }
 
     /// Completes a read barrier and notifies the rsm.
-    pub(crate) fn settle_barrier(&mut self, id: ProposalId, from: Index, out: &mut Out<Peer>) {
+    pub(crate) fn settle_barrier(
+        &mut self,
+        id: ProposalId,
+        from: Index,
+        out: &mut Out<impl RaftCore>,
+    ) {
         self.forwarding.pending.settle_barrier(id);
         out.send_at_once(Outbound::Log(Event::Barrier { id, from }));
     }
@@ -169,7 +173,7 @@ impl Shared {
         leader: NodeId,
         ids: &[ProposalId],
         mut barrier: Option<ProposalId>,
-        out: &mut Out<Peer>,
+        out: &mut Out<impl RaftCore>,
     ) {
         let mut messages = self.forwarding.pending.messages(ids);
         if messages.is_empty() && barrier.is_some() {
@@ -187,7 +191,7 @@ impl Shared {
         leader: NodeId,
         round: u64,
         result: Match,
-        out: &mut Out<Peer>,
+        out: &mut Out<impl RaftCore>,
     ) {
         let (term, me) = (self.term, self.me());
         let forwarding = &mut self.forwarding;
@@ -208,50 +212,49 @@ impl Shared {
             _ => out.send(to(leader, Message::Appeal(appeal))),
         }
     }
-}
 
-impl Peer {
     /// Forwards unsent requests to the leader.
-    pub(crate) fn forward_unsent(&mut self, out: &mut Out<Self>) {
-        let Some(leader) = self.leader().filter(|node| !self.shared.is_down(*node)) else {
+    pub(crate) fn forward_unsent(&mut self, leader: Option<NodeId>, out: &mut Out<impl RaftCore>) {
+        let Some(leader) = leader.filter(|node| !self.is_down(*node)) else {
             return;
         };
-        let forwarding = &mut self.shared.forwarding;
+        let forwarding = &mut self.forwarding;
         let (unsent, barrier) = forwarding.pending.take_unsent();
         forwarding.queue_for_detour(&unsent, barrier);
-        self.shared.forward(leader, &unsent, barrier, out);
+        self.forward(leader, &unsent, barrier, out);
     }
 
-    pub(crate) fn on_retry(&mut self, out: &mut Out<Self>) {
-        if self.leads() {
-            return self.shared.forwarding.pending.unwatch();
-        }
-        let leader = self.leader().filter(|node| !self.shared.is_down(*node));
-        match leader {
+    /// Resends the overdue requests of a follower or candidate.
+    pub(crate) fn retry(
+        &mut self,
+        leader: Option<NodeId>,
+        has_leader_contact: bool,
+        out: &mut Out<impl RaftCore>,
+    ) {
+        match leader.filter(|node| !self.is_down(*node)) {
             Some(leader) => {
-                let overdue = self.shared.forwarding.pending.take_overdue();
-                self.detour(leader, &overdue);
+                let overdue = self.forwarding.pending.take_overdue();
+                self.detour(leader, has_leader_contact, &overdue);
                 let Overdue { requests, barrier, .. } = overdue;
-                match self.shared.forwarding.route {
-                    Route::Direct => self.shared.forward(leader, &requests, barrier, out),
+                match self.forwarding.route {
+                    Route::Direct => self.forward(leader, &requests, barrier, out),
                     Route::InAnswers | Route::Through(_) => {
-                        self.shared.forwarding.queue_for_detour(&requests, barrier);
+                        self.forwarding.queue_for_detour(&requests, barrier);
                     }
                 }
             }
             // The next leader receives all pending requests.
-            None => self.shared.forwarding.pending.unwatch(),
+            None => self.forwarding.pending.unwatch(),
         }
-        self.shared.arm_retry(out);
+        self.arm_retry(out);
     }
 
     /// Checks whether the route to the leader still works. Failures count only while the leader's
     /// messages arrive.
-    fn detour(&mut self, leader: NodeId, overdue: &Overdue) {
-        let Role::Follower(follower) = &self.role else { return };
-        let Shared { forwarding, down, log, config, .. } = &mut self.shared;
+    fn detour(&mut self, leader: NodeId, has_leader_contact: bool, overdue: &Overdue) {
+        let Shared { forwarding, down, log, config, .. } = self;
         forwarding.failures = match !overdue.is_empty() && !overdue.has_progressed {
-            true if follower.has_leader_contact => forwarding.failures + 1,
+            true if has_leader_contact => forwarding.failures + 1,
             true => forwarding.failures,
             false => 0,
         };
@@ -260,50 +263,5 @@ impl Peer {
             *node != config.me && *node != leader && !down.contains(&node.machine())
         });
         forwarding.reroute(&others);
-    }
-
-    pub(crate) fn on_forward(
-        &mut self,
-        from: NodeId,
-        proposals: Vec<Proposal>,
-        barrier: Option<ProposalId>,
-        out: &mut Out<Self>,
-    ) {
-        // Only a leader answers. Its heartbeats tell the sender where to forward.
-        if let Role::Leader(leader) = &mut self.role {
-            leader.on_forward(&self.shared, from, proposals, barrier);
-            out.want_drained();
-        }
-    }
-
-    /// Handles a reply from `of` and the requests attached to it.
-    pub(crate) fn on_appeal(&mut self, of: NodeId, appeal: ReplyWithRequests, out: &mut Out<Self>) {
-        let ReplyWithRequests { term, round, result, proposals, barrier } = appeal;
-        self.on_appended(of, term, round, result, out);
-        self.on_forward(of, proposals, barrier, out);
-    }
-
-    /// Relays a message to the leader, which `of` cannot reach. A message is relayed only once, so
-    /// it cannot loop.
-    pub(crate) fn on_pass_on(
-        &mut self,
-        from: NodeId,
-        of: NodeId,
-        appeal: ReplyWithRequests,
-        out: &mut Out<Self>,
-    ) {
-        let is_member = self.shared.configuration().members().contains(&of);
-        if !is_member || of == self.shared.me() || self.shared.fenced.holds(of) {
-            return;
-        }
-        match &self.role {
-            Role::Leader(_) => self.on_appeal(of, appeal, out),
-            Role::Follower(Follower { leader: Some(leader), .. }) => {
-                if from == of && *leader != of {
-                    out.send_at_once(to(*leader, Message::PassOn { of, appeal }));
-                }
-            }
-            Role::Follower(_) | Role::Candidate(_) => {}
-        }
     }
 }

@@ -6,8 +6,8 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Peer, Role},
     messages::{LogIndex, Term},
+    outputs::RaftCore,
     shared::Shared,
 };
 
@@ -31,16 +31,16 @@ pub(crate) struct StepStart {
 }
 
 impl StepStart {
-    pub(crate) fn of(peer: &Peer, out: &Out<Peer>) -> Self {
-        let Shared { term, voted_for, commit, ref log, .. } = peer.shared;
+    pub(crate) fn of(shared: &Shared, leads: bool, out: &Out<impl RaftCore>) -> Self {
+        let Shared { term, voted_for, commit, ref log, .. } = *shared;
         let (base, last, last_term) = (log.base_place(), log.last(), log.last_term());
         let persistent = Persistent { term, voted_for, base, last, last_term };
-        StepStart { persistent, commit, leads: peer.leads(), records: out.records.len() }
+        StepStart { persistent, commit, leads, records: out.records.len() }
     }
 
     /// Checks the step that began with this state.
-    pub(crate) fn check(self, peer: &Peer, out: &Out<Peer>) {
-        let end = StepStart::of(peer, out);
+    pub(crate) fn check(self, shared: &Shared, leads: bool, out: &Out<impl RaftCore>) {
+        let end = StepStart::of(shared, leads, out);
         let (old, new) = (self.persistent, end.persistent);
         let keeps_vote = old.voted_for.is_none() || new.voted_for == old.voted_for;
         assert!(
@@ -67,10 +67,9 @@ impl StepStart {
     }
 }
 
-impl Peer {
-    pub(crate) fn check_invariants(&self) {
-        let shared = &self.shared;
-        let Shared { term, durable_term, voted_for, log, commit, next, alone, .. } = shared;
+impl Shared {
+    pub(crate) fn invariants(&self) {
+        let Shared { term, durable_term, log, commit, next, alone, .. } = self;
         assert!(durable_term <= term, "RAFT-1: {durable_term} is durable in {term}");
         assert!(log.last_term() <= *term, "RAFT-2: an entry of {} in {term}", log.last_term());
         assert!(
@@ -85,19 +84,8 @@ impl Peer {
             assert!(next > log.index_at(*commit), "RAFT-7: {next} is committed, but not delivered");
         }
         assert!(
-            alone.is_empty() || (alone.len() == 3 && alone.contains(&shared.me())),
+            alone.is_empty() || (alone.len() == 3 && alone.contains(&self.me())),
             "RAFT-10: the peer decides alone among {alone:?}"
         );
-        match &self.role {
-            Role::Follower(follower) => follower.invariants(shared),
-            Role::Candidate(candidate) => candidate.invariants(shared),
-            Role::Leader(leader) => {
-                assert!(
-                    *voted_for == Some(shared.me()),
-                    "RAFT-8: leads without its own vote in {term}"
-                );
-                leader.invariants(shared);
-            }
-        }
     }
 }

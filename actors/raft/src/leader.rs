@@ -13,8 +13,8 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Outbound, Peer, Timer, to},
     messages::{Entry, LogIndex, Match, Message, Payload},
+    outputs::{Outbound, RaftCore, Timer, to},
     progress::{Beat, Mode, Progress, append_entries, batch_end},
     reads::ReadBarriers,
     shared::Shared,
@@ -51,7 +51,7 @@ pub(crate) struct Leader {
 
 impl Leader {
     /// Becomes leader of the current term and appends a no-op.
-    pub(crate) fn new(shared: &mut Shared, out: &mut Out<Peer>) -> Self {
+    pub(crate) fn new(shared: &mut Shared, out: &mut Out<impl RaftCore>) -> Self {
         let mut leader = Leader {
             progress: BTreeMap::new(),
             own_match: LogIndex(0),
@@ -86,7 +86,7 @@ impl Leader {
         &mut self,
         shared: &mut Shared,
         mut payloads: Vec<Payload>,
-        out: &mut Out<Peer>,
+        out: &mut Out<impl RaftCore>,
     ) {
         let term = shared.term;
         for payload in &mut payloads {
@@ -119,7 +119,7 @@ impl Leader {
         &mut self,
         shared: &mut Shared,
         proposal: Proposal,
-        out: &mut Out<Peer>,
+        out: &mut Out<impl RaftCore>,
     ) -> Option<(Index, u64)> {
         let is_leaving = self.transfer.is_some() || !shared.configuration().votes(shared.me());
         if is_leaving || shared.is_alone() || !self.has_room(shared) {
@@ -146,7 +146,7 @@ impl Leader {
     }
 
     /// Appends forwarded and local proposals to the log in a single record.
-    pub(crate) fn take_up(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
+    pub(crate) fn take_up(&mut self, shared: &mut Shared, out: &mut Out<impl RaftCore>) {
         if let Some(id) = shared.forwarding.pending.take_unsent_barrier() {
             self.reads.add(shared.me(), id);
         }
@@ -201,7 +201,7 @@ impl Leader {
     }
 
     /// Handles a heartbeat tick. Resends entries that have been unacknowledged for too long.
-    pub(crate) fn tick(&mut self, shared: &Shared, out: &mut Out<Peer>) {
+    pub(crate) fn tick(&mut self, shared: &Shared, out: &mut Out<impl RaftCore>) {
         self.beats += 1;
         let resend_after = shared.config.timing.resend_after;
         for progress in self.progress.values_mut() {
@@ -245,7 +245,12 @@ impl Leader {
     /// Sends each follower its missing entries, as far as its window allows. With `beat`, every
     /// follower gets a message. Sending does not wait for the disk, because the local copy counts
     /// only once it is durable.
-    pub(crate) fn pump(&mut self, shared: &mut Shared, mut beat: Beat, out: &mut Out<Peer>) {
+    pub(crate) fn pump(
+        &mut self,
+        shared: &mut Shared,
+        mut beat: Beat,
+        out: &mut Out<impl RaftCore>,
+    ) {
         // Section 8: a read waits for this term's first commit, then for a round sent after the
         // read arrived.
         let rounds_max = shared.config.limits.read_rounds_max;
@@ -286,7 +291,7 @@ impl Leader {
     /// Replies to a follower's pre-vote with the entries that it lacks. The follower receives no
     /// requests from the leader, but may still receive replies. The round is 0, so no read depends
     /// on the acknowledgement.
-    pub(crate) fn on_pre_vote(&self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
+    pub(crate) fn on_pre_vote(&self, shared: &Shared, node: NodeId, out: &mut Out<impl RaftCore>) {
         let Some(progress) = self.progress.get(&node) else { return };
         let prev = match progress.mode {
             Mode::Probe { .. } => progress.next_index.before(),
@@ -302,7 +307,7 @@ impl Leader {
         out.send_at_once(to(node, message));
     }
 
-    fn arm_linger(&mut self, shared: &Shared, out: &mut Out<Peer>) {
+    fn arm_linger(&mut self, shared: &Shared, out: &mut Out<impl RaftCore>) {
         let waits = |(node, progress): (&NodeId, &Progress)| {
             progress.commit_sent < shared.commit && !shared.is_down(*node)
         };
@@ -319,7 +324,7 @@ impl Leader {
         from: NodeId,
         round: u64,
         result: Match,
-        out: &mut Out<Peer>,
+        out: &mut Out<impl RaftCore>,
     ) {
         if from == shared.me() {
             // The leader's own log is durable through this index.
@@ -359,7 +364,7 @@ impl Leader {
     }
 
     /// Commits the entries of the current term that a majority has stored (section 5.4.2).
-    fn advance(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
+    fn advance(&mut self, shared: &mut Shared, out: &mut Out<impl RaftCore>) {
         let me = shared.me();
         let match_of = |node: NodeId| self.match_of(me, node).unwrap_or_default();
         let log_indexes: BTreeSet<LogIndex> =
@@ -388,7 +393,7 @@ impl Leader {
         self.advance_change(shared, out);
     }
 
-    fn committed(&mut self, before: LogIndex, shared: &Shared, out: &mut Out<Peer>) {
+    fn committed(&mut self, before: LogIndex, shared: &Shared, out: &mut Out<impl RaftCore>) {
         for entry in shared.log.slice(before, shared.commit) {
             if let Payload::Command(proposal) = entry.payload {
                 self.proposed.remove(&proposal.id);
@@ -413,7 +418,7 @@ impl Leader {
 
     /// Completes the reads whose round a majority has acknowledged. No other leader existed when
     /// that round was sent.
-    fn confirm(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
+    fn confirm(&mut self, shared: &mut Shared, out: &mut Out<impl RaftCore>) {
         let me = shared.me();
         while let Some(round) = self.reads.first_round() {
             let agrees = |node: NodeId| {
@@ -445,7 +450,11 @@ impl Leader {
     }
 
     /// Whether a majority has replied since the last check (thesis, 6.2).
-    pub(crate) fn still_has_quorum(&mut self, shared: &Shared, out: &mut Out<Peer>) -> bool {
+    pub(crate) fn still_has_quorum(
+        &mut self,
+        shared: &Shared,
+        out: &mut Out<impl RaftCore>,
+    ) -> bool {
         let me = shared.me();
         let is_active = |node: NodeId| {
             node == me || self.progress.get(&node).is_some_and(|progress| progress.is_active)
@@ -469,7 +478,12 @@ impl Leader {
         }
     }
 
-    pub(crate) fn on_transfer(&mut self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
+    pub(crate) fn on_transfer(
+        &mut self,
+        shared: &Shared,
+        node: NodeId,
+        out: &mut Out<impl RaftCore>,
+    ) {
         // Proposals would wait for an unreachable node until the transfer times out.
         let is_able = shared.configuration().voters.contains(&node) && !shared.is_down(node);
         if node == shared.me() || !is_able {
@@ -493,7 +507,7 @@ impl Leader {
     }
 
     /// Sends TimeoutNow to `node` if it has the whole log.
-    fn hurry(&self, shared: &Shared, node: NodeId, out: &mut Out<Peer>) {
+    fn hurry(&self, shared: &Shared, node: NodeId, out: &mut Out<impl RaftCore>) {
         let progress = self.progress.get(&node);
         if progress.is_some_and(|progress| progress.match_index == shared.log.last()) {
             out.send_at_once(to(node, Message::TimeoutNow { term: shared.term }));
@@ -501,7 +515,7 @@ impl Leader {
     }
 
     /// Transfers leadership to the voter with the highest match index.
-    pub(crate) fn transfer_leadership(&self, shared: &Shared, out: &mut Out<Peer>) {
+    pub(crate) fn transfer_leadership(&self, shared: &Shared, out: &mut Out<impl RaftCore>) {
         let voters = &shared.configuration().voters;
         let voters = self.progress.iter().filter(|(node, _)| voters.contains(node));
         if let Some((node, _)) = voters.max_by_key(|(_, progress)| progress.match_index) {
@@ -540,7 +554,7 @@ impl Timings {
 
     /// Sets a timer, rounded down to a multiple of the heartbeat interval. So all leaders on a node
     /// wake together, and their messages share one write.
-    fn set_on_beat(&self, timer: Timer, delay: Duration, out: &mut Out<Peer>) {
+    fn set_on_beat(&self, timer: Timer, delay: Duration, out: &mut Out<impl RaftCore>) {
         let past_beat = (out.now + delay).as_nanos().checked_rem(self.heartbeat.as_nanos());
         let past_beat = Duration::from_nanos(past_beat.unwrap_or(0) as u64);
         let delay = if past_beat < delay { delay - past_beat } else { delay };

@@ -44,7 +44,8 @@
 //!
 //! `core.rs` holds the common logic and role transitions. `follower.rs`, `candidate.rs` and
 //! `leader.rs` implement the roles. `forwarding.rs` sends local requests to the leader. `log.rs`
-//! stores the entries. `invariants.rs` checks each step.
+//! stores the entries. `outputs.rs` lists the messages and timers of a step, and `invariants.rs`
+//! checks each step.
 //!
 //! # Invariants
 //! RAFT-1. The term never decreases, and a peer votes at most once per term, even across crashes
@@ -113,17 +114,19 @@ mod leader;
 mod log;
 mod membership_change;
 mod messages;
+mod outputs;
 mod progress;
 mod reads;
 mod shared;
 mod sole_survivor;
 
-pub use crate::core::{BrokenLog, Outbound, Peer, Timer};
+pub use crate::core::{BrokenLog, Peer};
 #[cfg(feature = "actor")]
 pub use actor::{RaftActor, Wiring};
 pub use config::{Config, Limits, Timing};
 pub use log::Log;
 pub use messages::*;
+pub use outputs::{Outbound, Timer};
 
 /// The former name of [`VoterState`].
 pub type Known = VoterState;

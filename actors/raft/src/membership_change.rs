@@ -6,15 +6,20 @@ use std::collections::BTreeSet;
 use quorate_protocol::{Change, Configuration, NodeId, Out};
 
 use crate::{
-    core::Peer,
     leader::Leader,
     messages::{LogIndex, Payload},
+    outputs::RaftCore,
     shared::Shared,
 };
 
 impl Leader {
     /// Handles a membership change request, which may be a duplicate.
-    pub(crate) fn on_change(&mut self, shared: &mut Shared, wanted: &Change, out: &mut Out<Peer>) {
+    pub(crate) fn on_change(
+        &mut self,
+        shared: &mut Shared,
+        wanted: &Change,
+        out: &mut Out<impl RaftCore>,
+    ) {
         let Ok(target) = shared.configuration().after(wanted) else { return };
         if !shared.configuration().is_joint() && self.target.as_ref() != Some(&target) {
             self.target = Some(target);
@@ -23,7 +28,7 @@ impl Leader {
     }
 
     /// Takes the next step of a change, once the step before is committed.
-    pub(crate) fn advance_change(&mut self, shared: &mut Shared, out: &mut Out<Peer>) {
+    pub(crate) fn advance_change(&mut self, shared: &mut Shared, out: &mut Out<impl RaftCore>) {
         let (newest, log_index) = shared.log.configuration();
         if log_index > shared.commit || !self.has_committed_in_term(shared) {
             return;

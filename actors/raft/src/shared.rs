@@ -10,10 +10,10 @@ use quorate_protocol::{
 
 use crate::{
     config::Config,
-    core::{Outbound, Peer, Timer, to},
     forwarding::Forwarding,
     log::Log,
     messages::{Entry, LogIndex, Match, Message, Payload, Record, Term},
+    outputs::{Outbound, RaftCore, Timer, to},
 };
 
 /// Maximum number of entries delivered to the rsm in one message.
@@ -59,7 +59,7 @@ impl Shared {
 
     /// Schedules an early election when there is no leader. The delay depends on this peer's rank
     /// among the successors of `leader`.
-    pub(crate) fn hurry(&self, leader: Option<NodeId>, out: &mut Out<Peer>) {
+    pub(crate) fn hurry(&self, leader: Option<NodeId>, out: &mut Out<impl RaftCore>) {
         let turn = self.configuration().turn(self.me(), leader, |node| self.is_down(node));
         let (at_least, at_most) = self.config.timing.hurry;
         let (after, spread) = (at_least * (turn + 1), at_most.saturating_sub(at_least));
@@ -78,7 +78,12 @@ impl Shared {
     }
 
     /// Enters a term or votes in the current one, and persists the change.
-    pub(crate) fn enter(&mut self, term: Term, voted_for: Option<NodeId>, out: &mut Out<Peer>) {
+    pub(crate) fn enter(
+        &mut self,
+        term: Term,
+        voted_for: Option<NodeId>,
+        out: &mut Out<impl RaftCore>,
+    ) {
         assert!(
             term > self.term || (term == self.term && self.voted_for.is_none()),
             "RAFT-1: {term} for {voted_for:?} after {} for {:?}",
@@ -114,7 +119,7 @@ impl Shared {
     }
 
     /// Appends and persists entries.
-    pub(crate) fn append(&mut self, entries: Vec<Entry>, out: &mut Out<Peer>) {
+    pub(crate) fn append(&mut self, entries: Vec<Entry>, out: &mut Out<impl RaftCore>) {
         let from = self.log.last().next();
         for entry in &entries {
             let last_term = self.log.last_term();
@@ -141,7 +146,7 @@ impl Shared {
 
     /// Advances the commit index to `log_index`, delivers the entries and clears their pending
     /// requests.
-    pub(crate) fn commit_through(&mut self, log_index: LogIndex, out: &mut Out<Peer>) {
+    pub(crate) fn commit_through(&mut self, log_index: LogIndex, out: &mut Out<impl RaftCore>) {
         if log_index <= self.commit {
             return;
         }
@@ -163,7 +168,7 @@ impl Shared {
 
     /// Delivers committed entries to the rsm. This does not wait for the local disk, because a
     /// majority has them.
-    pub(crate) fn hand_over(&mut self, out: &mut Out<Peer>) {
+    pub(crate) fn hand_over(&mut self, out: &mut Out<impl RaftCore>) {
         let Some(mut next) = self.next else { return };
         let through = self.log.index_at(self.commit);
         if next <= self.log.base().index {

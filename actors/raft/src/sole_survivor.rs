@@ -18,8 +18,9 @@ use quorate_protocol::{
 };
 
 use crate::{
-    core::{Outbound, Peer, Role},
+    core::{Peer, Role},
     messages::{Term, VoterState},
+    outputs::Outbound,
     shared::Shared,
 };
 
