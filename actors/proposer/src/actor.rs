@@ -5,10 +5,7 @@ use quorate_learner::Message as ToLearner;
 use quorate_protocol::{Name, Out, log::Event};
 use quorate_runtime::{Effects, Peers, PlainActor, PlainCore, Sender};
 
-use crate::{
-    core::{Outbound, Proposer},
-    messages::Message,
-};
+use crate::{core::Proposer, messages::Message, outputs::Outbound};
 
 /// The actors that the proposer sends to.
 #[derive(Clone)]

@@ -12,10 +12,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::{
-    core::{Outbound, is_majority},
-    messages::PendingProposal,
-};
+use crate::{messages::PendingProposal, outputs::Outbound, quorum::is_majority};
 
 /// One campaign for one ballot.
 #[derive(Clone, Debug)]

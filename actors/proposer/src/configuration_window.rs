@@ -10,7 +10,7 @@ use quorate_protocol::{
     log::{Position, ProposalId},
 };
 
-use crate::{config::Config, core::Proposer, leader::Leader, messages::PendingProposal};
+use crate::{config::Config, leader::Leader, messages::PendingProposal, outputs::ProposerCore};
 
 /// A leader's status after a membership update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,7 +222,7 @@ impl Leader {
     }
 
     /// Fills the remaining slots of this configuration, so the next one can begin.
-    pub(crate) fn fill_up(&mut self, config: &Config, out: &mut Out<Proposer>) {
+    pub(crate) fn fill_up(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         let is_ready = self.queue.is_empty() || self.is_alone();
         let Some(until) = self.window.until.filter(|_| is_ready) else { return };
         while self.next_slot < until && self.rounds.has_room(&config.limits) {

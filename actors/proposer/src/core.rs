@@ -18,48 +18,13 @@ use crate::{
     known_slots::KnownSlots,
     leader::Leader,
     messages::{Message, PendingProposal},
+    outputs::{Outbound, ProposerCore, Timer},
     positions::Positions,
     reconfiguration::Reconfiguration,
     repair::RepairBackoff,
     retries::Retries,
     sole_survivor::SoleSurvivor,
 };
-
-/// The proposer's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Timer {
-    /// Requests are still pending.
-    Retry,
-    /// Promises are still missing.
-    Campaign,
-    /// A chosen round has not been announced.
-    Linger,
-    /// A message has not been acknowledged.
-    Resend,
-}
-
-/// The proposer's outgoing messages, by receiver.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Outbound {
-    /// To the acceptors on these nodes.
-    Acceptors(Vec<NodeId>, ToAcceptor),
-    /// To the learner on that node.
-    Learner(NodeId, ToLearner),
-    /// To the proposer on that node.
-    Proposer(NodeId, Message),
-    /// To the rsm of this node.
-    Log(Event),
-}
-
-/// Whether the nodes that agree are a majority of the voters. Planted bugs add `extra` votes.
-pub(crate) fn is_majority(
-    voters: &BTreeSet<NodeId>,
-    agree: &BTreeSet<NodeId>,
-    extra: usize,
-) -> bool {
-    let extra = extra + usize::from(is_planted(Bug::PaxosQuorumTooSmall));
-    quorate_protocol::is_majority(voters, |node| agree.contains(&node), extra)
-}
 
 #[derive(Clone, Debug)]
 pub(crate) enum Phase {
@@ -510,6 +475,8 @@ impl Proposer {
         self.answer_barrier(id, from, out);
     }
 }
+
+impl ProposerCore for Proposer {}
 
 impl Core for Proposer {
     type Inbound = Message;

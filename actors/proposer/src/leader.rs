@@ -20,10 +20,11 @@ use crate::{
     campaign::Campaign,
     config::Config,
     configuration_window::ConfigurationWindow,
-    core::{Outbound, Proposer, Timer, is_majority},
     messages::{Message, PendingProposal},
+    outputs::{Outbound, ProposerCore, Timer},
     peers::Peers,
     proposal_queue::ProposalQueue,
+    quorum::is_majority,
     recovered_values::RecoveredValues,
     rounds::{Rounds, SlotStatus},
 };
@@ -262,7 +263,7 @@ impl Leader {
 
     /// Answers completed barriers. Then sends recovered rounds, new proposals and Confirm requests,
     /// within the limits.
-    pub(crate) fn pump(&mut self, config: &Config, out: &mut Out<Proposer>) {
+    pub(crate) fn pump(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         self.answer(out);
         self.line_up_recovered(config);
         for round in self.rounds.unsent() {
@@ -293,7 +294,7 @@ impl Leader {
     }
 
     /// Continues the former leader's clock, and tells the acceptors.
-    pub(crate) fn continue_clock(&mut self, former: LeaderClock, out: &mut Out<Proposer>) {
+    pub(crate) fn continue_clock(&mut self, former: LeaderClock, out: &mut Out<impl ProposerCore>) {
         let (ballot, time_ms) = (self.ballot, former.timestamp_ms(out.now));
         if time_ms > 0 {
             out.send(Outbound::Acceptors(self.members(), ToAcceptor::KeepTime { ballot, time_ms }));
@@ -332,7 +333,7 @@ impl Leader {
         (entries, waiters)
     }
 
-    pub(crate) fn send_round(&mut self, round: Round, out: &mut Out<Proposer>) {
+    pub(crate) fn send_round(&mut self, round: Round, out: &mut Out<impl ProposerCore>) {
         let (progress, members) = (self.progress(), self.members());
         let Some(entries) = self.rounds.send(round) else { return };
         let message = ToAcceptor::Accept { ballot: self.ballot, round, entries, progress };
@@ -345,7 +346,7 @@ impl Leader {
         config: &Config,
         from: NodeId,
         round: Round,
-        out: &mut Out<Proposer>,
+        out: &mut Out<impl ProposerCore>,
     ) {
         if self.rounds.votes(round).is_none() || self.peers.is_retired(from) {
             return;
@@ -391,7 +392,7 @@ impl Leader {
         config: &Config,
         from: NodeId,
         round: Round,
-        out: &mut Out<Proposer>,
+        out: &mut Out<impl ProposerCore>,
     ) -> bool {
         // Only chosen rounds are ever discarded.
         if !self.rounds.is_open(round) || config.mode == Mode::Instances {
@@ -402,7 +403,7 @@ impl Leader {
     }
 
     /// Advances the chosen prefix. The next Accept or an Inform tells the waiting nodes.
-    fn advance(&mut self, config: &Config, out: &mut Out<Proposer>) {
+    fn advance(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         let (last, mut waiters) = self.rounds.advance();
         if let (Mode::Log, Some(slot)) = (self.mode, last) {
             self.below = self.below.max(slot.next());
@@ -417,7 +418,7 @@ impl Leader {
     }
 
     /// Sends the progress to the waiting nodes that have not been sent it yet.
-    fn inform(&mut self, waiters: BTreeSet<NodeId>, out: &mut Out<Proposer>) {
+    fn inform(&mut self, waiters: BTreeSet<NodeId>, out: &mut Out<impl ProposerCore>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in waiters {
             if self.peers.announce_to(node, progress.through) {
@@ -427,7 +428,7 @@ impl Leader {
     }
 
     /// Answers nodes that repeated a chosen proposal, since their first answer was lost.
-    pub(crate) fn inform_again(&mut self, out: &mut Out<Proposer>) {
+    pub(crate) fn inform_again(&mut self, out: &mut Out<impl ProposerCore>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for node in std::mem::take(&mut self.inform_again) {
             out.send(Outbound::Learner(node, ToLearner::Inform { ballot, progress }));
@@ -435,7 +436,7 @@ impl Leader {
     }
 
     /// Announces the progress to every reachable member that has not been sent it yet.
-    pub(crate) fn announce(&mut self, out: &mut Out<Proposer>) {
+    pub(crate) fn announce(&mut self, out: &mut Out<impl ProposerCore>) {
         let (ballot, progress) = (self.ballot, self.progress());
         self.peers.announce_to_reachable(progress.through, |node| {
             out.send(Outbound::Learner(node, ToLearner::Announce { ballot, progress }));
@@ -458,7 +459,7 @@ impl Leader {
         config: &Config,
         from: NodeId,
         id: u64,
-        out: &mut Out<Proposer>,
+        out: &mut Out<impl ProposerCore>,
     ) {
         let Some(acks) = self.barriers.on_ack(id, from) else { return };
         let alone = self.alone && acks.contains(&self.me);
@@ -478,7 +479,7 @@ impl Leader {
     }
 
     /// Answers the barriers whose earlier slots are all chosen.
-    fn answer(&mut self, out: &mut Out<Proposer>) {
+    fn answer(&mut self, out: &mut Out<impl ProposerCore>) {
         let (ballot, progress) = (self.ballot, self.progress());
         for (node, id, from) in self.barriers.take_answers(self.me, progress.below) {
             assert!(
@@ -506,7 +507,7 @@ impl Leader {
     }
 
     /// Sets the resend timer if a message is unacknowledged and the timer is not running.
-    pub(crate) fn arm_resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
+    pub(crate) fn arm_resend(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         let all = self.sent();
         let own = self.rounds.owed_by(self.me, all.round) || self.barriers.is_asking(u64::MAX);
         let owed = own || self.owing(all).next().is_some();
@@ -520,7 +521,7 @@ impl Leader {
     }
 
     /// Handles the resend timeout: resends unacknowledged messages from before the timer was set.
-    pub(crate) fn resend(&mut self, config: &Config, out: &mut Out<Proposer>) {
+    pub(crate) fn resend(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         self.resend_armed = false;
         // The pause counts timers of up to twice `resend` each. A node that is reachable again waits at most
         // `backoff_max` and one timer.
@@ -548,7 +549,7 @@ impl Leader {
     }
 
     /// Resends after a reconnect, since messages sent while the link was down are lost.
-    pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
+    pub(crate) fn resend_all_to(&mut self, node: NodeId, out: &mut Out<impl ProposerCore>) {
         self.old = self.sent();
         let is_there = |peer: &NodeId| peer.machine() == node.machine();
         let members: Vec<NodeId> = self.peers.nodes().filter(is_there).collect();
@@ -556,7 +557,7 @@ impl Leader {
     }
 
     /// Resends to `node` the unacknowledged messages that are old enough.
-    pub(crate) fn resend_to(&mut self, node: NodeId, out: &mut Out<Proposer>) {
+    pub(crate) fn resend_to(&mut self, node: NodeId, out: &mut Out<impl ProposerCore>) {
         let (ballot, progress) = (self.ballot, self.progress());
         let old = self.old;
         let mut sent = false;

@@ -86,10 +86,12 @@ mod leader;
 mod members;
 mod messages;
 mod notices;
+mod outputs;
 mod peers;
 mod phases;
 mod positions;
 mod proposal_queue;
+mod quorum;
 mod reconfiguration;
 mod recovered_values;
 mod repair;
@@ -98,8 +100,9 @@ mod rounds;
 mod sole_survivor;
 mod timeouts;
 
-pub use crate::core::{Outbound, Proposer, Timer};
+pub use crate::core::Proposer;
 #[cfg(feature = "actor")]
 pub use actor::{ProposerActor, Wiring};
 pub use config::{Config, Limits, Timing};
 pub use messages::*;
+pub use outputs::{Outbound, Timer};

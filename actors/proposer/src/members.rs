@@ -10,7 +10,8 @@ use quorate_protocol::{
 use crate::{
     barriers::PROBE_SEQ,
     configuration_window::LeadStatus,
-    core::{Outbound, Phase, Proposer},
+    core::{Phase, Proposer},
+    outputs::Outbound,
 };
 
 /// Maximum retries to a leader that must first bring a pending configuration into effect.

@@ -8,7 +8,10 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::core::{Outbound, Phase, Proposer};
+use crate::{
+    core::{Phase, Proposer},
+    outputs::Outbound,
+};
 
 impl Proposer {
     pub(crate) fn on_notice(&mut self, from: NodeId, notice: Notice, out: &mut Out<Self>) {

@@ -10,8 +10,10 @@ use quorate_protocol::{
 use crate::{
     campaign::Campaign,
     configuration_window::LeadStatus,
-    core::{Outbound, Phase, Proposer, Timer, is_majority},
+    core::{Phase, Proposer},
     leader::Leader,
+    outputs::{Outbound, Timer},
+    quorum::is_majority,
 };
 
 /// After a partial promise, wait as long as after this many retries.

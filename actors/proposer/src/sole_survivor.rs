@@ -37,7 +37,8 @@ use quorate_protocol::{
 
 use crate::{
     campaign::Campaign,
-    core::{Outbound, Phase, Proposer},
+    core::{Phase, Proposer},
+    outputs::Outbound,
 };
 
 /// The decoded testimony of another voter.

@@ -6,7 +6,10 @@ use quorate_acceptor::Slot;
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{NodeId, Out};
 
-use crate::core::{Outbound, Phase, Proposer, Timer};
+use crate::{
+    core::{Phase, Proposer},
+    outputs::{Outbound, Timer},
+};
 
 /// After this many Prepare retries without a majority, ask the silent nodes for chosen slots.
 const TRIES_ALONE: u32 = 2;
