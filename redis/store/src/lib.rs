@@ -38,6 +38,7 @@ pub mod resp;
 mod snapshot;
 mod snapshot_layout;
 pub mod snapshot_parts;
+mod snapshot_restore;
 mod store;
 pub mod users;
 mod value;
@@ -51,8 +52,9 @@ pub use number::canonical_i64;
 pub use object::Object;
 pub use offline::{KeyRecord, OfflineStore};
 pub use pair::{Pair, PairExtras};
-pub use snapshot::{CHUNK_BYTES_MAX, Chunks, DecodeError, Entries, FORMAT, Restore, Snapshot};
+pub use snapshot::{CHUNK_BYTES_MAX, Chunks, Entries, FORMAT, Snapshot};
 pub use snapshot_layout::is_plain;
+pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, Entry, EvictionPolicy,

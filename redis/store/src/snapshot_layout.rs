@@ -1,4 +1,4 @@
-//! Size calculations for snapshots.
+//! The sizes and flags of a snapshot's fields.
 
 use crate::store::Totals;
 
@@ -14,6 +14,11 @@ pub(crate) const LOST_BYTES: usize = 2 + 8;
 
 /// Size of a deletion: hash slot, database, hash of the key, and version.
 pub(crate) const DELETION_BYTES: usize = 2 + 1 + 4 + 8;
+
+/// Flags of an entry, from format 2.
+pub(crate) const DATABASE: u8 = 0x0f;
+pub(crate) const HAS_DEADLINE: u8 = 0x10;
+pub(crate) const TYPE_SHIFT: u32 = 5;
 
 /// Whether format 1 can represent the data.
 pub fn is_plain(totals: &Totals) -> bool {

@@ -5,42 +5,10 @@
 //! borrows the key, and retries. A missing key does not stop the operation, so one attempt finds
 //! many of them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::RangeInclusive,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-use super::{Address, Copies, Need, Slot, Store, copies::EntryCopy};
+use super::{Access, Address, Copies, Need, Slot, Store, copies::EntryCopy};
 use crate::{Database, HashSlot, Key};
-
-/// The keys that an attempt has accessed.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct Access {
-    /// The need of each key: [`Need::Version`] or [`Need::Whole`]. Omits keys in [`Store::served`].
-    pub keys: BTreeMap<Key, Need>,
-    /// Whether a script ran a keyspace-wide command.
-    pub is_about_all: bool,
-    /// Whether a command may have moved a deadline to another key.
-    pub moves_deadlines: bool,
-    /// The keys that have copies, and the subset whose values were omitted.
-    borrowed: BTreeSet<Key>,
-    omitted: BTreeSet<Key>,
-    borrowed_slots: BTreeSet<usize>,
-}
-
-impl Access {
-    /// The accessed keys that have no copy.
-    pub fn not_borrowed(&self) -> impl Iterator<Item = &Key> {
-        self.keys.keys().filter(|key| !self.borrowed.contains(*key))
-    }
-
-    /// Whether a command has needed a value that was omitted.
-    pub fn lacks_values(&self) -> bool {
-        self.omitted.iter().any(|key| self.keys.get(key) == Some(&Need::Whole))
-    }
-}
 
 /// The result of an attempt.
 #[non_exhaustive]

@@ -9,27 +9,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Store, hash,
+    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Need,
+    Store, hash,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
-/// The maximum size of a value that is copied eagerly, before a command needs it.
-pub(crate) const SMALL_BYTES_MAX: u64 = 16 * 1024;
 /// The encoded size of an entry without its key and value.
 const HEADER_BYTES: usize = 40;
-
-/// How much of a key's entry to copy. Each variant includes the previous ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Need {
-    /// The type, version and deadline.
-    Version,
-    /// Also the value, if it is small.
-    Small,
-    /// Also the value, if it is a string.
-    String,
-    /// Also the value, of any size.
-    Whole,
-}
 
 /// Some entries of a store, with deadlines relative to the time of the copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,21 +5,16 @@
 //! remembers its latest deletions, so deleting another key does not abort the transaction. A
 //! forgotten deletion counts as a deletion of every key in the slot.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    ops::RangeInclusive,
-};
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_protocol::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Entry, Slot, Store, hash};
-use crate::{Database, HashSlot, Version, Watched};
+use super::{Address, Entry, Slot, hash};
+use crate::{Database, Version};
 
 /// The most deletions that one hash slot remembers. A script copies them, and EXEC searches them.
 const SLOT_DELETIONS_MAX: usize = 1024;
-/// When a group exceeds this many deletions, each hash slot forgets its older half.
-const GROUP_DELETIONS_MAX: u64 = 64 * 1024;
 /// The encoded size of a deletion in a message, at most.
 const DELETION_BYTES: usize = 16;
 
@@ -65,13 +60,17 @@ impl Deletions {
         Deletions { forgotten: self.forgotten, recent: recent.copied().collect() }
     }
 
-    fn keep_newest(&mut self, count: usize) {
+    pub(super) fn keep_newest(&mut self, count: usize) {
         let oldest = self.recent.drain(..self.recent.len().saturating_sub(count));
         self.forgotten = oldest.map(|one| one.version).fold(self.forgotten, Version::max);
     }
 
     /// Whether a key may have been deleted at a version above `lost`.
-    fn may_include(&self, Address { database, key }: Address<'_>, lost: Version) -> bool {
+    pub(super) fn may_include(
+        &self,
+        Address { database, key }: Address<'_>,
+        lost: Version,
+    ) -> bool {
         let name = (database, hash(key));
         self.forgotten > lost
             || self.recent.iter().any(|one| one.version > lost && (one.database, one.hash) == name)
@@ -93,68 +92,9 @@ impl Slot {
         self.deleted.forgotten = self.deleted.forgotten.max(lost);
     }
 
-    fn remember(&mut self, deletion: Deletion) {
+    pub(super) fn remember(&mut self, deletion: Deletion) {
         self.lost = self.lost.max(deletion.version);
         self.deleted.keep_newest(SLOT_DELETIONS_MAX - 1);
         self.deleted.recent.push_back(deletion);
-    }
-}
-
-impl Store {
-    /// Whether a condition of a transaction holds.
-    pub fn is_unchanged(&self, Watched { database, key, version }: &Watched) -> bool {
-        let address = Address { database: *database, key };
-        let since = version.as_absent_since().filter(|_| self.level >= FeatureLevel::ONE_STORE);
-        let Some(lost) = since else { return self.version(address) == *version };
-        let Some(slot) = &self.slots[HashSlot::of(key).index()] else { return true };
-        // An expired entry counts as deleted even before it is removed.
-        let is_new = |entry: &Entry| !entry.has_expired(self.now()) || entry.version() > lost;
-        !slot.get(address).is_some_and(is_new)
-            && (slot.lost <= lost || !slot.deleted.may_include(address, lost))
-    }
-
-    /// Adds a deletion from a snapshot.
-    pub(crate) fn restore_deletion(&mut self, slot: HashSlot, deletion: Deletion) {
-        self.change(slot.index(), |slot| slot.remember(deletion));
-    }
-
-    /// Merges another group's record of a hash slot: its highest deleted version and, if given, its
-    /// deleted keys.
-    pub fn merge_deletions(
-        &mut self,
-        slot: HashSlot,
-        lost: Version,
-        deletions: Option<&Deletions>,
-    ) {
-        self.change(slot.index(), |slot| {
-            if let Some(Deletions { forgotten, recent }) = deletions {
-                slot.raise_lost(*forgotten);
-                recent.iter().for_each(|one| slot.remember(*one));
-            }
-            if deletions.is_none() || lost > slot.lost {
-                slot.raise_lost(lost);
-            }
-        });
-    }
-
-    /// Returns the deletions of each of these hash slots that remembers some.
-    pub fn deletions(&self, slots: RangeInclusive<u16>) -> impl Iterator<Item = (u16, &Deletions)> {
-        let of = |number: u16| Some((number, &self.slots[usize::from(number)].as_ref()?.deleted));
-        slots.filter_map(of).filter(|(_, deletions)| !deletions.recent.is_empty())
-    }
-
-    /// Bounds the memory of deletions. A busy hash slot keeps more of them than a quiet one.
-    pub fn forget_old_deletions(&mut self) {
-        if self.totals.deletions <= GROUP_DELETIONS_MAX {
-            return;
-        }
-        for at in 0..self.slots.len() {
-            if self.slots[at].as_ref().is_some_and(|slot| !slot.deleted.recent.is_empty()) {
-                self.change(at, |Slot { deleted, .. }| {
-                    deleted.keep_newest(deleted.recent.len() / 2);
-                    deleted.recent.shrink_to(2 * deleted.recent.len());
-                });
-            }
-        }
     }
 }

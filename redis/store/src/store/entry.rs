@@ -12,7 +12,7 @@ use bytes::Bytes;
 use triomphe::{Arc, ThinArc};
 
 use super::{
-    CollectionPart, Deadline, Earliest, LINE_BYTES, Now,
+    CollectionPart, Deadline, Earliest, Now,
     collection::{Collection, Kind},
 };
 use crate::{Database, Version};
@@ -20,6 +20,9 @@ use crate::{Database, Version};
 /// Flags: the database, and whether there is a deadline.
 const DATABASE: u8 = 0x0f;
 const HAS_DEADLINE: u8 = 0x10;
+
+/// The size of a line in the processor's cache.
+pub(super) const LINE_BYTES: usize = 64;
 
 /// Replies copy values up to this size, and share the entry for longer ones.
 const COPIED_BYTES_MAX: usize = 512;

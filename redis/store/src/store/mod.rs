@@ -5,6 +5,7 @@
 //! to its entries (copy-on-write). Entries own their memory, because an incoming value is a slice
 //! that would keep its whole batch alive.
 
+mod access;
 mod attempt;
 mod changes;
 mod collection;
@@ -14,6 +15,7 @@ mod deletions;
 mod dirty;
 mod due;
 mod entry;
+mod eviction;
 mod expiry;
 mod fields;
 mod functions;
@@ -28,8 +30,10 @@ mod sorted_set;
 mod stream;
 mod undo;
 mod unix;
+mod watch;
 
 use std::{
+    collections::BTreeMap,
     ops::{Range, RangeInclusive},
     sync::{Arc, LazyLock},
 };
@@ -41,10 +45,11 @@ use quorate_protocol::{
 };
 
 pub use self::{
-    attempt::{Access, Attempt, Borrowed},
+    access::{Access, Need},
+    attempt::{Attempt, Borrowed},
     changes::{Changes, KeyEvent},
     collection::Kind,
-    copies::{Copier, Copies, Need},
+    copies::{Copier, Copies},
     deadline::Deadline,
     deletions::Deletions,
     dirty::{Dirty, DirtySlot},
@@ -53,9 +58,9 @@ pub use self::{
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
     part::CollectionPart,
-    slot::{Slot, Totals},
+    slot::{Slot, Slots, Totals},
 };
-use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock, undo::Undo};
+use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock};
 pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
     deadline::{Earliest, Now},
@@ -81,10 +86,11 @@ use crate::{
 /// MiB, to fit one message. This rejects a short request that names a large key many times.
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024 - 64 * 1024;
 
+/// The maximum size of a value that is copied eagerly, before a command needs it.
+const SMALL_BYTES_MAX: u64 = 16 * 1024;
+
 /// How much of an entry is prefetched. The hardware prefetcher handles the rest.
 const PREFETCH_BYTES: usize = 512;
-/// The size of a line in the processor's cache.
-const LINE_BYTES: usize = 64;
 
 /// The first feature level at which versions are never reused and keys may have deadlines.
 pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
@@ -98,9 +104,6 @@ static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| {
     let names = |number| [format!("db{number}_keys"), format!("db{number}_expires")];
     (0..Database::COUNT).flat_map(names).collect()
 });
-
-/// One element per hash slot; `None` for a slot without state.
-pub type Slots = Vec<Option<Arc<Slot>>>;
 
 /// The deterministic key/value store.
 #[derive(Clone, Debug)]
@@ -147,6 +150,14 @@ pub struct Store {
     notes: Option<ChangeTracker>,
 }
 
+/// The state to roll back to. Scripts run within attempts, so these records form a stack.
+#[derive(Clone, Debug)]
+struct Undo {
+    /// The original contents of the hash slots that have changed.
+    slots: BTreeMap<usize, Option<Arc<Slot>>>,
+    events: usize,
+}
+
 /// Compares the data, ignoring which log entries wrote it.
 impl PartialEq for Store {
     fn eq(&self, other: &Store) -> bool {
@@ -180,7 +191,7 @@ impl Store {
             served: 0..=HASH_SLOT_COUNT - 1,
             access: None,
             undo: vec![],
-            small_bytes_max: copies::SMALL_BYTES_MAX,
+            small_bytes_max: SMALL_BYTES_MAX,
             limit: MemoryLimit::default(),
             functions: Arc::default(),
             users: Arc::default(),

@@ -12,9 +12,9 @@ use std::{cmp::Ordering, hint::black_box, iter, sync::Arc};
 use quorate_protocol::FeatureLevel;
 
 use super::{
-    Deadline, Deletions, Earliest, LINE_BYTES, Now,
+    Deadline, Deletions, Earliest, Now,
     collection::{Collection, Kind},
-    entry::{Address, Content, Entry},
+    entry::{Address, Content, Entry, LINE_BYTES},
     key_hash::hash,
     limit::AccessStats,
 };
@@ -203,6 +203,9 @@ pub struct Slot {
     /// The highest version of any current or past key.
     highest: Version,
 }
+
+/// One element per hash slot; `None` for a slot without state.
+pub type Slots = Vec<Option<Arc<Slot>>>;
 
 /// A leaf after the first, with its cached first hash and earliest deadline.
 #[derive(Clone, Debug)]

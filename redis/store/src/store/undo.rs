@@ -2,15 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Slot, Store};
-
-/// The state to roll back to. Scripts run within attempts, so these records form a stack.
-#[derive(Clone, Debug)]
-pub(super) struct Undo {
-    /// The original contents of the hash slots that have changed.
-    pub(super) slots: BTreeMap<usize, Option<Arc<Slot>>>,
-    events: usize,
-}
+use super::{Store, Undo};
 
 impl Store {
     /// Starts recording changes for rollback.

@@ -1,0 +1,377 @@
+//! Restores a store from the chunks of a snapshot. `snapshot.rs` describes the encoding.
+
+use std::{fmt, ops::Range};
+
+use bytes::{Buf, BytesMut};
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+
+use crate::{
+    Database, Deadline, FORMAT, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
+    snapshot_layout::{
+        DATABASE, DELETION_BYTES, HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC,
+        TYPE_SHIFT,
+    },
+    store::{Address, Collection, Content, Deletion, Entry, hash},
+};
+
+/// An error decoding a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecodeError {
+    /// The input does not start with the magic bytes.
+    NotASnapshot,
+    /// The format is newer than [`FORMAT`].
+    Format {
+        /// The format in the header.
+        found: u16,
+    },
+    /// A key length exceeds [`KEY_BYTES_MAX`].
+    KeyTooLong {
+        /// The declared length.
+        len: u32,
+    },
+    /// A value length exceeds [`VALUE_BYTES_MAX`].
+    ValueTooLong {
+        /// The declared length.
+        len: u32,
+    },
+    /// A collection has invalid or misordered items.
+    Items,
+    /// A key has invalid flags.
+    Flags {
+        /// The invalid flags.
+        found: u8,
+    },
+    /// A present key has version 0.
+    ZeroVersion,
+    /// A key is out of order, or belongs to another part.
+    OutOfOrder,
+    /// The input ends early.
+    Truncated {
+        /// Number of keys known to be missing.
+        missing: u64,
+    },
+    /// Data follows the last key, or parts follow a complete snapshot.
+    TrailingBytes,
+}
+
+impl fmt::Display for DecodeError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DecodeError::NotASnapshot => write!(f, "not a snapshot of the key/value machine"),
+            DecodeError::Format { found } => {
+                write!(f, "snapshot format {found}, but this version reads formats 1 to {FORMAT}")
+            }
+            DecodeError::KeyTooLong { len } => {
+                write!(f, "a key of {len} bytes, longer than {KEY_BYTES_MAX}")
+            }
+            DecodeError::ValueTooLong { len } => {
+                write!(f, "a value of {len} bytes, longer than {VALUE_BYTES_MAX}")
+            }
+            DecodeError::Items => write!(f, "a collection with invalid items"),
+            DecodeError::Flags { found } => write!(f, "a key with unknown flags {found:#04x}"),
+            DecodeError::ZeroVersion => write!(f, "a present key with version 0"),
+            DecodeError::OutOfOrder => write!(f, "keys out of order"),
+            DecodeError::Truncated { missing } => write!(f, "truncated: {missing} keys missing"),
+            DecodeError::TrailingBytes => write!(f, "bytes after the last key"),
+        }
+    }
+}
+
+impl std::error::Error for DecodeError {}
+
+/// The section that the decoder expects next.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Section {
+    #[default]
+    Header,
+    /// The number of deleted-version records. `keys` entries follow the records.
+    LostCount { keys: u64, format: u16 },
+    /// `left` deleted-version records, followed by `keys` entries.
+    Lost { left: u32, keys: u64, format: u16 },
+    /// The number of deletions. `keys` entries follow the deletions.
+    DeletedCount { keys: u64 },
+    /// `left` deletions, followed by `keys` entries.
+    Deleted { left: u32, keys: u64 },
+    /// `left` entries in `format`.
+    Entries { left: u64, format: u16 },
+}
+
+/// A partly decoded collection entry.
+#[derive(Debug)]
+struct PartialCollection {
+    database: Database,
+    key: Vec<u8>,
+    version: Version,
+    deadline: Option<Deadline>,
+    collection: Collection,
+}
+
+/// Restores a store incrementally from chunks split at any offset. It buffers at most one
+/// incomplete entry between chunks.
+#[derive(Debug, Default)]
+pub struct Restore {
+    store: Store,
+    /// The bytes of an incomplete entry.
+    partial: BytesMut,
+    section: Section,
+    /// A partly decoded collection and the number of items remaining.
+    open: Option<(PartialCollection, u32)>,
+    /// Sort key of the previous entry: hash slot, key hash (if the format sorts by it), database
+    /// and key.
+    last: Option<(HashSlot, u32, Database, Vec<u8>)>,
+    /// The hash slots of the current part; `None` means all.
+    slots: Option<Range<usize>>,
+}
+
+impl Restore {
+    /// Starts an empty restore.
+    pub fn new() -> Restore {
+        Restore::default()
+    }
+
+    /// Decodes the next chunk. After an error, the caller must abandon the restore.
+    pub fn feed(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
+        // Decode in place if an entry lies within one chunk.
+        let mut input = chunk;
+        while !input.is_empty() {
+            if self.partial.is_empty() {
+                match self.step(input)? {
+                    0 => {
+                        self.partial.extend_from_slice(input);
+                        return Ok(());
+                    }
+                    used => input.advance(used),
+                }
+                continue;
+            }
+            let wanted = self.wanted(&self.partial)?;
+            let taken = (wanted - self.partial.len()).min(input.len());
+            self.partial.extend_from_slice(&input[..taken]);
+            input.advance(taken);
+            let partial = std::mem::take(&mut self.partial);
+            if self.step(&partial)? == 0 {
+                self.partial = partial;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with the number of missing keys if the input is incomplete.
+    fn missing(&self) -> Result<(), DecodeError> {
+        match self.section {
+            _ if self.open.is_some() => Err(DecodeError::Truncated { missing: 1 }),
+            Section::Entries { left: 0, .. } => Ok(()),
+            Section::Entries { left: missing, .. }
+            | Section::LostCount { keys: missing, .. }
+            | Section::DeletedCount { keys: missing }
+            | Section::Deleted { keys: missing, .. }
+            | Section::Lost { keys: missing, .. } => Err(DecodeError::Truncated { missing }),
+            Section::Header => Err(DecodeError::Truncated { missing: 0 }),
+        }
+    }
+
+    /// Checks that the previous part is complete and starts the part for `slots`, which must not
+    /// have been restored yet.
+    pub fn next_part(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
+        self.missing()?;
+        if self.slots.is_none() && !self.store.is_empty() {
+            return Err(DecodeError::TrailingBytes);
+        }
+        (self.section, self.last, self.slots) = (Section::Header, None, Some(slots));
+        Ok(())
+    }
+
+    /// Returns the store. Fails if the input is incomplete.
+    pub fn finish(self) -> Result<Store, DecodeError> {
+        self.missing().map(|()| self.store)
+    }
+
+    /// Returns the bytes needed for the next step. This exceeds the input length unless the header
+    /// or entry is complete.
+    fn wanted(&self, input: &[u8]) -> Result<usize, DecodeError> {
+        if self.open.is_some() {
+            let length = input.first_chunk().map(|length| u32::from_le_bytes(*length));
+            return match length {
+                None => Ok(4),
+                Some(len) if len as usize > VALUE_BYTES_MAX => {
+                    Err(DecodeError::ValueTooLong { len })
+                }
+                Some(len) => Ok(4 + len as usize),
+            };
+        }
+        let format = match self.section {
+            Section::Header => return Ok(HEADER_BYTES),
+            Section::LostCount { .. } | Section::DeletedCount { .. } => return Ok(4),
+            Section::Deleted { .. } => return Ok(DELETION_BYTES),
+            Section::Lost { .. } => return Ok(LOST_BYTES),
+            Section::Entries { left: 0, .. } => return Err(DecodeError::TrailingBytes),
+            Section::Entries { format, .. } => format,
+        };
+        let fixed = if format == 1 { LENGTHS_BYTES } else { LENGTHS_BYTES + 1 };
+        if input.len() < fixed {
+            return Ok(fixed);
+        }
+        let mut lengths = input;
+        let (key, value) = (lengths.get_u32_le(), lengths.get_u32_le());
+        if key as usize > KEY_BYTES_MAX {
+            return Err(DecodeError::KeyTooLong { len: key });
+        }
+        let is_string = format == 1 || input[LENGTHS_BYTES] >> TYPE_SHIFT == 0;
+        if is_string && value as usize > VALUE_BYTES_MAX {
+            return Err(DecodeError::ValueTooLong { len: value });
+        }
+        let flags = if format > 1 { input[LENGTHS_BYTES] } else { 0 };
+        // A collection's items are decoded in later steps.
+        let value = if flags >> TYPE_SHIFT == 0 { value } else { 1 };
+        let deadline = if flags & HAS_DEADLINE == 0 { 0 } else { 8 };
+        Ok(fixed + deadline + key as usize + value as usize)
+    }
+
+    /// Decodes the header, a number or one entry. Returns the bytes consumed, or 0 if more input is
+    /// needed.
+    fn step(&mut self, input: &[u8]) -> Result<usize, DecodeError> {
+        let is_header = self.section == Section::Header;
+        if is_header && !input.starts_with(&MAGIC[..MAGIC.len().min(input.len())]) {
+            return Err(DecodeError::NotASnapshot);
+        }
+        let wanted = self.wanted(input)?;
+        if input.len() < wanted {
+            return Ok(0);
+        }
+        let mut fields = &input[..wanted];
+        if let Some((mut open, left)) = self.open.take() {
+            let is_last = left == 1 && !open.collection.is_empty();
+            let is_lost = is_last && is_planted(Bug::LastElementNotRestored);
+            if !is_lost && !open.collection.push_item(&fields[4..]) {
+                return Err(DecodeError::Items);
+            }
+            match left - 1 {
+                0 => self.close(open)?,
+                left => self.open = Some((open, left)),
+            }
+            return Ok(wanted);
+        }
+        self.section = match self.section {
+            Section::Header => {
+                fields.advance(MAGIC.len());
+                match (fields.get_u16_le(), fields.get_u64_le()) {
+                    (1, left) => Section::Entries { left, format: 1 },
+                    (format @ 2..=FORMAT, keys) => Section::LostCount { keys, format },
+                    (found, _) => return Err(DecodeError::Format { found }),
+                }
+            }
+            Section::LostCount { keys, format } => {
+                Section::Lost { left: fields.get_u32_le(), keys, format }
+            }
+            Section::Lost { left, keys, format } => {
+                let (slot, version) = (fields.get_u16_le(), Version(fields.get_u64_le()));
+                self.check_slot(HashSlot::numbered(slot))?;
+                self.store.raise_lost(HashSlot::numbered(slot), version);
+                Section::Lost { left: left - 1, keys, format }
+            }
+            Section::DeletedCount { keys } => Section::Deleted { left: fields.get_u32_le(), keys },
+            Section::Deleted { left, keys } => {
+                let (slot, database) =
+                    (HashSlot::numbered(fields.get_u16_le()), Database(fields.get_u8()));
+                let (hash, version) = (fields.get_u32_le(), Version(fields.get_u64_le()));
+                self.check_slot(slot)?;
+                if version == Version(0) {
+                    return Err(DecodeError::ZeroVersion);
+                }
+                self.store.restore_deletion(slot, Deletion { database, hash, version });
+                Section::Deleted { left: left - 1, keys }
+            }
+            Section::Entries { left, format } => {
+                let (key_len, length) = (fields.get_u32_le() as usize, fields.get_u32_le());
+                let found = Version(fields.get_u64_le());
+                let is_lost = is_planted(Bug::VersionsNotRestored) && found > Version(0);
+                let version = if is_lost { Version(1) } else { found };
+                let flags = if format == 1 { 0 } else { fields.get_u8() };
+                let deadline = (flags & HAS_DEADLINE != 0).then(|| Deadline(fields.get_u64_le()));
+                let (key, value) = fields.split_at(key_len);
+                let address = Address { database: Database(flags & DATABASE), key };
+                let hash = if format == 1 { 0 } else { hash(key) };
+                self.expect((hash, address), version)?;
+                if flags >> TYPE_SHIFT == 0 {
+                    self.store.restore(Entry::new(
+                        address,
+                        Content::String(value),
+                        version,
+                        deadline,
+                    ));
+                } else {
+                    let collection = Collection::of_form(value[0]);
+                    let collection =
+                        collection.filter(|found| found.kind() as u8 == flags >> TYPE_SHIFT);
+                    let collection = collection.ok_or(DecodeError::Flags { found: flags })?;
+                    let (database, key) = (address.database, key.to_vec());
+                    let open = PartialCollection { database, key, version, deadline, collection };
+                    self.open = Some((open, length)).filter(|_| length > 0);
+                    self.open.as_ref().ok_or(DecodeError::Items)?;
+                }
+                Section::Entries { left: left - 1, format }
+            }
+        };
+        self.section = match self.section {
+            Section::Lost { left: 0, keys, format: 2 } => {
+                Section::Entries { left: keys, format: 2 }
+            }
+            Section::Lost { left: 0, keys, .. } => Section::DeletedCount { keys },
+            Section::Deleted { left: 0, keys } => Section::Entries { left: keys, format: FORMAT },
+            section => section,
+        };
+        Ok(wanted)
+    }
+
+    fn check_slot(&self, slot: HashSlot) -> Result<(), DecodeError> {
+        match self.slots.as_ref().is_none_or(|slots| slots.contains(&slot.index())) {
+            true => Ok(()),
+            false => Err(DecodeError::OutOfOrder),
+        }
+    }
+
+    /// Stores a collection after its last item.
+    fn close(&mut self, open: PartialCollection) -> Result<(), DecodeError> {
+        let PartialCollection { database, key, version, deadline, mut collection } = open;
+        if !collection.complete() {
+            return Err(DecodeError::Items);
+        }
+        let content = Content::Collection(&triomphe::Arc::new(collection));
+        self.store.restore(Entry::new(Address { database, key: &key }, content, version, deadline));
+        Ok(())
+    }
+
+    /// Validates the order and version of the next key.
+    fn expect(
+        &mut self,
+        (hash, address): (u32, Address<'_>),
+        version: Version,
+    ) -> Result<(), DecodeError> {
+        if version == Version(0) {
+            return Err(DecodeError::ZeroVersion);
+        }
+        let slot = HashSlot::of(address.key);
+        self.check_slot(slot)?;
+        let place = (slot, hash, address.database, address.key);
+        let last = self.last.as_ref();
+        let last = last.map(|(slot, hash, database, key)| (*slot, *hash, *database, &key[..]));
+        if last.is_some_and(|last| last >= place) {
+            return Err(DecodeError::OutOfOrder);
+        }
+        self.last = Some((slot, hash, address.database, address.key.to_vec()));
+        Ok(())
+    }
+}
+
+impl Store {
+    /// Decodes a store from chunks; see [`Restore`].
+    pub fn decode<C: AsRef<[u8]>>(
+        chunks: impl IntoIterator<Item = C>,
+    ) -> Result<Store, DecodeError> {
+        let mut restore = Restore::new();
+        for chunk in chunks {
+            restore.feed(chunk.as_ref())?;
+        }
+        restore.finish()
+    }
+}

@@ -1,0 +1,49 @@
+//! The keys that an attempt accesses, and how much of each it needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::Key;
+
+/// How much of a key's entry to copy. Each variant includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Need {
+    /// The type, version and deadline.
+    Version,
+    /// Also the value, if it is small.
+    Small,
+    /// Also the value, if it is a string.
+    String,
+    /// Also the value, of any size.
+    Whole,
+}
+
+/// The keys that an attempt has accessed.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Access {
+    /// The need of each key: [`Need::Version`] or [`Need::Whole`]. Omits keys in
+    /// [`Store::served`](super::Store::served).
+    pub keys: BTreeMap<Key, Need>,
+    /// Whether a script ran a keyspace-wide command.
+    pub is_about_all: bool,
+    /// Whether a command may have moved a deadline to another key.
+    pub moves_deadlines: bool,
+    /// The keys that have copies, and the subset whose values were omitted.
+    pub(super) borrowed: BTreeSet<Key>,
+    pub(super) omitted: BTreeSet<Key>,
+    pub(super) borrowed_slots: BTreeSet<usize>,
+}
+
+impl Access {
+    /// The accessed keys that have no copy.
+    pub fn not_borrowed(&self) -> impl Iterator<Item = &Key> {
+        self.keys.keys().filter(|key| !self.borrowed.contains(*key))
+    }
+
+    /// Whether a command has needed a value that was omitted.
+    pub fn lacks_values(&self) -> bool {
+        self.omitted.iter().any(|key| self.keys.get(key) == Some(&Need::Whole))
+    }
+}
