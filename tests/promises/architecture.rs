@@ -414,6 +414,8 @@ fn cores_and_messages_use_no_io_clock_or_randomness() {
         "actors/gateway/src/order.rs",
         "actors/gateway/src/session.rs",
         "actors/gateway/src/slots.rs",
+        "actors/kvserver/src/op.rs",
+        "actors/kvserver/src/shards/view.rs",
         "cluster/src/frame.rs",
         "cluster/src/handshake.rs",
         "cluster/src/lineage.rs",

@@ -13,7 +13,8 @@ use quorate_runtime::{Actor, Context, Directory, Mailbox, PeerSender, Sender};
 
 use crate::{
     loans::{Deliveries, LoanMessage, Peer, Relay, RelayConfig},
-    messages::{Op, Reply},
+    messages::Reply,
+    op::Op,
     replay_window::Window,
     request::{Message, Served},
     sessionless::SessionlessOps,

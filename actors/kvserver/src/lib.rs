@@ -56,6 +56,7 @@ mod encoding;
 mod loans;
 mod messages;
 mod once;
+mod op;
 mod replay_window;
 mod request;
 mod sessionless;
@@ -65,8 +66,9 @@ mod store;
 pub use actor::KvServer;
 pub use encoding::translated;
 pub use loans::{Envelope, LISTED_KEYS_MAX, LoanMessage, Peer, RelayConfig};
-pub use messages::*;
+pub use messages::{KvError, Reply};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
+pub use op::Op;
 pub use quorate_redis::{
     ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, Changes, Chunks, CollectionPart, Copies, Database, Deadline,
     DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function, FunctionLibraries,

@@ -1,4 +1,4 @@
-//! The operations and replies of the key/value state machine.
+//! The replies of the key/value state machine.
 
 use std::{fmt, sync::Arc};
 
@@ -6,255 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, GroupId};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Copies, Envelope, Form, HASH_SLOT_COUNT, HashSlot, Key, Need, OPERATION_BYTES_MAX, RedisCall,
-    VALUE_BYTES_MAX, Value, Version, Versioned, View, Watched,
-    backup::Capture,
-    commands,
-    encoding::{self, Written},
-};
-
-/// One operation on the store. Each is atomic, whatever the number of its keys.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(from = "Written")]
-pub enum Op {
-    /// A command from [`commands`](crate::commands). Returns [`Reply::Redis`].
-    Redis(RedisCall),
-    /// Executes several operations atomically, including reads. A failed operation has no effect
-    /// and does not roll back the others. Requires [`Op::ATOMIC`]. Returns [`Reply::Each`], or
-    /// [`Reply::NotStored`] if a condition fails.
-    Atomic {
-        /// Keys that must be unchanged.
-        conditions: Vec<Watched>,
-        /// The operations, in order. They must not be `Atomic` themselves.
-        ops: Vec<Op>,
-    },
-    /// Executes an operation once, even if the client retries through another node. Requires
-    /// [`Op::ONCE`]. A retry gets the original reply.
-    Once {
-        /// The client, see [`client_id`](crate::client_id).
-        client_id: u64,
-        /// The operation's serial. Serials increase, and a client has one operation in flight at a
-        /// time.
-        serial: u64,
-        /// The operation: a write that is not `Once` itself.
-        op: Box<Op>,
-    },
-    /// Reads copies of keys, so that a clerk can execute a read of several groups. Requires
-    /// [`Op::LOANS`]. Returns [`Reply::Copies`].
-    Fetch {
-        /// A read that names the keys.
-        call: RedisCall,
-        /// How much of each entry to copy.
-        need: Need,
-    },
-}
-
-impl Op {
-    /// The feature level that [`Op::Atomic`] needs.
-    pub const ATOMIC: FeatureLevel = FeatureLevel(1);
-    /// The feature level that [`Op::Once`] needs.
-    pub const ONCE: FeatureLevel = FeatureLevel(1);
-    /// The feature level that all groups need for operations on keys of several shards.
-    pub const LOANS: FeatureLevel = FeatureLevel(3);
-
-    /// Creates a command without a timestamp.
-    pub fn command(args: impl IntoIterator<Item = impl Into<Bytes>>) -> Op {
-        Op::Redis(RedisCall::new(args.into_iter().map(Into::into).collect()))
-    }
-
-    /// Creates an operation that counts the keys in an inclusive range of hash slots.
-    pub fn count(slots: (u16, u16)) -> Op {
-        let call = RedisCall::new(vec![Bytes::from_static(b"dbsize")]);
-        Op::Redis(RedisCall { slots: vec![slots], ..call })
-    }
-
-    /// The feature level that a group must have for this.
-    pub fn feature_level(&self) -> FeatureLevel {
-        match self {
-            Op::Redis(call) => encoding::feature_level(call),
-            Op::Fetch { .. } => Op::LOANS,
-            Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
-            Op::Atomic { ops, .. } => {
-                ops.iter().map(Op::feature_level).fold(Op::ATOMIC, FeatureLevel::max)
-            }
-        }
-    }
-
-    /// Selects the log encoding for a group at `level`.
-    pub(crate) fn enter_log(&mut self, level: FeatureLevel) {
-        match self {
-            Op::Redis(call) => encoding::enter_log(call, level),
-            Op::Fetch { .. } => {}
-            Op::Once { op, .. } => op.enter_log(level),
-            Op::Atomic { conditions, ops } => {
-                for Watched { version, .. } in conditions {
-                    // Older versions can only check that a key is absent now.
-                    if level < FeatureLevel::ONE_STORE && version.as_absent_since().is_some() {
-                        *version = Version(0);
-                    }
-                }
-                ops.iter_mut().for_each(|op| op.enter_log(level))
-            }
-        }
-    }
-
-    /// Adds a timestamp to legacy commands, which arrive without one.
-    pub(crate) fn stamp(&mut self, unix_us: u64) {
-        match self {
-            Op::Redis(call) if call.form == Form::Old => call.unix_us = unix_us,
-            Op::Redis(_) | Op::Fetch { .. } => {}
-            Op::Once { op, .. } => op.stamp(unix_us),
-            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.stamp(unix_us)),
-        }
-    }
-
-    /// Returns the conditions and operations of an atomic operation, or else the operation itself.
-    fn parts(&self) -> (&[Watched], &[Op]) {
-        match self {
-            Op::Atomic { conditions, ops } => (conditions, ops),
-            Op::Once { op, .. } => op.parts(),
-            op => (&[], std::slice::from_ref(op)),
-        }
-    }
-
-    pub(crate) fn calls(&self) -> impl Iterator<Item = &RedisCall> {
-        self.parts().1.iter().filter_map(|op| match op {
-            Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
-            _ => None,
-        })
-    }
-
-    /// Returns the command, unless this is a transaction.
-    pub fn call(&self) -> Option<&RedisCall> {
-        match self {
-            Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
-            Op::Once { op, .. } => op.call(),
-            Op::Atomic { .. } => None,
-        }
-    }
-
-    /// Whether the operation is read-only.
-    pub fn is_read(&self) -> bool {
-        matches!(self, Op::Redis(RedisCall { is_read: true, .. }) | Op::Fetch { .. })
-    }
-
-    /// Whether it only asks whether a blocking command would find data.
-    pub(crate) fn is_poll(&self) -> bool {
-        let waits = |call: &RedisCall| {
-            call.command().is_some_and(|command| command.may_wait)
-                && commands::waits_us(&call.args).is_some()
-        };
-        matches!(self, Op::Redis(call) if call.is_read && waits(call))
-    }
-
-    /// The client and serial of an [`Op::Once`].
-    pub(crate) fn session(&self) -> Option<(u64, u64)> {
-        match self {
-            Op::Once { client_id, serial, .. } => Some((*client_id, *serial)),
-            _ => None,
-        }
-    }
-
-    /// Whether it is a FLUSHALL, FLUSHDB or SWAPDB of all hash slots.
-    pub fn changes_all_keys(&self) -> bool {
-        let is_for_all = |call: &RedisCall| call.slots == [(0, HASH_SLOT_COUNT - 1)];
-        self.call()
-            .is_some_and(|call| !call.is_read && is_for_all(call) && call.is_about_keyspace())
-    }
-
-    /// Whether it changes the functions, users or settings of the whole store.
-    pub fn changes_shared_state(&self) -> bool {
-        self.calls().any(RedisCall::changes_shared_state)
-    }
-
-    /// How much of its keys a read needs at first. A collection may be too large to fetch.
-    pub fn need(&self) -> Need {
-        let needs_value =
-            |call: &RedisCall| call.key_uses().iter().any(|(_, needs_value)| *needs_value);
-        if self.calls().any(needs_value) { Need::String } else { Need::Version }
-    }
-
-    /// Whether the operation may use more memory. A script's commands are checked individually.
-    pub fn may_grow(&self) -> bool {
-        self.calls().any(RedisCall::may_grow)
-    }
-
-    /// Bytes of its keys and values.
-    pub fn weight(&self) -> usize {
-        if let Op::Redis(call) = self {
-            // Fast path for the common case of a single command.
-            return call.weight();
-        }
-        let keys: usize = self.parts().0.iter().map(|watched| watched.key.len()).sum();
-        keys + self.calls().map(RedisCall::weight).sum::<usize>()
-    }
-
-    /// Returns the number of arguments, as a measure of execution time.
-    pub fn items(&self) -> usize {
-        match self {
-            Op::Redis(call) => call.args.len(),
-            op => op.calls().map(|call| call.args.len()).sum(),
-        }
-    }
-
-    /// Whether it is longer than [`OPERATION_BYTES_MAX`].
-    pub fn is_too_long(&self) -> bool {
-        let bytes = self.weight();
-        // Counting keys is slow, so skip it for short operations.
-        bytes > OPERATION_BYTES_MAX / 2
-            && bytes + 8 * self.hash_slots().count() > OPERATION_BYTES_MAX
-    }
-
-    /// Returns the hash slot of each key, with duplicates, and both ends of each range in
-    /// [`Op::slots`].
-    pub fn hash_slots(&self) -> impl Iterator<Item = HashSlot> {
-        let ends = self.slots().flat_map(|(first, last)| [first, last]);
-        self.keys().map(|key| HashSlot::of(key)).chain(ends.map(HashSlot::numbered))
-    }
-
-    /// Returns the inclusive hash slot ranges that keyspace-wide commands cover.
-    pub fn slots(&self) -> impl Iterator<Item = (u16, u16)> {
-        self.calls().flat_map(|call| call.slots.iter().copied())
-    }
-
-    /// Returns the keys, with duplicates.
-    pub fn keys(&self) -> impl Iterator<Item = &Key> {
-        let conditions = self.parts().0.iter().map(|watched| &watched.key);
-        conditions.chain(self.calls().flat_map(RedisCall::keys))
-    }
-
-    /// Returns the keys of read-only commands and of scripts, which may read them.
-    pub fn keys_read(&self) -> impl Iterator<Item = &Key> {
-        self.calls().filter(|call| call.reads_keys()).flat_map(RedisCall::keys)
-    }
-
-    /// Returns the key of a single-key operation.
-    pub fn key(&self) -> Option<&Key> {
-        self.call()?.only_key()
-    }
-
-    /// Whether a command names no key, and so may access many or all keys.
-    pub fn is_about_many(&self) -> bool {
-        self.calls().any(|call| call.keys().next().is_none())
-    }
-
-    /// Whether a sessionless clerk may send this operation. Reads and versioned puts are safe to
-    /// retry, because versions are never reused.
-    pub fn is_sessionless(&self) -> bool {
-        self.is_read() || matches!(self, Op::Redis(call) if call.is_versioned())
-    }
-
-    /// Short name, for logs and counters.
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Op::Redis(call) => call.command().map_or("unknown", |command| command.name),
-            Op::Atomic { .. } => "atomic",
-            Op::Fetch { .. } => "fetch",
-            Op::Once { op, .. } => op.kind(),
-        }
-    }
-}
+use crate::{Copies, Envelope, VALUE_BYTES_MAX, Value, Version, Versioned, View, backup::Capture};
 
 /// The result of an applied operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -282,7 +34,7 @@ pub enum Reply {
     Count(u64),
     /// The integer that is stored now.
     Integer(i64),
-    /// One for each operation of [`Op::Atomic`].
+    /// One for each operation of [`Op::Atomic`](crate::Op::Atomic).
     Each(Vec<Reply>),
     /// The answer to a command of Redis.
     Redis(Value),
@@ -295,7 +47,7 @@ pub enum Reply {
     /// The state at one moment. It stays on this node, and never crosses a link.
     #[serde(skip)]
     Captured(Arc<Capture>),
-    /// The answer to [`Op::Fetch`].
+    /// The answer to [`Op::Fetch`](crate::Op::Fetch).
     Copies(Arc<Copies>),
     /// The operation waits for keys, and a later entry completes it. No client gets this reply.
     Deferred,
@@ -344,7 +96,7 @@ pub enum KvError {
     TooLong,
     /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
     OutOfMemory,
-    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`]. A change of
+    /// The keys span shards, and not all groups have the feature level [`Op::LOANS`](crate::Op::LOANS). A change of
     /// functions, users or settings needs [`FeatureLevel::ONE_STORE`].
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
@@ -352,7 +104,7 @@ pub enum KvError {
         /// The level that is needed.
         needed: FeatureLevel,
     },
-    /// An [`Op::Once`] is already settled: it took effect or never will. Its reply was discarded
+    /// An [`Op::Once`](crate::Op::Once) is already settled: it took effect or never will. Its reply was discarded
     /// because it was too long or the client has sent a later operation.
     AnswerNotKept,
     /// The group has reached its maximum number of client sessions.
@@ -365,9 +117,9 @@ pub enum KvError {
         /// The group's latest adopted configuration.
         number: u64,
     },
-    /// The operation did not get its keys in time. Requires [`Op::LOANS`].
+    /// The operation did not get its keys in time. Requires [`Op::LOANS`](crate::Op::LOANS).
     Unavailable,
-    /// The operation would move more between groups than fits one message. Requires [`Op::LOANS`].
+    /// The operation would move more between groups than fits one message. Requires [`Op::LOANS`](crate::Op::LOANS).
     TooMuchToBorrow,
 }
 

@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use quorate_protocol::NodeId;
 use quorate_rsm::{Answers, Outcome, REPLIES_MAX, Request};
 
-use crate::{
-    messages::{Op, Reply},
-    request::Served,
-};
+use crate::{messages::Reply, op::Op, request::Served};
 
 /// Maximum operations in flight; more are rejected. Well below the number of cached replies per
 /// session.

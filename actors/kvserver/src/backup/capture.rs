@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::log::Index;
-use quorate_redis::{Entries, Entry, Snapshot, is_plain};
+use quorate_redis::{Entries, Entry, Snapshot, Store, is_plain};
 use quorate_shardmaster::ShardId;
 
 use super::{Encoder, Heading, Held, Point, format::PAIRS_BYTES};
-use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras, Store, shards::table::Table};
+use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras};
 
 /// A group's state at one log index. Later writes copy the data first, so a capture never changes.
 /// It can use as much memory as the store until it is dropped.
@@ -29,15 +29,9 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Copies one pointer per hash slot, and a word per shard. An unsharded store has no table.
-    pub(crate) fn of(store: &Store, table: Option<&Table>, index: Index) -> Capture {
-        let (configuration, owners, places) = match table {
-            None => (0, vec![], vec![]),
-            Some(table) => {
-                let owners = table.configuration.owners.iter().map(|owner| owner.0).collect();
-                (table.configuration.number, owners, table.held())
-            }
-        };
+    /// Captures a store without its shards. Copies one pointer per hash slot.
+    pub(crate) fn of(store: &Store, index: Index) -> Capture {
+        let (configuration, owners, places) = (0, vec![], vec![]);
         let (snapshot, time_ms) = (store.snapshot(), store.time_ms());
         let functions = store.functions().clone();
         Capture { index, configuration, owners, places, snapshot, functions, time_ms }

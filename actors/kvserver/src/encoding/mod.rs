@@ -5,6 +5,7 @@
 //! encoding stays readable forever.
 
 mod level_0;
+mod level_0_replies;
 
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;
@@ -14,9 +15,9 @@ use serde::{
     ser::{SerializeSeq, SerializeStruct, SerializeStructVariant},
 };
 
-pub(crate) use self::level_0::reply;
-pub use self::level_0::translated;
 use self::level_0::{Condition, old};
+pub(crate) use self::level_0_replies::reply;
+pub use self::level_0_replies::translated;
 use crate::{
     Database, Form, Key, Need, Op, RedisCall, Row, Version, Watched,
     commands::{self, StoreCommand},

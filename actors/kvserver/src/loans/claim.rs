@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::shared::SHARED_SLOT;
 use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall};
+
+/// The pseudo hash slot that locks the shared state. It comes after the last real slot.
+pub(super) const SHARED_SLOT: u16 = HASH_SLOT_COUNT;
 
 /// The work that needs the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

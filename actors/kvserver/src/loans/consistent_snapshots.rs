@@ -34,7 +34,7 @@ impl ConsistentSnapshots {
             self.ids.push_front(id);
             self.ids.truncate(SNAPSHOTS_MAX);
             self.captures.retain(|(id, _)| self.ids.contains(id));
-            self.captures.push((id, Arc::new(Capture::of(store, Some(table), store.index()))));
+            self.captures.push((id, Arc::new(table.capture(store, store.index()))));
         }
     }
 

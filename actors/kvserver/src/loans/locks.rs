@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use serde::{Deserialize, Serialize};
 
-use super::shared::SHARED_SLOT;
+use super::claim::SHARED_SLOT;
 use crate::{HashSlot, Key};
 
 /// A request's place in the order of arrival.

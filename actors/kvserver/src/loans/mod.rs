@@ -57,13 +57,13 @@ use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
 use self::{
-    claim::{Claim, Job, Span},
+    claim::{Claim, Job, SHARED_SLOT, Span},
     consistent_snapshots::ConsistentSnapshots,
     coordinator::Coordinator,
     lender::Lender,
     messages::Step,
     operation::LoanState,
-    shared::{SHARED_SLOT, Sharing},
+    shared::Sharing,
     turn::Turn,
 };
 pub use self::{

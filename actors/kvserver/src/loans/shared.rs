@@ -8,13 +8,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_protocol::GroupId;
+use quorate_redis::Store;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{FunctionLibraries, HASH_SLOT_COUNT, MemoryLimit, Op, Reply, Store, users::Users};
-
-/// The pseudo hash slot that locks the shared state. It comes after the last real slot.
-pub(super) const SHARED_SLOT: u16 = HASH_SLOT_COUNT;
+use crate::{FunctionLibraries, MemoryLimit, Op, Reply, users::Users};
 
 /// The shared state at one version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

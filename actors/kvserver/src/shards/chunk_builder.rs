@@ -8,8 +8,9 @@ use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
-    messages::{Chunk, ChunkExtras, ChunkRound, Cursor, KEY_COST, Load, session_bytes},
+    messages::{Chunk, ChunkExtras, ChunkRound, KEY_COST, session_bytes},
     table::ShardState,
+    view::{Cursor, Load},
 };
 use crate::{
     FunctionLibraries, Key, Pair, PairExtras, Reply, Store, loans::SharedState, users::Users,

@@ -12,8 +12,8 @@ use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{
     Machine,
-    messages::Holdings,
     table::{ShardState, Table},
+    view::Holdings,
 };
 use crate::{Op, Reply};
 

@@ -7,8 +7,8 @@ use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
-    messages::MemoryUse,
     table::{ShardState, Table},
+    view::MemoryUse,
 };
 use crate::{EvictionPolicy, MemoryLimit, Neighbours, Reply};
 

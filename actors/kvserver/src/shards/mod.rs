@@ -17,6 +17,7 @@ mod moves;
 mod operations;
 mod rounds;
 pub(crate) mod table;
+mod view;
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
@@ -29,11 +30,9 @@ use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
 use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
 use quorate_shardmaster::{Configuration, ShardId};
 
-pub use self::messages::{
-    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST, LargeKey,
-    Load, MemoryUse, Moving, Phase, View,
-};
+pub use self::messages::{Chunk, ChunkError, ChunkExtras, ChunkRound, Command, KEY_COST};
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
+pub use self::view::{Cursor, Holdings, LargeKey, Load, MemoryUse, Moving, Phase, View};
 use self::{checkpoint::MachineRestore, rounds::Round, table::Table};
 use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
@@ -100,7 +99,10 @@ impl Machine {
 
     /// Captures the state at this index. Copies one pointer per hash slot, and one word per shard.
     pub fn capture(&self, index: Index) -> Capture {
-        Capture::of(&self.store, self.table.as_ref(), index)
+        match &self.table {
+            Some(table) => table.capture(&self.store, index),
+            None => Capture::of(&self.store, index),
+        }
     }
 
     /// Sets the maximum size of a value that a lender copies without being asked. Tests lower it,

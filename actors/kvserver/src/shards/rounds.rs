@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Machine,
-    messages::{KEY_COST, LargeKey, session_bytes},
+    messages::{KEY_COST, session_bytes},
     table::ShardState,
+    view::LargeKey,
 };
 use crate::{Key, Reply, Store};
 

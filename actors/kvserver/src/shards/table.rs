@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::{
     GroupId, NodeId,
+    log::Index,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_redis::Share;
@@ -21,10 +22,10 @@ use quorate_rsm::Sessions;
 use quorate_shardmaster::{Configuration, SHARDS_MAX, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Cursor, Load, Moving, Phase, View};
+use super::view::{Cursor, Load, Moving, Phase, View};
 use crate::{
-    HashSlot, Key, Neighbours, Op, Peer,
-    backup::{Held, HeldAs},
+    HashSlot, Key, Neighbours, Op, Peer, Store,
+    backup::{Capture, Held, HeldAs},
     messages::Reply,
 };
 
@@ -300,8 +301,18 @@ impl Table {
         may_skip
     }
 
+    /// Captures a store with its shards. Copies one pointer per hash slot, and a word per shard.
+    pub(crate) fn capture(&self, store: &Store, index: Index) -> Capture {
+        Capture {
+            configuration: self.configuration.number,
+            owners: self.configuration.owners.iter().map(|owner| owner.0).collect(),
+            places: self.held(),
+            ..Capture::of(store, index)
+        }
+    }
+
     /// Lists the stored and awaited shards for a backup.
-    pub(crate) fn held(&self) -> Vec<Held> {
+    fn held(&self) -> Vec<Held> {
         let held = |(state, shard): (&ShardState, u16)| {
             let (state, number) = match state {
                 ShardState::Absent => return None,
