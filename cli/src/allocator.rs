@@ -1,4 +1,5 @@
-//! The allocator and its settings. They are in the source, so every way to build gets them.
+//! The allocator and its settings. The settings are in the source, so they apply however the binary
+//! is built.
 
 use tikv_jemallocator::Jemalloc;
 

@@ -244,7 +244,8 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     let snapshot_id = OsRng.try_next_u64().map_err(|error| {
         AttemptError::Final(Failure::refused(format!("no random number: {error}")))
     })?;
-    // One group takes the snapshot for all. If each tried, they would compete for the locks of all keys.
+    // Ask only one group to take the snapshot. If every group tried, they would compete for the
+    // locks on all keys.
     let mut opened = vec![];
     if let Some((group, routes)) = serving.and_then(|group| routes.remove_entry(&group)) {
         let first = open(group, snapshot_id, &routes).map_err(|error| {

@@ -50,7 +50,7 @@ pub(crate) fn wipe(config: &mut NodeConfig) -> Done {
             "{dir} cannot be wiped: {error}; it is unchanged, so start the node again"
         ))
     })?;
-    // A founder that has lost its disk must not found the cluster again.
+    // A founder that has lost its disk must not bootstrap again.
     config.bootstrap = false;
     let _ = writeln!(
         io::stderr(),

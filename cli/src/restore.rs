@@ -32,8 +32,8 @@ const LIMIT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The maximum number of conflicting keys listed in the error.
 const NAMED: usize = 5;
-/// A floor is a multiple of this, and the restored versions lie below the next multiple. So `--continue` finds the floor
-/// again after keys have been deleted.
+/// A version floor is a multiple of this, and all restored versions are below the next multiple.
+/// `--continue` can thus recover the floor even after keys were deleted.
 const FLOOR_STEP: u64 = 10_000;
 /// The errors with which older versions refuse a floor.
 const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments"];

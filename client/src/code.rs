@@ -1,4 +1,4 @@
-//! Parses error replies, so that no other code decides by their text.
+//! Parses error replies, so that no other code has to match on their text.
 
 /// The kind of an error reply. Most variants are named after the reply's first word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl ErrorCode<'_> {
             "VERSION" => ErrorCode::Version,
             "NOKEY" => ErrorCode::NoKey,
             "WRONGTYPE" => ErrorCode::WrongType,
-            // These have no first word of their own.
+            // These errors share the generic `ERR` prefix.
             "ERR" if rest.starts_with("the command needs feature level") => ErrorCode::FeatureLevel,
             "ERR" if rest.starts_with("AUTH <password> called without") => ErrorCode::NoPasswordSet,
             _ if rest.contains("already exists") => ErrorCode::AlreadyExists,

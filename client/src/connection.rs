@@ -58,7 +58,7 @@ impl Connection {
     pub(crate) fn over(stream: impl AsyncRead + AsyncWrite + Send + 'static) -> Connection {
         let (input, output) = tokio::io::split(stream);
         let (requests, waiting) = mpsc::channel(QUEUE_MAX);
-        // The node's read-ahead bounds this queue, since writes block beyond it.
+        // This queue is bounded by the node's read-ahead, since writes block beyond it.
         let (sent, unanswered) = mpsc::unbounded_channel();
         tokio::spawn(write(output, waiting, sent));
         tokio::spawn(read(input, unanswered));

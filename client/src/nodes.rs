@@ -235,7 +235,7 @@ impl RetryState<'_> {
             .and_then(|leader| self.nodes.nodes.iter().position(|node| node.address == leader));
         let next = named.unwrap_or((self.at + 1) % count);
         if leader.is_none() {
-            // Other requests now begin at that node. It does not matter which one updates this first.
+            // Other requests now start at that node. Concurrent updates are harmless.
             let _ = self.nodes.first.compare_exchange(self.at, next, Relaxed, Relaxed);
         }
         self.at = next;

@@ -7,8 +7,8 @@
 //!     | <- block - |   encoded when there is room in the socket
 //!     | <- ...  -- |
 //! ```
-//! The captured state is kept until it is sent. If a reader takes nothing for [`BACKUP_STALL`], its connection ends and
-//! the memory is freed.
+//! The captured state is kept until it is sent. If the client reads nothing for [`BACKUP_STALL`],
+//! its connection is closed and the memory is freed.
 
 use std::{
     io,

@@ -1,4 +1,4 @@
-//! The list of endpoints, and the answers to requests that match none of them.
+//! The list of endpoints, and the error responses for unknown paths.
 
 use actix_web::{FromRequest, Handler, HttpRequest, Resource, Responder, http::StatusCode, web};
 

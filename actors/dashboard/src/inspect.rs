@@ -6,7 +6,7 @@
 //!      |                |                                     |   each reads its own node
 //!      | <- Answers --- | <- Reply -------------------------- |
 //! ```
-//! The links carry the queries, since a debug address is often on loopback.
+//! Queries travel over the peer links, since a node's debug port often listens only on loopback.
 
 mod cache;
 mod error;

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::status::NodeStatus;
 
-/// The part of the placement that says where the keys are.
+/// The part of the placement report that locates the keys.
 #[derive(Default, Deserialize)]
 pub(crate) struct Placement {
     groups: Vec<Group>,

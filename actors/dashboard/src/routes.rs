@@ -93,7 +93,7 @@ async fn cluster(state: SharedState) -> Answer {
     Ok(json(json!({ "node": node, "cluster": cluster, "nodes": nodes })))
 }
 
-/// What each node of a sharded store carries, and what moves.
+/// Reports each node's share of a sharded store, and the moves under way.
 async fn placement(state: SharedState) -> Answer {
     state.placement.ask().await.map(json).map_err(|why| {
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the placement actor {why}"))

@@ -45,7 +45,7 @@ pub type ReadLogs = Arc<dyn Fn(Option<GroupId>) -> Logs + Send + Sync>;
 
 type Logs = Pin<Box<dyn Future<Output = BTreeMap<GroupId, LogWindow>>>>;
 
-/// An order to end a node's process at once, and to start it again later.
+/// A request to kill a node's process and restart it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kill {
     /// How long it stays down.

@@ -1,4 +1,4 @@
-//! Clients that read and write throughout the demo, and record what they see.
+//! Clients that read and write throughout the demo, and record their history.
 
 use std::sync::{Arc, Mutex, PoisonError, atomic::AtomicBool, atomic::Ordering::Relaxed};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! Probes the nodes to find out whether the cluster is available.
 //!
-//! The child processes do not show this. A node may have been started manually or removed, and
-//! unknown nodes may have joined.
+//! The state of the child processes is not enough to tell. A node may have been started manually or
+//! removed, and unknown nodes may have joined.
 
 use std::time::Duration;
 

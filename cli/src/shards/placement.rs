@@ -1,4 +1,4 @@
-//! Shows what each node of a sharded store carries, and follows the moves.
+//! Shows each node's share of a sharded store, and the progress of moves.
 
 use std::{
     io::{self, IsTerminal, Write},

@@ -1,4 +1,4 @@
-//! What a script can configure about JSON.
+//! The JSON settings that a script can change.
 
 /// The `cjson` settings of a script.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use crate::answer::Refusal;
 /// The time that the replicas have to answer.
 pub(super) const REPLICAS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Why this node refuses a query. Each text continues a sentence that begins with the node.
+/// Why this node refuses a query. Each message is printed after the node's name.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QueryError {
     #[error("runs a version that does not know this request")]

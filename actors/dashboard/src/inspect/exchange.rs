@@ -1,4 +1,5 @@
-//! Queries between the debug endpoints of nodes. They hold JSON, so that versions need not agree on each field.
+//! Queries between the debug endpoints of nodes. They are encoded as JSON, so that versions may
+//! differ in their fields.
 
 use std::{collections::BTreeMap, fmt, sync::Mutex};
 

@@ -1,4 +1,4 @@
-//! Answers a query about this node. It asks only the replicas, and reads everything else from
+//! Answers a query about this node. Only the replicas are queried; all other data comes from
 //! counters.
 
 use std::time::Duration;

@@ -72,7 +72,7 @@ pub(super) fn nodes(state: &AppState) -> Vec<NodeId> {
     nodes
 }
 
-/// Why a node's answer is missing. Each text continues a sentence that begins with the node.
+/// Why a node's answer is missing. Each message is printed after the node's name.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// The node has refused, or the query was not sent.

@@ -43,7 +43,7 @@ const PART_TIMEOUT: Duration = Duration::from_secs(1);
 const PART_PATIENCE: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What a relay asks of the source.
+/// A relay's request to the source node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Step {
     /// Capture a group.

@@ -11,7 +11,7 @@ use crate::backup::{self, BACKUP_STALL};
 /// The most bytes of a backup in one message.
 const PART_BYTES_MAX: usize = 256 << 10;
 
-/// Identifies a relayed backup: the relay's node, and a number that it uses once.
+/// Identifies a relayed backup: the relay's node, and a number that the relay never reuses.
 pub(super) type Id = (NodeId, u64);
 
 /// A backup that another node reads.

@@ -49,7 +49,7 @@ fn bad(text: String) -> Refusal {
 struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {
-    /// Refuses any parameter that is not `known`, since a typo would widen a filter unnoticed.
+    /// Refuses any parameter that is not `known`, since a typo would silently disable a filter.
     fn of(request: &HttpRequest, known: &[&str]) -> Result<Self, Refusal> {
         let given = web::Query::<BTreeMap<String, String>>::from_query(request.query_string());
         let given = given.map_err(|error| bad(error.to_string()))?.0;

@@ -169,7 +169,7 @@ impl TraceLog {
         }
     }
 
-    /// Follows an answer's causes back to the first sender of a group.
+    /// Follows a reply's causes back to the first sender that belongs to a group.
     fn group_of(&self, answer: &Event) -> Option<GroupId> {
         let cause =
             |event: &&Event| self.events.iter().rfind(|step| Cause::Step(step.id) == event.cause);

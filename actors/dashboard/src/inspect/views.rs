@@ -192,8 +192,7 @@ pub struct LogWindow {
 pub struct SlotView {
     /// Its number: a Paxos slot, or a Raft log index.
     pub slot: u64,
-    /// The value that `applied` has once this slot is applied. It does not count Raft's own
-    /// entries.
+    /// The value of `applied` after this slot is applied. Raft's internal entries do not count.
     pub index: u64,
     /// The slot's state.
     pub state: SlotState,

@@ -1,4 +1,5 @@
-//! A connection's commands keep their order, whichever order the clerk is free to choose (GATEWAY-2).
+//! Tests that a connection's commands keep their order, however the clerk schedules them
+//! (GATEWAY-2).
 
 use quorate_clerk::Outcome;
 use quorate_gateway::{Submission, Work};

@@ -22,7 +22,7 @@ impl Server for Redis {
     }
 }
 
-/// A store. The number is set for a sharded store: values above that size count as large.
+/// The store under test. A sharded store also has the size above which values count as large.
 struct Store(Ours, Option<u64>);
 
 impl Server for Store {
@@ -46,8 +46,8 @@ fn random_commands_match_redis_on_three_groups() {
     compare(Some(16 * 1024));
 }
 
-/// With large values, lenders execute the operations, and commands meet keys whose values were not
-/// copied.
+/// With large values, the lenders execute the operations, and commands access keys whose values
+/// were not copied.
 #[test]
 #[ignore = "long"]
 fn random_commands_with_large_values_match_redis_on_three_groups() {

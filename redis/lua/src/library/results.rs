@@ -1,4 +1,4 @@
-//! The values that libraries hand to scripts.
+//! Builds the values that library functions return to scripts.
 
 use bytes::Bytes;
 

@@ -70,7 +70,7 @@ impl<'a> Items<'a> {
         number.map(|number| number as usize).ok_or_else(|| raised("integral size overflow"))
     }
 
-    /// The next item that stands for a value or a byte.
+    /// Returns the next format item that represents a value or a byte.
     fn next(&mut self) -> Result<Option<Item>, Stop> {
         while let [kind, after @ ..] = self.rest {
             self.rest = after;

@@ -1,7 +1,8 @@
-//! Steps of two clients at once, long pipelines, and changes of users, functions and `maxmemory`.
+//! Generates steps with two concurrent clients, long pipelines, and changes to users, functions and
+//! `maxmemory`.
 //!
-//! The clients take turns, so Redis has one possible outcome: the first client watches, blocks or
-//! subscribes, the second runs its steps, and the first goes on.
+//! The clients take turns, so Redis has only one possible outcome. The first client watches, blocks
+//! or subscribes, the second runs its steps, and then the first continues.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +22,7 @@ use super::{
 const END: &str = "end";
 const CHANNELS: [&str; 3] = ["news", "notes", "other"];
 
-/// ACL rules, of which a change draws a few.
+/// The ACL rules from which each change picks a few.
 const RULES: [&str; 22] = [
     "allkeys",
     "resetkeys %W~*",

@@ -220,7 +220,7 @@ const OWN: [[&str; 3]; 4] = [
     ["unwatch", "transactions", ""],
 ];
 
-/// Commands that are not drawn from the table, with the reason.
+/// Commands that are not generated from the command table, each with the reason.
 const ELSEWHERE: [(&str, &[&str]); 4] = [
     (
         "They are about connections and nodes",

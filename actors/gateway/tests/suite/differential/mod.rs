@@ -250,7 +250,7 @@ fn with_numbers(value: Value) -> Value {
     }
 }
 
-/// The kind of a difference that is [`PARTING`].
+/// The label of a difference that is listed in [`PARTING`].
 const PARTED: &str = "";
 
 fn is_one_number(ours: &Value, theirs: &Value) -> bool {
@@ -296,7 +296,7 @@ struct Both<'a> {
     sent: Vec<(usize, Words)>,
     /// The number of steps that shrinking may still run.
     shrink_steps: usize,
-    /// How often each command did something, and how often each event of `clients.rs` happened.
+    /// How often each command had an effect, and how often each event of `clients.rs` occurred.
     done: BTreeMap<String, u32>,
     /// How often a difference was [`PARTING`].
     parted: u32,
