@@ -123,7 +123,7 @@ impl NodeInfo {
 
     /// Like [`Topology::reaches`], but a new peer does not count as down before its link is due.
     pub fn reaches(&self, op: &Op) -> bool {
-        self.topology.reaches(op) || self.topology.awaits_links(self.now_us)
+        self.topology.reaches_or(op, |slot| self.topology.awaits_links(slot, self.now_us))
     }
 
     /// The local groups that have no known leader.
@@ -227,5 +227,19 @@ mod tests {
     fn gateway_assumes_that_a_group_on_unknown_nodes_is_reachable() {
         let (node, op) = node_4_with_group([5, 6, 7]);
         assert!(node.reaches(&op));
+    }
+
+    #[test]
+    fn group_that_is_down_is_refused_while_another_group_has_new_nodes() {
+        let peers = vec![member(1, true), member(2, false), member(3, false)];
+        let topology = Topology::new(member(4, true), peers);
+        let mut node = NodeInfo { topology, ..NodeInfo::default() };
+        let on = |group: u32, nodes: [u32; 3]| (GroupId(group), nodes.map(NodeId).into());
+        let groups = [on(1, [1, 2, 3]), on(2, [5, 6, 7])].into();
+        let owners = vec![GroupId(1), GroupId(2)];
+        node.on_configured(Arc::new(Configuration { number: 1, owners, groups, splits: 0 }));
+        let op = |slot| Op::Redis(RedisCall { slots: vec![(slot, slot)], ..RedisCall::default() });
+        assert!(!node.reaches(&op(0)));
+        assert!(node.reaches(&op(16_383)));
     }
 }

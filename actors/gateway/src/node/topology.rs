@@ -165,12 +165,19 @@ impl Topology {
         self.unlinked.extend(down.map(|peer| (peer.node, now_us + FIRST_LINK_US)));
     }
 
-    /// Whether a group may seem unreachable only because one of its nodes is new to this one.
-    pub(super) fn awaits_links(&self, now_us: u64) -> bool {
-        let mut placed = self.configuration.groups.values().flatten();
-        self.peers.iter().any(|peer| peer.alive)
-            && (self.unlinked.values().any(|until_us| now_us < *until_us)
-                || placed.any(|node| self.members().all(|member| member.node != *node)))
+    /// Whether the group of a hash slot would have a majority with its nodes that are new to this one.
+    pub(super) fn awaits_links(&self, slot: u16, now_us: u64) -> bool {
+        let is_new = |node: NodeId| {
+            self.unlinked.get(&node).is_some_and(|until_us| now_us < *until_us)
+                || self.members().all(|member| member.node != node)
+        };
+        let group = self.group_of(HashSlot::numbered(slot));
+        let nodes: Vec<NodeId> = match group.and_then(|one| self.configuration.groups.get(&one)) {
+            Some(nodes) => nodes.clone(),
+            None => self.members().map(|member| member.node).collect(),
+        };
+        let expected = nodes.iter().filter(|node| self.is_alive(**node) || is_new(**node));
+        self.peers.iter().any(|peer| peer.alive) && expected.count() > nodes.len() / 2
     }
 
     /// Adopts a configuration, unless it is older than the current one.
@@ -264,6 +271,11 @@ impl Topology {
     /// Whether every group that an operation needs is reachable. Unassigned slots are left to the
     /// clerk.
     pub fn reaches(&self, op: &Op) -> bool {
+        self.reaches_or(op, |_| false)
+    }
+
+    /// Like [`Self::reaches`], but the hash slots that `is_excused` accepts need not be reachable.
+    pub(super) fn reaches_or(&self, op: &Op, is_excused: impl Fn(u16) -> bool) -> bool {
         if let [only] = self.map.ranges()
             && only.row.reachable
         {
@@ -271,7 +283,7 @@ impl Topology {
         }
         let reaches = |slot: u16| {
             let row = self.map.row(slot);
-            row.reachable || !row.owned
+            row.reachable || !row.owned || is_excused(slot)
         };
         if let Some(key) = op.key() {
             return reaches(HashSlot::of(key).number());
@@ -281,7 +293,7 @@ impl Topology {
                 *range.slots.start() <= last && first <= *range.slots.end()
             };
             let ranges = self.map.ranges().iter().filter(|range| asked(range));
-            ranges.map(|range| *range.slots.start()).all(reaches)
+            ranges.map(|range| first.max(*range.slots.start())).all(reaches)
         };
         op.slots().all(reaches_all) && op.keys().all(|key| reaches(HashSlot::of(key).number()))
     }
