@@ -311,6 +311,8 @@ bugs! {
     ShardsOvertakeEachOther = "shards-overtake-each-other",
     /// The clerk accepts the answer to a read while an earlier read is still unanswered.
     ReadsOvertakeEachOther = "reads-overtake-each-other",
+    /// The clerk acknowledges the serials of each shard separately.
+    AcknowledgedByShard = "acknowledged-by-shard",
 }
 
 impl fmt::Display for Bug {

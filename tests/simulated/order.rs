@@ -1,6 +1,10 @@
 //! The operations of one pipeline keep their order within a group, whatever their shards.
 
-use std::{cell::Cell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+};
 
 use quorate_clerk::Outcome;
 use quorate_kvserver::{Op, Reply, Value};
@@ -128,4 +132,64 @@ fn pipeline_keeps_per_key_order_despite_shard_moves_and_message_loss() {
         };
         tokio::join!(biased; write, change);
     });
+}
+
+/// Three connections share a clerk, and each sends increments without waiting for replies, while
+/// messages get lost. With `is_moving`, the shards also move. Returns how many increments ran out of order.
+fn overtakers(engine: Engine, seed: u64, is_moving: bool) -> usize {
+    run(seed, Options { engine, ..Options::sharded(Sharding::LABS) }, async |world| {
+        world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+        world.start_all(false);
+        let [client, operator] = [(); 2].map(|()| Client::new(&world, vec![]));
+        let join = |group| {
+            let groups = [(GroupId(group), world.members(GroupId(group)))].into();
+            operator.administer(Command::Join { groups })
+        };
+        operator.administer(Command::Form { shards: SHARDS }).await;
+        join(100).await;
+        world.sleep_ms(2000).await;
+        world.net.set_loss(30);
+
+        let (counts, overtakers) = (RefCell::new(BTreeMap::new()), Cell::new(0));
+        let send = async |stream: u64| {
+            for _ in 0..60 {
+                let name = |_| key(world.below(SHARDS.into()) as u16, &stream.to_string());
+                let keys: Vec<String> = (0..=world.below(4)).map(name).collect();
+                let count = |key: &String| {
+                    *counts.borrow_mut().entry(key.clone()).and_modify(|n| *n += 1).or_insert(1)
+                };
+                let expected: Vec<i64> = keys.iter().map(count).collect();
+                let ops = keys.iter().map(|key| command(&["incr", key])).collect();
+                let outcomes = client.pipeline_in(stream, ops).await.expect("no clerk crashes");
+                let wrong = outcomes.iter().map(number).zip(expected).filter(|(is, due)| is != due);
+                overtakers.set(overtakers.get() + wrong.count());
+                world.sleep_ms(world.below(20)).await;
+            }
+        };
+        let connection =
+            async |stream| tokio::join!(biased; send(stream), send(stream), send(stream));
+        let moves = async {
+            for (comes, goes) in [(101, 100), (102, 101)].into_iter().filter(|_| is_moving) {
+                join(comes).await;
+                world.sleep_ms(500).await;
+                let groups = vec![GroupId(goes)];
+                operator.administer(Command::Leave { groups, even_the_last: false }).await;
+            }
+        };
+        tokio::join!(biased; connection(1), connection(2), connection(3), moves);
+        overtakers.get()
+    })
+}
+
+#[test]
+fn connections_that_share_a_clerk_each_keep_their_order() {
+    for_each_seed("shared clerk", 2, |seed| {
+        for (engine, is_moving) in ENGINES.into_iter().flat_map(|one| [(one, false), (one, true)]) {
+            assert_eq!(overtakers(engine, seed, is_moving), 0, "{engine}, moving: {is_moving}");
+        }
+    });
+    plant(Some(Bug::AcknowledgedByShard));
+    let is_found = (1..=10).any(|seed| overtakers(Engine::Raft, seed, false) > 0);
+    plant(None);
+    assert!(is_found, "the planted bug was not found");
 }

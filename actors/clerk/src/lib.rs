@@ -16,7 +16,8 @@
 //!     success. [`Outcome::Refused`] means that the operation had no effect and will have none.
 //! CLERK-3. A restarted clerk is a new client. It ignores replies to its former id, and tells its
 //! users that their pending operations will get no outcome.
-//! CLERK-4. `acked_below` never exceeds a pending serial of the same shard.
+//! CLERK-4. `acked_below` never exceeds a pending serial of any shard. A server takes every lower
+//!     serial for finished, also one that a write names as its predecessor in another shard.
 //! CLERK-5. Without a session, the clerk reports ErrVersion or a full store only for a Put that it sent once. It reports
 //!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
 //! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if

@@ -232,6 +232,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         let serial = self.session.open_in(stream, scope, !op.is_read());
         let group = chain_of(&op, shard, routes).filter(|_| op.is_read() || !is_before_split);
         let place = self.order.open((stream, serial), group, op.is_read());
+        if !op.is_read() {
+            self.order.on_write(shard, serial);
+        }
         let mut pending = Box::new(Pending {
             op,
             shard,

@@ -7,8 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::GroupId;
+use quorate_rsm::REPLIES_MAX;
+use quorate_shardmaster::ShardId;
 
 use crate::messages::Stream;
+
+/// The number of a shard's writes after which its horizon advances. Twice as many replies still fit in a session.
+const HORIZON_STEP: usize = REPLIES_MAX * 3 / 8;
 
 /// The place of an operation in its stream.
 #[derive(Clone, Copy, Debug)]
@@ -26,8 +31,19 @@ pub(crate) enum Place {
 pub(crate) enum Predecessor {
     None,
     One(u64),
-    /// Two writes that are not ordered with each other. A request can name only one predecessor.
-    Two,
+    /// No request can name it. Either it is two writes that are not ordered with each other, or it
+    /// lies behind the shard's [`Horizon`].
+    Unnamed,
+}
+
+/// The oldest serial that a shard's writes may name as their predecessor. A session with too many
+/// replies drops the oldest, and then takes all lower serials for finished, even those of other shards.
+#[derive(Debug, Default)]
+struct Horizon {
+    serial: u64,
+    /// The next horizon, and the number of writes since it.
+    next: u64,
+    writes: usize,
 }
 
 /// The operations of a stream that have completed since its parked operations were last checked.
@@ -45,6 +61,7 @@ pub(crate) struct Order {
     last_reads: BTreeMap<(Stream, GroupId), u64>,
     parked: BTreeSet<(Stream, u64)>,
     advances: BTreeMap<Stream, Advance>,
+    horizons: BTreeMap<ShardId, Horizon>,
 }
 
 impl Order {
@@ -67,6 +84,15 @@ impl Order {
         }
     }
 
+    /// Counts a new write on a shard.
+    pub(crate) fn on_write(&mut self, shard: ShardId, serial: u64) {
+        let horizon = self.horizons.entry(shard).or_default();
+        horizon.writes += 1;
+        if horizon.writes == HORIZON_STEP {
+            *horizon = Horizon { serial: horizon.next, next: serial, writes: 0 };
+        }
+    }
+
     /// Takes an operation out of its chain.
     pub(crate) fn close(&mut self, (stream, serial): (Stream, u64), place: Place) {
         match place {
@@ -78,22 +104,24 @@ impl Order {
         }
     }
 
-    /// The predecessor of a write. `in_shard` is the stream's previous open write on the same
-    /// shard.
+    /// The predecessor of a write on `shard`. `in_shard` is the stream's previous open write there.
     pub(crate) fn before_write(
         &self,
         (stream, serial): (Stream, u64),
-        place: Place,
+        (place, shard): (Place, ShardId),
         in_shard: Option<u64>,
     ) -> Predecessor {
         let Place::Write(group) = place else {
             return in_shard.map_or(Predecessor::None, Predecessor::One);
         };
         let in_chain = self.writes.range((stream, group, 0)..(stream, group, serial)).next_back();
+        let is_too_old =
+            |one| self.horizons.get(&shard).is_some_and(|horizon| one < horizon.serial);
         match (in_shard, in_chain.map(|(.., serial)| *serial)) {
             (Some(other), Some(_)) if !self.writes.contains(&(stream, group, other)) => {
-                Predecessor::Two
+                Predecessor::Unnamed
             }
+            (_, Some(one)) if in_shard != Some(one) && is_too_old(one) => Predecessor::Unnamed,
             (_, Some(one)) | (Some(one), None) => Predecessor::One(one),
             (None, None) => Predecessor::None,
         }
@@ -138,5 +166,24 @@ impl Order {
 
     pub(crate) fn take_advances(&mut self) -> BTreeMap<Stream, Advance> {
         std::mem::take(&mut self.advances)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_waits_for_a_predecessor_that_a_full_session_would_take_for_finished() {
+        let (mut order, busy, quiet) = (Order::default(), ShardId(0), ShardId(1));
+        let place = order.open((7, 1), Some(GroupId(1)), false);
+        let predecessor =
+            |order: &Order, shard| order.before_write((7, u64::MAX), (place, shard), None);
+        let mut serials = 2..;
+        serials.by_ref().take(HORIZON_STEP).for_each(|serial| order.on_write(busy, serial));
+        assert_eq!(predecessor(&order, busy), Predecessor::One(1));
+        serials.take(REPLIES_MAX - HORIZON_STEP).for_each(|serial| order.on_write(busy, serial));
+        assert_eq!(predecessor(&order, busy), Predecessor::Unnamed);
+        assert_eq!(predecessor(&order, quiet), Predecessor::One(1));
     }
 }

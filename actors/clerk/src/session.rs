@@ -41,8 +41,10 @@ pub(crate) const BEFORE_SPLIT: ShardId = ShardId(u16::MAX);
 pub struct Session {
     client_id: u64,
     last_serial: u64,
-    /// The serials without an outcome. Each write has its stream.
-    open: BTreeMap<ShardId, BTreeMap<u64, Option<Stream>>>,
+    /// The serials without an outcome, each with its shard. Each write also has its stream.
+    open: BTreeMap<u64, (ShardId, Option<Stream>)>,
+    /// Whether an operation was opened in a shard since the last split.
+    has_shards: bool,
     /// The open writes, in the order of each stream.
     writes: BTreeSet<(Stream, ShardId, u64)>,
 }
@@ -50,7 +52,8 @@ pub struct Session {
 impl Session {
     /// Creates a session without operations. The client id must be new (CLERK-3).
     pub fn new(client_id: u64) -> Session {
-        Session { client_id, last_serial: 0, open: BTreeMap::new(), writes: BTreeSet::new() }
+        let (open, writes) = Default::default();
+        Session { client_id, last_serial: 0, open, has_shards: false, writes }
     }
 
     pub(crate) fn client_id(&self) -> u64 {
@@ -69,7 +72,8 @@ impl Session {
     /// Like [`Session::open`], in any stream.
     pub(crate) fn open_in(&mut self, stream: Stream, shard: ShardId, is_write: bool) -> u64 {
         self.last_serial += 1;
-        self.open.entry(shard).or_default().insert(self.last_serial, is_write.then_some(stream));
+        self.open.insert(self.last_serial, (shard, is_write.then_some(stream)));
+        self.has_shards |= shard != BEFORE_SPLIT;
         if is_write {
             self.writes.insert((stream, shard, self.last_serial));
         }
@@ -79,26 +83,25 @@ impl Session {
     /// Moves all open operations to [`BEFORE_SPLIT`]. Later operations are ordered after them in
     /// every shard.
     pub(crate) fn on_split(&mut self) {
-        let open = std::mem::take(&mut self.open).into_values().flatten().collect();
-        self.open.insert(BEFORE_SPLIT, open);
+        self.open.values_mut().for_each(|(shard, _)| *shard = BEFORE_SPLIT);
+        self.has_shards = false;
         let writes = std::mem::take(&mut self.writes).into_iter();
         self.writes = writes.map(|(stream, _, serial)| (stream, BEFORE_SPLIT, serial)).collect();
     }
 
     /// Whether an operation was opened in a shard since the last split.
     pub(crate) fn has_shards(&self) -> bool {
-        self.open.first_key_value().is_some_and(|(shard, _)| *shard != BEFORE_SPLIT)
+        self.has_shards
     }
 
     /// Notes that an operation has an outcome.
     pub fn close(&mut self, shard: ShardId, serial: u64) {
-        if let Some(Some(stream)) = self.open.get_mut(&shard).and_then(|open| open.remove(&serial))
-        {
+        if let Some((_, Some(stream))) = self.open.remove(&serial) {
             self.writes.remove(&(stream, shard, serial));
         }
     }
 
-    /// Builds the request for a pending operation. It carries the shard's oldest pending serial
+    /// Builds the request for a pending operation. It carries the oldest pending serial
     /// (CLERK-4). A write also names the preceding pending write in its stream (CLERK-7).
     pub fn request<C>(&self, shard: ShardId, serial: u64, command: C) -> Request<C> {
         let after = self.predecessor(shard, serial).filter(|_| !is_planted(Bug::PipelineReversed));
@@ -113,26 +116,21 @@ impl Session {
         after: u64,
         command: C,
     ) -> Request<C> {
-        let oldest = (self.before_split().or_else(|| self.open.get(&shard)))
-            .and_then(|open| open.keys().next())
-            .filter(|_| !is_planted(Bug::AcknowledgedTooEarly));
-        let acked_below = oldest.map_or(self.next_serial(), |serial| *serial);
+        let counts = |other: ShardId| {
+            !is_planted(Bug::AcknowledgedTooEarly)
+                && (other == shard || !is_planted(Bug::AcknowledgedByShard))
+        };
+        let oldest = self.open.iter().find(|(_, (other, _))| counts(*other));
+        let acked_below = oldest.map_or(self.next_serial(), |(serial, _)| *serial);
         Request { client_id: self.client_id, serial, acked_below, after, command }
     }
 
     /// The last open write before a write, in its stream and shard.
     pub(crate) fn predecessor(&self, shard: ShardId, serial: u64) -> Option<u64> {
-        let stream = (*self.open.get(&shard)?.get(&serial)?)?;
+        let stream = self.open.get(&serial)?.1?;
         let last_in =
             |shard| self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back();
-        let older = || self.before_split().and_then(|_| last_in(BEFORE_SPLIT));
-        last_in(shard).or_else(older).map(|(.., serial)| *serial)
-    }
-
-    /// The open serials from before a split, if there are any.
-    fn before_split(&self) -> Option<&BTreeMap<u64, Option<Stream>>> {
-        let (shard, open) = self.open.last_key_value()?;
-        (*shard == BEFORE_SPLIT && !open.is_empty()).then_some(open)
+        last_in(shard).or_else(|| last_in(BEFORE_SPLIT)).map(|(.., serial)| *serial)
     }
 }
 

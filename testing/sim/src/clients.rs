@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_clerk::{
-    Administered, Clerk, Config, Layout, Message as ToClerk, Outcome, Refusal, Servers,
+    Administered, Clerk, Config, Layout, Message as ToClerk, Outcome, Refusal, Servers, Stream,
 };
 use quorate_kvserver::{
     KvError, Op, RedisCall, Reply, Value, Version, Versioned,
@@ -167,14 +167,19 @@ impl Client {
     /// Sends operations together and returns their outcomes in order, or `None` if the clerk
     /// crashed.
     pub async fn pipeline(&self, ops: Vec<Op>) -> Option<Vec<Outcome>> {
+        self.pipeline_in(0, ops).await
+    }
+
+    /// Like [`Self::pipeline`], as one of several connections that share this clerk.
+    pub async fn pipeline_in(&self, stream: Stream, ops: Vec<Op>) -> Option<Vec<Outcome>> {
         let (sender, mut receiver) = unbounded_channel();
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
             // The receiver may be gone.
             outcomes.into_iter().for_each(|outcome| _ = sender.send(outcome));
         });
         let count = ops.len();
-        let ops = (0..).zip(ops).collect();
-        self.clerk.send(self.clerk.name(), ToClerk::Submit { ops, reply });
+        let ops = (0..).zip(ops).map(|(token, op)| (token, stream, op)).collect();
+        self.clerk.send(self.clerk.name(), ToClerk::SubmitInStreams { ops, reply });
         let mut done = BTreeMap::new();
         while done.len() < count {
             let (token, outcome) = receiver.recv().await?;

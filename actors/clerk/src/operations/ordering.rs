@@ -52,7 +52,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             _ if !self.config.sessions || is_planted(Bug::PipelineReversed) => Predecessor::None,
             place => {
                 let in_shard = self.session.predecessor(pending.scope, serial);
-                self.order.before_write((pending.stream, serial), place, in_shard)
+                self.order.before_write((pending.stream, serial), (place, pending.shard), in_shard)
             }
         }
     }
@@ -62,7 +62,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         match predecessor {
             Predecessor::None => false,
             Predecessor::One(serial) => self.order.is_parked((stream, serial)),
-            Predecessor::Two => true,
+            Predecessor::Unnamed => true,
         }
     }
 

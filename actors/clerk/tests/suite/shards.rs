@@ -537,10 +537,9 @@ fn pipelined_writes_to_a_shard_keep_their_order_across_retries() {
         let serial = |at: usize| sent[at].request.serial;
         let after: Vec<u64> = sent.iter().map(|sent| sent.request.after).collect();
         assert_eq!(after, [0, 0, 0, serial(0), serial(3), serial(1)]);
-        // The clerk acknowledges no pending serial of the shard (CLERK-4).
+        // The clerk acknowledges no pending serial of any shard (CLERK-4).
         let acked: Vec<u64> = sent.iter().map(|sent| sent.request.acked_below).collect();
-        let (first, second) = (serial(0), serial(1));
-        assert_eq!(acked, [first, second, first, first, first, second]);
+        assert_eq!(acked, [serial(0); 6]);
         // The first write is answered. The retries no longer depend on it, and keep their order.
         scene.answer(&sent[0], Answer::Done(stored(1))).await;
         scene.answer(&sent[4], Answer::Early).await;
