@@ -77,7 +77,7 @@ pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, State
 #[derive(Clone, Debug)]
 pub(crate) struct PeerDirectory {
     me: NodeId,
-    /// The addresses from the node's configuration file.
+    /// The addresses from the node's configuration file, and the last ones of removed machines.
     configured: BTreeMap<NodeId, Address>,
     founders: BTreeSet<NodeId>,
     /// The latest known configuration.
@@ -121,6 +121,14 @@ impl PeerDirectory {
             // The new configuration may differ only in an address.
             if configuration.to_string() != self.newest.to_string() {
                 tracing::info!("the members are {configuration}");
+            }
+            // The log forgets a removed machine's address, but the links must still hear of the removal.
+            for machine in self.machines() {
+                if configuration.member_at(machine).is_none() && !configuration.is_expected(machine)
+                {
+                    let address = self.address(machine);
+                    self.configured.entry(machine).or_insert(address);
+                }
             }
             self.newest = configuration.clone();
         }
@@ -289,6 +297,16 @@ mod tests {
 
     fn described(node: NodeId, address: &Address) -> Member {
         Member { node, host: address.client.clone(), ..Member::default() }
+    }
+
+    #[test]
+    fn links_hear_of_the_removal_of_a_node_that_had_joined() {
+        let four = taken_in(&joined(&Configuration::of([1, 2, 3].map(NodeId)), 9, 40), 4);
+        let mut peer_directory = PeerDirectory::new(&config(1, &[1, 2, 3]), Some(four.clone()));
+        assert!(peer_directory.learn(&four.after(&Change::Remove(NodeId(4))).unwrap()));
+        let removed = peer_directory.peers().into_iter().filter(|peer| peer.removed);
+        assert_eq!(removed.map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(4)]);
+        assert_eq!(peer_directory.machines(), [1, 2, 3].map(NodeId));
     }
 
     #[test]
