@@ -57,6 +57,9 @@ impl From<NodeError> for ExitReason {
     }
 }
 
+/// How long a starting node may still take to become ready after a stop was requested.
+const READY_GRACE: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// Describes a node that has started.
 #[derive(Clone, Debug)]
 pub struct Ready {
@@ -144,6 +147,12 @@ async fn serve(
     let node = startup::start(&resources, &ports, &host, &on_removal)?;
     // A signal may come as soon as the node reports that it is ready.
     let mut signals = Signals::new()?;
+    let (mut stop, mut is_requested) = (std::pin::pin!(stop), false);
+    let early_stop = async {
+        stop.as_mut().await;
+        is_requested = true;
+        tokio::time::sleep(READY_GRACE).await;
+    };
     tokio::select! {
         biased;
         signal = signals.next() => {
@@ -156,6 +165,10 @@ async fn serve(
             return Err(ExitReason::Removed(why));
         }
         () = node.recover() => {}
+        () = early_stop => {
+            tracing::info!("the node stops before it was ready: a stop was requested");
+            return Ok(());
+        }
     }
     on_ready(Ready {
         node: resources.me.node.0,
@@ -165,6 +178,11 @@ async fn serve(
         new: resources.dir.is_new(),
         awaited: node.awaited(),
     });
+    let stop = async {
+        if !is_requested {
+            stop.await;
+        }
+    };
     let removed = wait_for_end(signals, stop, removals).await;
     if removed.is_some() {
         node.record_removal().await;

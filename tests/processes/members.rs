@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, connect, free_address,
+    Cluster, connect, free_address, http_get,
     joiner::{Joiner, REMOVED, status},
     load::{Load, blob, clients, judge},
     pause, quorate, run, wait_until,
@@ -136,6 +136,10 @@ fn a_group_grows_from_three_to_five_and_back_under_load(engine: Engine) {
     cluster.kill(stays);
     four.kill();
     five.kill();
+    // Alone, a removed node never becomes ready. It must still stop on request.
+    let stop_at_once = ["node", "--stop-with-stdin", "--config"];
+    let (code, _, said) = run(quorate().args(stop_at_once).arg(cluster.config_file(leader)));
+    assert!(matches!(code, Some(0 | REMOVED)), "{code:?}: {said}");
     cluster.start(stays);
     four.start(founders[leader]);
     five.start(founders[leader]);
@@ -204,6 +208,10 @@ fn node_killed_while_joining_completes_its_join(engine: Engine) {
     assert_eq!(list(four.resp).len(), 4, "nobody else is expected: {:?}", list(four.resp));
     // After its removal the node exits, and reports the removal again on restart.
     change(cluster.resp(2), &["remove", "4"]);
+    wait_until("the removed node is no longer listed", || {
+        let groups = http_get(cluster.debug(0), "/debug/v1/groups")?;
+        (serde_json::from_str::<Json>(&groups).ok()?["nodes"].as_array()?.len() == 3).then_some(())
+    });
     for _ in 0..2 {
         assert_eq!(four.ended(), Some(REMOVED), "{}", four.log());
         assert!(
