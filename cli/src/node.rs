@@ -78,6 +78,9 @@ pub(crate) fn run(args: Args) -> Done {
         killed::wipe(&mut config).map_err(|failure| failure.in_json(json))?;
     }
     let logs = logs::start(&args.log, &config).map_err(|failure| failure.in_json(json))?;
+    // A joined node's configuration belongs to its generation too.
+    let obsolete =
+        file.parent().filter(|_| args.config.is_none()).unwrap_or(&config.dir).to_owned();
     logs.obey(file);
     if let Some(tls) = &config.tls {
         // The check for membership connects to this node.
@@ -119,6 +122,7 @@ pub(crate) fn run(args: Args) -> Done {
             return Err(Failure::refused(text).in_json(json));
         }
         Err(ExitReason::Removed(why)) => {
+            let why = format!("{why}. The directory is {}", obsolete.display());
             let _ = writeln!(io::stderr(), "quorate: the node stops: {why}");
             let failure = Failure::new(Kind::Removed, why);
             return Err(if json { failure.in_json(true) } else { failure.silent() });
