@@ -3,7 +3,7 @@
 
 use std::{env, path::Path, process::Command};
 
-/// Changes with each commit.
+/// This file changes with each commit.
 const LOG: &str = ".git/logs/HEAD";
 
 fn main() {

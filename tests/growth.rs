@@ -47,7 +47,8 @@ fn check_events(subscriber: SocketAddr, writer: SocketAddr) {
     let (mut listening, mut writing) = (connect(subscriber).unwrap(), connect(writer).unwrap());
     let mut events = listening.as_pubsub();
     events.psubscribe("__keyspace@0__:event:*").unwrap();
-    // The relay request was sent to each other node, and this read follows it on the same links.
+    // The subscriber's node has asked every other node to forward events. This read follows those
+    // requests on the same links, so it acts as a barrier.
     redis::cmd("DBSIZE").exec(&mut connect(subscriber).unwrap()).unwrap();
     for key in (0..100).map(|number| format!("event:{number}")) {
         redis::cmd("SET").arg(&key).arg(1).exec(&mut writing).unwrap();

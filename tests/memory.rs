@@ -17,7 +17,7 @@ static HEAP: PeakAlloc = PeakAlloc;
 
 const VALUE_BYTES: usize = 1_000_000;
 
-/// One measurement at a time.
+/// Returns a lock that lets only one test measure at a time.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(|poisoned| poisoned.into_inner())

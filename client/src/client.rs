@@ -44,7 +44,7 @@ pub struct SetOptions {
 pub enum Only {
     /// If the key is absent.
     IfAbsent,
-    /// If it is present.
+    /// If the key is present.
     IfPresent,
 }
 

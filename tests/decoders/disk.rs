@@ -137,7 +137,7 @@ pub(super) fn identities() -> Target {
     })
 }
 
-/// Does the same for pins, with and without a format number.
+/// Corrupts pins but keeps their checksum valid. Covers files with and without a format number.
 pub(super) fn pins() -> Target {
     let path = Path::new("/data/peers");
     let incarnation = Incarnation(0xfeed_f00d);

@@ -1,4 +1,4 @@
-//! Redis' files.
+//! Decoders of the Redis files that an import reads.
 
 use quorate_kvserver::{Database, Flavor, Object, OfflineStore};
 use quorate_rdb::{Item, Reader, Writer, aof};

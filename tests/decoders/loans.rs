@@ -7,10 +7,10 @@ use quorate_protocol::{FeatureLevel, GroupId, NodeId, decode, encode, log::Index
 use quorate_rsm::{At, Caller, Scopes, StateMachine};
 use quorate_shardmaster::Configuration;
 
-/// What two groups exchange for one command.
+/// The messages that two groups exchange for one command.
 pub(super) struct Exchange {
     pub(super) messages: Vec<Message>,
-    /// Both groups before the last return of keys.
+    /// The state of both groups before the last lent keys are returned.
     pub(super) midway: [Machine; 2],
 }
 

@@ -9,7 +9,7 @@ use redis::{Commands, Connection};
 
 use crate::common::{Cluster, ask, now, on_each_engine, tellers::is_at_rest, wait_until};
 
-/// Three shards, and three groups that each have one node to themselves.
+/// Configures three shards and three groups. Each group has one node to itself.
 fn apart(engine: Engine) -> Cluster {
     let mut cluster = Cluster::of(engine, 3).fixed("configured groups");
     let groups = (1..=3).map(|group| GroupSpec { group, nodes: vec![group] }).collect();
@@ -18,7 +18,8 @@ fn apart(engine: Engine) -> Cluster {
     cluster
 }
 
-/// Starts a cluster of three shards. Returns a key with this name for each group, in the order of the groups.
+/// Starts a cluster of three shards. The returned function maps a name to one key per group, in
+/// group order.
 fn start(cluster: &mut Cluster) -> impl Fn(&str) -> [String; 3] + use<> {
     cluster.start_all();
     let _: Option<String> = ask(cluster, 0, &["GET", "formed"]);

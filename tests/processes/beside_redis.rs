@@ -131,7 +131,7 @@ fn blocked_clients_and_subscribers_get_the_same_replies_as_from_redis() {
                 Some(awaited) if waiting.len() > 1 && client % 2 == 1 => serving(awaited, step),
                 _ => words(step, client % 2 == 0, &mut rng),
             };
-            // If different commands block on one key, Redis serves the first.
+            // If different commands block on one key, Redis serves the first. Skip that case.
             let is_claimed = |other: &Vec<String>| {
                 *other != words
                     && other.iter().any(|word| word.starts_with("{t}") && words.contains(word))

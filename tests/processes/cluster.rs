@@ -34,7 +34,7 @@ fn restarts(cluster: &Cluster, kind: &str) -> usize {
     (0..3).map(of).sum::<f64>() as usize
 }
 
-/// Each of these tests, on each engine.
+/// Defines each of these tests for each engine.
 macro_rules! on_each_engine {
     ($($(#[$attribute:meta])* $test:ident),+ $(,)?) => {
         mod paxos {

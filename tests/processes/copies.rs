@@ -60,7 +60,7 @@ fn content(cluster: &Cluster) -> Vec<String> {
     })
 }
 
-/// A stopped cluster whose log has the address of n3.
+/// Returns a stopped cluster whose log contains the address of n3.
 fn with_address_in_log(engine: Engine) -> Cluster {
     let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();
     let n3 = cluster.configs[0].nodes[2].clone();
@@ -73,7 +73,8 @@ fn with_address_in_log(engine: Engine) -> Cluster {
     cluster
 }
 
-/// A node that runs on a copy is expelled, and joins again.
+/// Waits until a node that runs on a copied directory exits, then restarts it and waits until it
+/// has rejoined.
 fn rejoin(cluster: &mut Cluster, i: usize) {
     assert_eq!(cluster.running[i].take().unwrap().wait(), Some(70));
     wait_for_line(cluster, &[i], "The directory is kept as");

@@ -73,7 +73,8 @@ fn matches_redis(engine: Engine, first_seed: u64) {
     let cluster = Cluster::started_on(engine, 3);
     (0..2).for_each(|node| await_level(cluster.debug(node)));
     if cluster.shape == Shape::Grown {
-        // The load could move shards, which no seed can replay. The growing store covers moves.
+        // Pause moves, because a seed cannot replay moves that the load triggers. The growing store
+        // covers moves.
         operate(cluster.resp(0), &["shards", "pause"]);
     }
     let [mut theirs, mut ours] = [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]]

@@ -227,7 +227,7 @@ fn disk_space(engine: Engine, appends: bool) {
         println!("{engine:?}: {bytes} of {most} bytes {when}");
         assert!(bytes <= most, "{bytes} bytes {when}, {most} are allowed: {files:#?}");
     };
-    // A snapshot that is being written stands beside the former one, so the test waits for its end.
+    // The old snapshot stays on disk while a new one is written, so wait until the write ends.
     let await_snapshots = |disks: &Disks| {
         let is_image = |path: &Path| path.to_string_lossy().contains("/image-");
         wait_until("each node has one snapshot", || {

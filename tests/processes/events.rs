@@ -23,7 +23,7 @@ fn restarted_node_repeats_no_old_keyspace_events() {
         let mut listener = listener.as_pubsub();
         listener.subscribe("__keyevent@0__:set").unwrap();
         listener.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-        // Sets a key until its event comes. Returns the events before it.
+        // Sets a key repeatedly until its event arrives. Returns the earlier events.
         let mut events_before = |key: &str, cluster: &Cluster| {
             let mut events: Vec<String> = vec![];
             wait_until("an event is relayed", || {

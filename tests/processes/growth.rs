@@ -11,12 +11,13 @@ use crate::common::{
     now, pause, quorate, run_within, wait_until,
 };
 
-/// The time for one change of the nodes. A million keys move within it.
+/// The timeout for adding or removing nodes. It suffices to move a million keys.
 const CHANGE: Duration = Duration::from_secs(600);
 /// The product's `request_deadline_ms`. Tests that use it must run alone.
 const DEFAULT_DEADLINE_MS: u64 = 1800;
 
-/// Starts a cluster with that deadline. A change of the nodes must delay no command beyond it.
+/// Starts a cluster with the default deadline. Adding or removing nodes must not delay a command
+/// beyond it.
 pub(crate) fn with_default_deadline(mut cluster: Cluster) -> Cluster {
     cluster.configs.iter_mut().for_each(|config| config.request_deadline_ms = DEFAULT_DEADLINE_MS);
     cluster.start_all();
@@ -28,7 +29,7 @@ pub(crate) fn progress(via: SocketAddr) -> Option<Progress> {
     serde_json::from_str(&json).ok()
 }
 
-/// Waits until nothing moves among this many nodes.
+/// Waits until the store has this many nodes, all live, and its placement has settled.
 pub(crate) fn settled(via: SocketAddr, nodes: usize) -> Progress {
     let begun = now();
     loop {

@@ -232,7 +232,8 @@ impl Import {
         Import { process: NodeProcess { child }, events }
     }
 
-    /// Waits for an event. A repair must not hide a fault, so an unexpected difference fails.
+    /// Waits for an event. Fails on an unexpected `difference` event, so that the import's repair
+    /// cannot hide a bug.
     #[track_caller]
     fn expect(&self, name: &str) -> Json {
         for _ in 0..40 {

@@ -1,4 +1,5 @@
-//! Looks into a running cluster: the routes under `/debug/v1`, `quorate top`, `trace` and `demo`.
+//! Tests the inspection tools on a running cluster: the routes under `/debug/v1`, `quorate top`,
+//! `trace` and `demo`.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +25,7 @@ use crate::common::{
     now, on_each_engine, quorate, run, run_within, wait_until,
 };
 
-/// The answers of all nodes, once all give one.
+/// Waits until every node answers a query, and returns the answers.
 fn all<T: DeserializeOwned>(via: SocketAddr, path: &str) -> Vec<T> {
     wait_until(path, || {
         let answers: Answers<T> =
@@ -41,7 +42,7 @@ fn inject(via: SocketAddr, fault: &str) {
     assert!(["202", "504"].contains(&&answer[9..12]), "{answer}");
 }
 
-/// A stream of the trace. HTTP/1.0 has no chunks.
+/// A trace stream. It uses HTTP/1.0 to avoid chunked encoding.
 struct Stream(BufReader<TcpStream>);
 
 impl Stream {
@@ -92,7 +93,7 @@ fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
                     .all(|log| log.epoch == logs[0].epoch && log.slots.iter().any(is_applied)))
             .then_some(())
         });
-        // The queries cross a link that is cut.
+        // Queries still reach a node whose links are cut.
         let others = (0..3)
             .filter(|node| *node != behind)
             .map(|node| format!("node={}&to={}", behind + 1, node + 1));
@@ -269,7 +270,7 @@ fn debug_threads_run_at_low_priority_but_a_restarted_node_does_not() {
     let normal = before[0].1;
     assert_eq!(debug(&before), Some((normal + 5).min(19)));
     inject(cluster.debug(0), "kill?node=1&ms=60000");
-    // While the process is replaced, no thread may be readable.
+    // The thread list may be empty while the process is being replaced.
     let is_down = |all: &Vec<_>| !all.is_empty() && debug(all).is_none();
     let after = wait_until("the process is down", || threads().filter(is_down));
     assert_eq!(after[0].1, normal);

@@ -70,13 +70,13 @@ fn two_nodes_can_swap_their_addresses() {
     };
     let refusal = replace("4", cluster.configs[0].listen_peer).unwrap_err();
     assert!(refusal.contains("n1 is at"), "{refusal}");
-    // First, both nodes are down, and the others learn their addresses from the log.
+    // Swap the addresses while both nodes are down. The others learn them from the log.
     (3..5).for_each(|node| cluster.kill(node));
     register(["5", "4"]);
     (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fifth, fourth);
     (3..5).for_each(|node| cluster.start(node));
     cluster.wait_ready();
-    // Then both swap back and run, and the others find them through their settings.
+    // Swap back without a log entry. The others find both nodes at their configured addresses.
     (3..5).for_each(|node| cluster.kill(node));
     (cluster.configs[3].listen_peer, cluster.configs[4].listen_peer) = (fourth, fifth);
     (3..5).for_each(|node| cluster.start(node));

@@ -1,4 +1,5 @@
-//! A node that stops answers its clients first, and its directory remembers a removal.
+//! A stopping node answers its clients before it exits. A removed node's directory records the
+//! removal.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -93,7 +94,8 @@ fn the_directory_of_a_removed_node_never_reports_ready() {
     operate(cluster.resp(0), &["members", "remove", "3"]);
     assert_eq!(cluster.running[2].take().unwrap().wait(), Some(REMOVED));
     let before = cluster.log(2).len();
-    // No other node confirms the removal, so this node keeps running during the checks.
+    // Stop the other nodes. Without their confirmation of the removal, this node keeps running
+    // during the checks.
     (0..2).for_each(|node| cluster.kill(node));
     cluster.start(2);
     let status = wait_until("the replica recovers", || {

@@ -54,7 +54,8 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
                 cluster.start_with_clock(i, clock, days);
             }
             1 => {
-                // Longer than a lease, and than an isolated leader stays leader.
+                // Freeze the node for longer than a lease, and longer than an isolated leader keeps
+                // its role.
                 cluster.freeze(i, true);
                 pause(3000);
                 cluster.freeze(i, false);

@@ -25,7 +25,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 const CLIENTS: u64 = 8;
-/// The nodes share their processors with the clients.
+/// The default duration. The nodes share their CPUs with the clients.
 const SECONDS: u64 = 30;
 
 /// The default maximum value size.

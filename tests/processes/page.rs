@@ -21,7 +21,8 @@ use crate::{
 /// Each client's pause between operations, in milliseconds. It leaves CPU time for the browser.
 const PACE_MS: u64 = 20;
 
-/// A script of the folder `page`, which still needs the page's address. Its screenshots go to `target/tmp/page`.
+/// Builds the command for a script in the `page` folder. The caller adds the page's address.
+/// Screenshots go to `target/tmp/page`.
 fn script(name: &str) -> Option<Command> {
     let (modules, browser) = browser()?;
     let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");
@@ -85,7 +86,7 @@ fn web_page_shows_paused_moves_and_resumes_them() {
     std::thread::scope(|scope| {
         scope.spawn(|| growth::operate(home, &["members", "remove", "3"]));
         let has_passed = script.arg(address(&cluster)).status().unwrap().success();
-        // Otherwise the removal would wait for ever.
+        // Resume the moves, or the removal would never finish.
         growth::operate(home, &["shards", "resume"]);
         assert!(has_passed, "see what the browser's script said above");
     });

@@ -31,7 +31,7 @@ use crate::{
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries");
 const NODES: usize = 3;
 const GROUPS: u32 = 3;
-/// As many as `redis_cluster::launch` makes.
+/// The number of shards that `redis_cluster::launch` creates.
 const SHARDS: u16 = 64;
 const MOVE_EVERY: Duration = Duration::from_millis(200);
 /// The time from a node's recovery to the next kill.
@@ -39,8 +39,8 @@ const KILL_AFTER: Duration = Duration::from_millis(500);
 /// The timeout for one batch of programs.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Sentinel clients connect to the leader, and one of them requires three live nodes. So no node
-/// dies before this line.
+/// No node is killed before the script prints this line. Sentinel clients connect to the leader,
+/// and one of them requires three live nodes.
 const SENTINELS_DONE: &str = "ok sentinels";
 
 /// The programs of `programs.py`. Short ones share a batch, so that it outlasts the first kill.
@@ -62,8 +62,8 @@ fn engines(default: Engine) -> Vec<Engine> {
     if is_full_run { Engine::ALL.to_vec() } else { vec![default] }
 }
 
-/// Returns the index of each group's leader according to node `via`, without the shardmaster's.
-/// Returns `None` unless every group has a running leader.
+/// Returns the index of each group's leader according to node `via`. Omits the shardmaster. Returns
+/// `None` unless every group has a running leader.
 fn leaders(cluster: &Cluster, via: usize) -> Option<Vec<usize>> {
     let status = http_get(cluster.debug(via), "/debug/status")?;
     let status: serde_json::Value = serde_json::from_str(&status).ok()?;

@@ -214,7 +214,8 @@ fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResul
     1
 }
 
-/// A node without a replica of a group redirects to its leader too. A cluster client adds up the leaders of one slot map.
+/// A node redirects to a group's leader even if it has no replica of that group. A cluster client
+/// sums the replies of the leaders in one slot map.
 #[test]
 #[ignore = "long"]
 fn every_node_of_a_grown_store_knows_all_leaders() {

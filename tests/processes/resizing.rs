@@ -95,8 +95,9 @@ impl Drop for Running<'_> {
 }
 
 impl Clients {
-    /// Runs a client. It uses the node `own` from when that node listens until it closes the
-    /// connection, and `home` otherwise. Returns the number of pipelines and the longest wait.
+    /// Runs a client. It uses node `own` as soon as that node listens, until the node closes the
+    /// connection. At other times it uses `home`. Returns the number of pipelines and the longest
+    /// wait.
     fn run(&self, id: usize, own: SocketAddr) -> (u64, Duration) {
         let mut rng = StdRng::seed_from_u64(id as u64);
         let (mut at, mut connection) = (self.home, connect(self.home).unwrap());

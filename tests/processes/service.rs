@@ -98,7 +98,7 @@ impl Nodes {
         Service::start(self.config(node), Numbers::default).await.unwrap()
     }
 
-    /// Node 3 in a process of its own, see [`push_until_killed`].
+    /// Starts node 3 in a child process; see [`push_until_killed`].
     fn start_third(&self) -> NodeProcess {
         let addresses: Vec<&str> = self.addresses.iter().map(|(_, at)| at.as_str()).collect();
         let told = format!("{} {} {}", self.engine, self.dir.display(), addresses.join(" "));
@@ -235,7 +235,8 @@ fn custom_service_explains_timeouts_and_invalid_configurations() {
     });
 }
 
-/// Follows the steps in docs/use/own-service.md. The released example and today's take turns on one directory.
+/// Follows the steps in docs/use/own-service.md. The released example and the current one take
+/// turns on one directory.
 #[test]
 fn service_example_keeps_its_state_across_restarts() {
     let examples = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples");

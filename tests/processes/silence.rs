@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::common::{Cluster, http_get, metric, now, pause, wait_until};
 use quorate_node::config::Engine;
 
-/// Envelopes sent, syncs done, bytes written, files replaced, by all nodes together.
+/// Returns the totals over all nodes: envelopes sent, syncs, bytes written and files replaced.
 fn counted(cluster: &Cluster) -> (f64, f64, f64, f64) {
     let mut sum = (0.0, 0.0, 0.0, 0.0);
     for node in 0..cluster.configs.len() {

@@ -15,12 +15,12 @@ use crate::{
 };
 
 const TTL_MS: u64 = 600_000;
-/// How long nothing is written.
+/// How long the store stays without writes.
 const IDLE_MS: u64 = 4_000;
 /// The extra delay allowed for messages between nodes on a busy machine.
 const LATE_MAX: Duration = Duration::from_secs(2);
 
-/// When a key and a hash field got their times to live.
+/// The time at which a key and a hash field were given their TTLs.
 struct Written {
     sent: Instant,
     acknowledged: Instant,
@@ -38,7 +38,7 @@ impl Written {
 
     #[track_caller]
     fn check(&self, cluster: &Cluster, via: usize) {
-        // The first answer shows that the store serves.
+        // Wait until the store serves before measuring.
         ask::<()>(cluster, via, &["EXISTS", "k"]);
         let least = self.acknowledged.elapsed();
         let key: u64 = ask(cluster, via, &["PTTL", "k"]);

@@ -26,7 +26,7 @@ fn numbers(list: &Json) -> Vec<u64> {
     list.as_array().unwrap().iter().map(|number| number.as_u64().unwrap()).collect()
 }
 
-/// Waits until the doctor of a founder finds this fault.
+/// Waits until `quorate doctor` on a founder reports this fault.
 #[track_caller]
 fn diagnose(cluster: &Cluster, i: usize, text: &str) -> Vec<String> {
     wait_until(text, || {
@@ -82,7 +82,7 @@ fn backup_and_doctor_reach_all_groups_through_one_node() {
         }
     }
 
-    // The victims are two nodes of a group that n1 has no replica of. One of them has joined.
+    // Pick two nodes of a group that has no replica on n1. One of them is not a founder.
     let mut victims = groups
         .into_iter()
         .find(|nodes| !nodes.contains(&1) && nodes.iter().any(|node| *node > 3))

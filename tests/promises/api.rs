@@ -8,8 +8,9 @@
 
 use std::marker::PhantomData;
 
-/// Checks that a pattern still covers a type. The types in the first rules have grown since a
-/// release, which breaks such patterns, so the changelog must name them.
+/// Checks that a pattern is still exhaustive for a type. The first rules exempt types that have
+/// gained variants or fields since a release. That breaks such patterns, so the changelog must name
+/// those types.
 macro_rules! exhaustive {
     (acceptor, Answer, $check:expr) => {};
     (acceptor, Message, $check:expr) => {};
@@ -64,7 +65,7 @@ macro_rules! fields {
     };
 }
 
-/// Checks the variants of an enum, and that it has no others, unless `..` follows them.
+/// Checks that an enum has exactly these variants. A trailing `..` allows others.
 macro_rules! variants {
     ($library:ident, $name:ident $(<$($argument:tt),+>)?, [{
         $($variant:ident $(($($tuple:tt)*))? $({$($named:tt)*})?),*
@@ -79,7 +80,7 @@ macro_rules! variants {
     };
 }
 
-/// Checks the fields of a struct or variant, and that it has no others, unless `..` follows them.
+/// Checks that a struct or variant has exactly these fields. A trailing `..` allows others.
 macro_rules! shape {
     ($library:ident, $it:ident, [$($path:tt)*]) => {
         $it = $($path)*

@@ -204,7 +204,7 @@ fn no_dependency_is_unused() {
         let sources = c.sources();
         for name in c.dependencies() {
             let word = name.replace('-', "_");
-            // By path (`serde::`), by `use`, or by an attribute of a derive.
+            // A path (`serde::`), a `use` or a derive attribute all count as a use.
             if !sources.iter().any(|(_, code)| words(code).iter().any(|(_, w)| *w == word)) {
                 offences.push(format!("{} does not use {name}", c.dir));
             }

@@ -13,7 +13,7 @@ use quorate_node::config::NodeConfig;
 
 use crate::source::files;
 
-/// The lines of the fenced blocks of a page, without comments.
+/// Returns the lines in a page's fenced blocks, without comments.
 fn commands_of(page: &Path) -> Vec<String> {
     let text =
         fs::read_to_string(page).unwrap_or_else(|error| panic!("{}: {error}", page.display()));
@@ -24,7 +24,7 @@ fn commands_of(page: &Path) -> Vec<String> {
     lines.filter(|line| !line.is_empty()).map(str::to_string).collect()
 }
 
-/// The README and all pages in `docs/`, from the root.
+/// Returns the paths of the README and all pages in `docs/`, relative to the repository root.
 fn pages() -> Vec<String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let paths = files(&root.join("docs"), ".md");
@@ -286,7 +286,7 @@ fn released(name: &str) -> Vec<String> {
     files.map(|file| fs::read_to_string(file).expect("each release has one")).collect()
 }
 
-/// Each line has all options that a subcommand had.
+/// Each line lists one subcommand with all the options that it had in that release.
 #[test]
 fn binary_accepts_the_command_lines_of_every_release() {
     let releases = released("commands");
@@ -296,8 +296,8 @@ fn binary_accepts_the_command_lines_of_every_release() {
     }
 }
 
-/// Other tests compile and run these files: the rsm's liveness tests the counter, and
-/// `tests/processes/` the others.
+/// Other tests compile and run these files. The rsm's liveness tests use the counter, and
+/// `tests/processes/` uses the rest.
 #[test]
 fn example_programs_are_unchanged_since_their_release() {
     let examples = [
@@ -331,7 +331,7 @@ fn configuration_files_of_every_release_keep_their_meaning() {
             assert_eq!(config.bootstrap, says("initial = true"));
             assert_eq!(config.allow_fault_injection, says("faults = true"));
             assert_eq!(config.lossy_network, says("lossy = true"));
-            // The release refuses keys that it does not know.
+            // The release rejects unknown keys, so writing the configuration back must add none.
             let keys = |text: &str| -> BTreeSet<String> {
                 text.lines()
                     .filter_map(|line| Some(line.split_once(" = ")?.0.to_string()))

@@ -84,7 +84,8 @@ impl Sampler {
         self.seen.keys().filter(|(within, ..)| within.is_empty()).count()
     }
 
-    /// The variant that was chosen least often within this variant of the outermost enum.
+    /// Chooses the variant that was used least often under the current variant of the outermost
+    /// enum.
     fn choose(&mut self, name: &'static str, variants: &'static [&'static str]) -> &'static str {
         let within = self.outermost.clone().unwrap_or_default();
         let count = |variant: &&'static str| {

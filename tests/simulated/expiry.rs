@@ -18,7 +18,7 @@ const KEY: &str = "lease";
 /// The maximum expiry delay after all faults are healed.
 const LATE_MAX: Duration = Duration::from_secs(20);
 
-/// A broken rule of expiry. Leases go by their values.
+/// A violated expiry rule. A lease is identified by the value that it wrote.
 #[derive(Debug, PartialEq)]
 enum Violation {
     ExpiredEarly { lease: u64, by: Duration },
@@ -49,8 +49,8 @@ struct LeaseHistory {
 }
 
 impl LeaseHistory {
-    /// Returns the last lease acknowledged before a read began, unless another was sent before the
-    /// read ended.
+    /// Returns the last lease acknowledged before the read began. Returns `None` if a later lease
+    /// was sent before the read ended.
     fn only(&self, look: &Observation) -> Option<&Lease> {
         let is_held = |lease: &&Lease| lease.acknowledged.is_some_and(|at| at <= look.sent);
         let held = self.leases.iter().rev().find(is_held)?;
@@ -213,7 +213,8 @@ fn ttl_keeps_running_through_partitions() {
                     .into_iter()
                     .for_each(|node| world.install(node, FeatureLevel::NEWEST));
                 if writes {
-                    // As on TCP, an acceptor's count arrives before its promise.
+                    // A constant delay keeps messages in order, as TCP does. So an acceptor's count
+                    // arrives before its promise.
                     world.net.set_delay(Duration::from_millis(1), Duration::from_millis(1));
                 }
                 world.start_all(false);

@@ -171,7 +171,7 @@ async fn remove(world: &World, victims: &[NodeId]) {
     }
 }
 
-/// If `joined`, the removed servers joined after the others' last checkpoint.
+/// If `joined` is set, the servers to be removed join after the others' last checkpoint.
 async fn removed_and_not_needed(lab: Lab, joined: bool) {
     let world = lab.world.clone();
     let servers = world.shuffled();

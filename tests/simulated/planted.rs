@@ -38,9 +38,10 @@ const FAULTS: [&str; 7] = [
 ];
 /// Runs per engine without a planted bug. They must report no violation.
 const CLEAN: u64 = 40;
-/// The seeds under which a stored schedule is replayed.
+/// The number of seeds under which a stored schedule is replayed.
 const REPLAYS: u64 = 100;
-/// The fresh schedules that are tried after those. The rarest bugs show in one of several hundred.
+/// The number of fresh schedules to try after the replays. The rarest bugs show in one schedule of
+/// several hundred.
 const DRAWS: u64 = 5_000;
 
 /// Returns the engines that a bug affects.

@@ -120,7 +120,7 @@ fn put_costs_one_round_trip_and_one_sync_per_replica() {
                     .collect();
                 let others = u64::from(servers) - 1;
                 let tail = world.trace.tail(60);
-                // Between client and server.
+                // These two messages pass between the client and the server.
                 assert_eq!(cost.remove("Serve"), Some(PUTS));
                 assert_eq!(cost.remove("Served"), Some(PUTS));
                 assert_eq!(cost.remove("Accept"), Some(PUTS * others), "{cost:?}\n{tail}");

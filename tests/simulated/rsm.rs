@@ -462,7 +462,7 @@ fn command_submitted_once_is_applied_at_most_once() {
                     match replicas.submit(node, Command::Inc).await {
                         Some(Outcome::Done(sum)) => sums.push(sum),
                         Some(Outcome::NotPlaced) => {}
-                        // Either the command executed and its result was discarded, or it may still
+                        // The outcome is unknown: the result was discarded, the command may still
                         // execute, or its rsm crashed.
                         Some(Outcome::Forgotten | Outcome::Displaced) | None => doubtful += 1,
                         outcome => panic!("{outcome:?}, though nobody has stopped"),

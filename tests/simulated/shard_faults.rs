@@ -129,7 +129,7 @@ impl Scene {
         views
     }
 
-    /// Envelopes between migrators so far.
+    /// Returns the number of envelopes that migrators have exchanged so far.
     fn carried(&self) -> u64 {
         let kinds = self.lab.world.net.sent_by_kind();
         ["Pull", "Pulled", "Received"].iter().filter_map(|kind| kinds.get(kind)).sum()

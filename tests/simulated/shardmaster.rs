@@ -428,7 +428,7 @@ fn invalid_shardmaster_command_creates_no_configuration() {
         }
         assert_eq!(masters.query().await, before);
     });
-    // Before the number of shards is agreed on.
+    // The shardmaster does not know the number of shards yet.
     run_machine_with(1, Options::servers(3), ShardMaster::default, async |replicas| {
         let groups = BTreeMap::from([(GroupId(1), servers(1))]);
         let refused = replicas.call(N1, Command::Join { groups }).await;

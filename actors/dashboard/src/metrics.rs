@@ -54,7 +54,7 @@ pub(crate) struct Scrape {
     pub(crate) version: String,
     pub(crate) uptime: Duration,
     pub(crate) actors: Vec<MailboxView>,
-    /// None for a node without links.
+    /// `None` for a node without links.
     pub(crate) peers: Option<Vec<PeerView>>,
     pub(crate) journal: JournalCounts,
     pub(crate) gateway: Arc<Totals>,

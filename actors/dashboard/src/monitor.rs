@@ -56,7 +56,7 @@ pub struct Monitor {
     measuring: Option<Instant>,
 }
 
-/// The time-out of a query.
+/// Signals that a query has timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Late;
 

@@ -28,7 +28,7 @@ enum Order {
     Answer(SyncSender<()>),
 }
 
-/// The file. Clones share it.
+/// The log file. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct LogFile {
     path: PathBuf,

@@ -18,7 +18,7 @@ pub enum Value {
     Boolean(bool),
     /// A number. There is no separate integer type.
     Number(f64),
-    /// Bytes.
+    /// A byte string.
     String(Str),
     /// A table of the machine.
     Table(TableId),

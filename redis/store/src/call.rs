@@ -22,8 +22,10 @@ pub struct RedisCall {
     /// Unix time in microseconds on the client's node. It differs for each command.
     pub unix_us: u64,
     /// Inclusive hash slot ranges that restrict a keyspace-wide command. Empty means all slots.
-    /// When a cluster client changes functions, users or settings, the first range is all slots,
-    /// the second holds the node's number, and the rest are the slots that the node leads.
+    ///
+    /// A cluster client's change to functions, users or settings uses this field differently: the
+    /// first range is all slots, the second holds the node's number, and the rest are the slots
+    /// that the node leads.
     pub slots: Vec<(u16, u16)>,
     /// For a script: the user whose rules apply to its commands. Empty means no limits.
     pub user: Bytes,

@@ -23,13 +23,13 @@ impl Version {
         Version(self.0.saturating_add(1))
     }
 
-    /// Encodes the condition that a key has been absent ever since its hash slot's highest deleted
-    /// version was `lost`.
+    /// Encodes the WATCH condition "the key has stayed absent". `lost` is the highest deleted
+    /// version of the key's hash slot when the key was read.
     pub(crate) fn absent_since(lost: Version) -> Version {
         Version(ABSENT_SINCE | lost.0)
     }
 
-    /// Decodes the condition that a key is absent, and returns its highest deleted version.
+    /// Returns the `lost` of an `absent_since` condition, or `None` for an ordinary version.
     pub fn as_absent_since(self) -> Option<Version> {
         self.0.checked_sub(ABSENT_SINCE).map(Version)
     }

@@ -87,7 +87,7 @@ impl Joiner {
     /// Waits until the node is a voter and has caught up with `like`. Returns its number.
     pub fn wait_member(&self, like: SocketAddr) -> u64 {
         wait_until(&format!("a full member: {}", self.log()), || {
-            // The first group is the shardmaster's, once the store is sharded.
+            // In a sharded store, the first group is the shardmaster.
             let (wanted, own) = (status(like)?["groups"][0].clone(), status(self.debug)?);
             let first = &own["groups"][0];
             let level = first["group"] == wanted["group"]

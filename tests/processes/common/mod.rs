@@ -45,7 +45,7 @@ pub fn on_each_engine(test: impl Fn(Engine) + Copy + Send) {
 
 /// The timeout for expected events. It is generous because the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-/// The deadline of commands in tests. Tests run side by side, so a node may get little of the CPU.
+/// The command deadline in tests. It is long because parallel tests may starve a node of CPU.
 pub const REQUEST_DEADLINE_MS: u64 = 10_000;
 
 #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
@@ -176,8 +176,8 @@ impl Cluster {
         Cluster { growth: None, shape: Shape::selected(), dir, configs, running }
     }
 
-    /// Keeps the configured nodes and groups whatever `QUORATE_STORE` says, because the test is
-    /// about `subject`. Reports that, bypassing the test runner's output capture.
+    /// Keeps the configured nodes and groups regardless of `QUORATE_STORE`, because the test is
+    /// about `subject`. Prints a note that bypasses the test runner's output capture.
     pub fn fixed(mut self, subject: &str) -> Cluster {
         if std::mem::replace(&mut self.shape, Shape::Fixed) != Shape::Fixed {
             let _ = writeln!(std::io::stderr(), "keeps its shape: a test of {subject}");
@@ -224,8 +224,8 @@ impl Cluster {
     /// Like `started`, with the given engine.
     pub fn started_on(engine: Engine, nodes: u32) -> Cluster {
         let cluster = Cluster::of(engine, nodes).ready();
-        // All nodes may answer while two followers are not linked yet, and a removal would then be
-        // refused.
+        // Every node may answer before two followers have linked to each other. A removal would be
+        // refused until they have.
         let is_linked = |i: usize| {
             let log = cluster.log(i);
             let others = (1..=nodes).filter(|peer| *peer as usize != i + 1);
@@ -609,7 +609,7 @@ fn is_whole_in(cluster: &Cluster, i: usize, group: &serde_json::Value) -> Option
     // With Paxos, a member that joined later counts only after its acceptor has received `Intact`.
     if cluster.configs[i].engine == Engine::Paxos && me.contains('.') {
         let metrics = http_get(cluster.debug(i), "/metrics")?;
-        // The names of the shardmaster's actors have no group.
+        // The shardmaster's actor names have no group suffix.
         let id = &group["group"];
         let group = if id == 0 { String::new() } else { format!("/g{id}") };
         let label = format!("actor=\"{me}{group}/acceptor\",kind=\"Intact\"");

@@ -1,4 +1,4 @@
-//! Copies of the stores that released commits have written.
+//! Copies of the data directories that earlier releases wrote.
 
 use std::{fs, path::Path};
 
@@ -19,7 +19,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Like `store`, by the commit of the release.
+/// Like `store`, but identifies the release by its commit.
 pub fn copy_of(commit: &str, name: &str) -> Cluster {
     store(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(commit), name)
 }

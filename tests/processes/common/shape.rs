@@ -26,13 +26,14 @@ use crate::growth::await_level;
 
 /// The variable that selects the shape.
 pub const SWITCH: &str = "QUORATE_STORE";
-/// The nodes of a grown store.
+/// The number of nodes in a grown store.
 const NODES: usize = 5;
-/// The nodes that leave a growing store in each round. It then has one group again.
+/// The number of nodes that leave a growing store in each round. The store then has one group
+/// again.
 const LEAVERS: usize = 2;
 /// The timeout for adding or removing nodes. A test's faults may delay the change.
 const CHANGE: Duration = Duration::from_secs(180);
-/// The exit codes of `--join` that ask for another try.
+/// The exit codes of `--join` that mean "retry".
 const JOIN_AGAIN: [i32; 2] = [3, 4];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub enum Shape {
 }
 
 impl Shape {
-    /// The shape that the switch selects.
+    /// Returns the shape that `QUORATE_STORE` selects.
     pub fn selected() -> Shape {
         match env::var(SWITCH).as_deref() {
             Err(_) | Ok("") => Shape::Fixed,
@@ -119,7 +120,7 @@ impl Drop for Growth {
 
 struct Operator {
     dir: PathBuf,
-    /// The addresses for clients and for debugging.
+    /// Each founder's client address and debug address.
     founders: Vec<(SocketAddr, SocketAddr)>,
     joiners: Vec<Joiner>,
     shared: Arc<Shared>,
@@ -143,7 +144,7 @@ impl Operator {
             }
             self.settle(NODES, NODES)?;
             if shape == Shape::Grown {
-                // A node that has joined must not end while the test runs.
+                // Keep polling, so that the joiners keep running until the test ends.
                 loop {
                     self.poll("the next look", |_| Some(()))?;
                 }
@@ -173,7 +174,8 @@ impl Operator {
         let mut leaver = self.joiners.pop().expect("nodes have joined");
         let number =
             self.poll("a node tells its number", |_| status(leaver.debug)?["node"].as_u64())?;
-        // The test may have removed the majority or filled the memory that a removal needs.
+        // Retry, because the test may have stopped a majority or filled the memory that a removal
+        // needs.
         self.poll("a removal is accepted", |operator| {
             let is_leaving = |now: Progress| {
                 now.nodes.iter().all(|node| u64::from(node.node) != number || node.leaving)
@@ -190,7 +192,8 @@ impl Operator {
         Some(())
     }
 
-    /// The placement, from the debug endpoints: commands would show in a test's statistics.
+    /// Reads the placement from the debug endpoints. A Redis command would distort a test's
+    /// statistics.
     fn progress(&self) -> Option<Progress> {
         let of = |debug| serde_json::from_str(&http_get(debug, "/debug/placement")?).ok();
         self.founders.iter().rev().find_map(|(_, debug)| of(*debug))

@@ -18,7 +18,8 @@ use redis::{Connection, RedisResult};
 use super::{Cluster, ask, connect, http_get, load::certainly_not, now, pause, wait_until};
 
 const ACCOUNTS: u64 = 6;
-/// Accounts grow with each posting, so the clients change to new ones after this many operations.
+/// The clients switch to new accounts after this many operations, because each posting makes an
+/// account larger.
 const OPERATIONS_PER_BRANCH: u64 = 400;
 /// The script does not name the second account as a key.
 const SCRIPT: &str =

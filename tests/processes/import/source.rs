@@ -9,7 +9,7 @@ use crate::common::{Cluster, ask, connect, now, redis_server::Redis, wait_until}
 fn pair() -> Option<(Redis, Redis)> {
     let start = |more: &[&str]| {
         let redis = Redis::with(more)?;
-        // Its outgoing connections may come from another address of the loopback.
+        // The server's outgoing connections may come from another loopback address.
         let ip = redis.address.ip();
         call::<()>(&mut redis.connect(), &format!("CONFIG SET replica-announce-ip {ip}"));
         Some(redis)

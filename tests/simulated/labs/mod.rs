@@ -42,7 +42,7 @@ pub enum Edition {
     Versions,
 }
 
-/// A world whose clerks are recorded.
+/// A simulated cluster whose clerks record their history.
 #[derive(Clone)]
 pub struct Lab {
     pub world: World,

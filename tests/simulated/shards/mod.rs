@@ -23,7 +23,7 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(20);
 /// Keys and the values that they should have.
 pub type Pairs = Vec<(String, String)>;
 
-/// A world of groups, whose clerks are recorded.
+/// A simulated sharded store whose clerks record their history.
 #[derive(Clone)]
 pub struct Lab {
     pub world: World,
@@ -73,7 +73,7 @@ impl Lab {
         self.admin.administer(command).await
     }
 
-    /// Join; returns before anything has moved.
+    /// Adds groups. Returns before any shard has moved.
     pub async fn join(&self, groups: &[u32]) {
         let groups = groups.iter().map(|group| GroupId(*group));
         let groups: BTreeMap<GroupId, Vec<NodeId>> =

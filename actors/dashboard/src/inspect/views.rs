@@ -9,7 +9,7 @@ use crate::status::GroupStatus;
 /// What each node has answered.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Answers<T> {
-    /// The version of this form: 1.
+    /// The format version, currently 1.
     pub version: u32,
     /// The cluster's id.
     pub cluster: String,
@@ -111,7 +111,7 @@ pub struct ActorMailbox {
     pub depth: u64,
     /// The oldest queued message.
     pub oldest: Option<Step>,
-    /// The step that runs.
+    /// The step that is running.
     pub running: Option<Step>,
     /// Whether that step runs for too long.
     pub stuck: bool,
@@ -212,6 +212,6 @@ pub enum SlotState {
     Accepted,
     /// The replica knows that a majority holds it.
     Committed,
-    /// Its commands have run.
+    /// The slot's commands have been applied.
     Applied,
 }

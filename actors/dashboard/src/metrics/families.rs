@@ -11,7 +11,7 @@ use prometheus_client::{
 };
 use quorate_runtime::TimingsView;
 
-/// Writes one family after the other.
+/// Writes metric families one after another.
 pub(crate) struct Page<'a>(pub(crate) DescriptorEncoder<'a>);
 
 struct ConstHistogram(TimingsView);

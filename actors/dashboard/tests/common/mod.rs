@@ -94,7 +94,7 @@ fn captured(group: u32) -> Captured {
     }
 }
 
-/// Threads end when this is dropped.
+/// Dropping this ends the threads.
 type Alive = oneshot::Sender<()>;
 
 /// Runs `make` on a new thread with an actor runtime, and returns its result.

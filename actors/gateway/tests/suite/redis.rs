@@ -21,7 +21,7 @@ use crate::{
     differential::words::{COLLECTIONS, PLACES, STRING_KEYS, Words, parts, word, words},
 };
 
-/// Not in Redis 7.0.
+/// Commands that Redis 7.0 lacks.
 pub(crate) const NEWER: &[&str] = &["delifeq", "version", "vget", "vput", "vrestore"];
 /// Commands that expose internals. Unlike Quorate, Redis picks encodings by a value's history,
 /// records access times and compresses dumps.

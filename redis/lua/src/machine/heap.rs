@@ -118,7 +118,7 @@ pub(crate) const GLOBALS: TableId = TableId(0);
 
 /// Read-only functions and tables, shared by the machines of a thread.
 pub struct Libraries {
-    /// The first one holds the globals.
+    /// The first table holds the globals.
     pub(crate) tables: Vec<Table>,
     pub(crate) functions: Vec<Function>,
     /// Number of private tables that each machine starts with.

@@ -124,7 +124,7 @@ fn timeout(text: &[u8]) -> Result<u64, Value> {
     }
 }
 
-/// The arguments without the first one.
+/// Returns the command without its first argument, the timeout.
 fn without_timeout(args: &[Bytes]) -> Vec<Bytes> {
     args.iter().take(1).chain(args.iter().skip(2)).cloned().collect()
 }

@@ -114,7 +114,7 @@ impl StoreCommand {
         StoreCommand { keys: Keys { uses, varies: Some(varies), ..self.keys }, ..self }
     }
 
-    /// Adds an extra key before the others.
+    /// Sets the index of an extra key that precedes the others.
     pub(super) const fn also(self, also: usize) -> Self {
         StoreCommand { keys: Keys { also, ..self.keys }, ..self }
     }

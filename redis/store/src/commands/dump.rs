@@ -25,7 +25,7 @@ use crate::{
 };
 
 const CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
-/// The format version of Redis 7.0, followed by the first version with field deadlines.
+/// The format version of Redis 7.0. The next constant is the first version with field deadlines.
 pub(super) const WRITTEN_VERSION: u16 = 10;
 const DEADLINES_VERSION: u16 = 12;
 /// Valkey's format versions since it diverged from Redis.
@@ -66,11 +66,11 @@ fn dumped(entry: &Entry, unix: Unix, is_corrected: bool) -> Bytes {
 /// The server that an export is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavor {
-    /// Redis 7.0 has no deadlines for hash fields, so they are dropped.
+    /// Redis 7.0. It has no deadlines for hash fields, so the export drops them.
     Redis70,
     /// Redis 7.4.
     Redis74,
-    /// Valkey 9 has its own format for those deadlines, and does not pad listpacks.
+    /// Valkey 9. It has its own format for field deadlines, and does not pad listpacks.
     Valkey9,
 }
 

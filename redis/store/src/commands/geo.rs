@@ -154,7 +154,7 @@ enum Center {
     Coordinates,
     /// A member, and then a radius.
     Member,
-    /// Among the options.
+    /// The FROMMEMBER or FROMLONLAT option.
     Option,
 }
 

@@ -134,8 +134,8 @@ impl Cell {
         Cell { latitude, longitude, ..self }
     }
 
-    /// Returns this cell and, at an upper edge, the cells beyond it. The maximum longitude and
-    /// latitude each have their own interval.
+    /// Returns this cell and, at the grid's upper edge, the cells beyond it. The maximum longitude
+    /// and the maximum latitude fall into those extra cells.
     fn and_edges(self) -> impl Iterator<Item = Cell> {
         let and_edge = move |part: u32| {
             let end = 1 << self.bits;

@@ -59,14 +59,16 @@ const REGISTERS: usize = 1 << INDEX_BITS;
 const COUNTED_BITS: usize = 64 - INDEX_BITS as usize;
 const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
 
-/// Maximum size of the sparse encoding (Redis' default), followed by its maximum register value.
+/// Maximum size of the sparse encoding (Redis' default). The next constant is the largest register
+/// value that it can hold.
 const SPARSE_BYTES_MAX: usize = HEAD_BYTES + 3000;
 const SPARSE_NUMBER_MAX: u8 = 32;
 
 /// The registers of a HyperLogLog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Registers {
-    /// Each register holds the maximum position of the lowest set bit over its hashes.
+    /// The register values. Each is the highest position of a lowest set bit among the hashes that
+    /// select the register.
     numbers: Vec<u8>,
     /// A dense encoding never becomes sparse again.
     is_dense: bool,
@@ -172,7 +174,7 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// Three bytes hold four numbers.
+/// Decodes the dense encoding, which packs four registers into three bytes.
 fn unpack(packed: &[u8]) -> Vec<u8> {
     let numbers = packed.chunks_exact(3).flat_map(|bytes| {
         let all = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::store::{Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
 
-/// Adds a collection, its type first.
+/// Appends a collection's type byte and content.
 pub(super) fn put_collection(
     bytes: &mut Vec<u8>,
     collection: &Collection,
@@ -41,7 +41,7 @@ pub(super) fn put_collection(
     put_elements(bytes, collection);
 }
 
-/// Adds a collection other than a stream, without field deadlines.
+/// Appends a collection other than a stream, without field deadlines.
 pub(super) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
     bytes.push(match collection {
         Collection::List(_) => 1,

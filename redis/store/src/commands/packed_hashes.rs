@@ -41,7 +41,7 @@ pub(super) fn put_hash(bytes: &mut Vec<u8>, hash: &Hash, unix: Unix) {
     }
 }
 
-/// Adds a hash in Valkey's format, its type first. Its deadlines are Unix times.
+/// Appends a hash's type byte and content in Valkey's format. Its deadlines are Unix times.
 pub(super) fn put_hash_of_valkey(bytes: &mut Vec<u8>, hash: &Hash) {
     bytes.push(OF_VALKEY);
     put_length(bytes, hash.fields().len());

@@ -119,7 +119,7 @@ fn node(entries: &[(Id, &[u8])], may_pad: bool) -> Vec<u8> {
     pack.finish()
 }
 
-/// Adds a stream, without its type.
+/// Appends a stream, without its type byte.
 pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, may_pad: bool) {
     let (mut nodes, mut open, mut held) = (vec![], vec![], 0);
     for (id, packed) in stream.all() {

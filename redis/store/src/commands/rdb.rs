@@ -18,7 +18,7 @@ pub(super) const COMPRESSED: u8 = 0xc3;
 /// DUMP and RESTORE handle the padding from feature level 2 on (`may_pad`).
 pub(super) const PADDED_LENGTHS: [usize; 2] = [(1 << 14) - 1, (1 << 21) - 1];
 
-/// Adds a string.
+/// Appends a string.
 pub fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
     let number = canonical_i64(value).and_then(|number| i32::try_from(number).ok());
     match (number, value.len()) {
@@ -36,7 +36,7 @@ pub fn put_text(bytes: &mut Vec<u8>, value: &[u8]) {
     }
 }
 
-/// Adds a length.
+/// Appends a length.
 pub fn put_length(bytes: &mut Vec<u8>, length: usize) {
     match length {
         ..0x40 => bytes.push(length as u8),

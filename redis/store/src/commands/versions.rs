@@ -114,8 +114,8 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
 }
 
-/// Makes the versions of new keys start above `floor`, from the key's hash slot to the end of its
-/// shard. Returns the last slot covered, and the lowest previous floor among the slots.
+/// Makes the versions of new keys start above `floor`. This covers the hash slots from the key's
+/// slot to the end of its shard. Returns the last of these slots and their lowest previous floor.
 fn raise_floor(writer: &mut Writer<'_>, key: &[u8], floor: Version) -> Answer {
     if floor >= EXACT_BELOW {
         return Err(Value::error("ERR a floor is a number below 2^53"));

@@ -127,7 +127,7 @@ struct Request {
     missing: usize,
     /// The remaining bytes of the next argument and its line end, once its length is known.
     next: Option<usize>,
-    /// The bytes of all arguments so far, announced ones included.
+    /// The total declared length of the arguments so far, including an incomplete one.
     bytes: usize,
     /// The bytes retained in `args`.
     kept: usize,

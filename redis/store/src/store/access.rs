@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Key;
 
-/// How much of a key's entry to copy. Each variant includes the previous ones.
+/// How much of a key's entry to copy. Each variant includes what the previous ones copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Need {
     /// The type, version and deadline.
@@ -23,7 +23,7 @@ pub enum Need {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Access {
-    /// The need of each key: [`Need::Version`] or [`Need::Whole`]. Omits keys in
+    /// How much of each key the attempt needs: [`Need::Version`] or [`Need::Whole`]. Omits keys in
     /// [`Store::served`](super::Store::served).
     pub keys: BTreeMap<Key, Need>,
     /// Whether a script ran a keyspace-wide command.

@@ -105,7 +105,8 @@ impl Store {
         let is_moving =
             self.suspended[slot.index()] && !access.borrowed_slots.contains(&slot.index());
         if need == Need::Whole && (is_moving || access.omitted.contains(key)) {
-            // STORE-4. No command may see an incomplete collection. The attempt will be undone.
+            // STORE-4. Remove the key, because no command may see an incomplete collection. The
+            // attempt will be undone anyway.
             Database::all().for_each(|database| drop(self.remove(Address { database, key })));
         }
     }

@@ -128,7 +128,7 @@ impl Copies {
         self.entries.iter().map(EntryCopy::weight).sum::<usize>() + 12 * self.lost.len() + deleted
     }
 
-    /// The conditions under which none of the keys has changed since the copy, as WATCH needs them.
+    /// Returns the WATCH conditions that hold while none of the copied keys changes.
     pub fn conditions(&self) -> Vec<Watched> {
         let condition = |EntryCopy { database, key, version, .. }: &EntryCopy| {
             let lost = || self.lost.get(&HashSlot::of(key).number()).copied().unwrap_or_default();
@@ -144,8 +144,9 @@ impl Copies {
         !self.deleted.is_empty()
     }
 
-    /// Whether no key has changed between two copies of the same keys. Versions are never reused,
-    /// and creating and deleting a key in between raises its slot's deleted version.
+    /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
+    /// because they are never reused. A key that was created and deleted in between raises its
+    /// slot's highest deleted version.
     pub fn has_versions_of(&self, other: &Copies) -> bool {
         let is_same = |(one, another): (&EntryCopy, &EntryCopy)| {
             let slot = || HashSlot::of(&one.key).number();
@@ -156,7 +157,7 @@ impl Copies {
             && self.entries.iter().zip(&other.entries).all(is_same)
     }
 
-    /// Each key with the size of its value, and whether that was omitted.
+    /// Returns each key, the size of its value, and whether the value was omitted.
     pub fn sizes(&self) -> impl Iterator<Item = (&Key, u64, bool)> {
         self.entries.iter().map(|copy| match copy.value {
             ValueCopy::Omitted { bytes, .. } => (&copy.key, bytes, true),

@@ -117,7 +117,7 @@ impl Earliest {
         }
     }
 
-    /// Whether both have the same deadline on one of the clocks.
+    /// Whether `self` and `other` have the same deadline on at least one clock.
     pub(crate) fn meets(self, other: Earliest) -> bool {
         self.time_ms == other.time_ms && self.time_ms != NEVER
             || self.unix_ms == other.unix_ms && self.has_calendar()

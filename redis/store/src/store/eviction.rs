@@ -17,7 +17,7 @@ const EVICTED_KEYS_MAX: usize = 1000;
 const SAMPLES: usize = 8;
 
 impl Store {
-    /// Sets this group's part of the limit.
+    /// Sets this group's share of the memory limit.
     pub fn share(&mut self, share: Share) {
         self.share = share;
     }
@@ -29,7 +29,8 @@ impl Store {
         let over = own.saturating_add(neighbours.bytes).saturating_sub(self.limit.bytes);
         let evictable = own.saturating_add(neighbours.bytes.saturating_sub(neighbours.pinned));
         let owed = (u128::from(over) * u128::from(own)).div_ceil(evictable.max(1).into());
-        // Under another policy, the neighbours may be able to evict their part.
+        // If this group cannot evict, it owes nothing. Neighbours with another policy may still
+        // evict their share.
         let owed = if self.can_evict() { owed as u64 } else { 0 };
         self.share = Share::Rest { neighbours, owed };
     }

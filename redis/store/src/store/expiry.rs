@@ -20,9 +20,9 @@ impl Store {
         }
     }
 
-    /// Like [`Store::now_of`], for the times in a reply. A new group has keys before any write has
-    /// set its calendar, so this falls back to the request's clock. Logged reads do so only from
-    /// feature level 5, because older replicas do not.
+    /// Like [`Store::now_of`], for the times in a reply. Falls back to the request's clock if no
+    /// write has set the calendar yet, as in a new group. A logged read falls back only from
+    /// feature level 5 on, because older replicas never do.
     pub(crate) fn now_for_reply(&self, read: &RedisCall, time_ms: u64, is_logged: bool) -> Now {
         let may_stand_in = !is_logged || self.level >= quorate_protocol::FeatureLevel::ONE_STORE;
         match self.unix == super::Unix::default() && may_stand_in {

@@ -172,7 +172,7 @@ impl<'a> Place<'a> {
     fn below(self, children: &[Child]) -> (usize, Place<'a>) {
         match self {
             Place::Before(0) => (0, self),
-            // An item between two children goes to the first of them.
+            // An insertion between two children goes to the left one.
             Place::Before(at) => {
                 let (child, within) = child_at(children, at - 1);
                 (child, Place::Before(within + 1))

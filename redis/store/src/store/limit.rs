@@ -100,7 +100,7 @@ impl MemoryLimit {
 pub struct Neighbours {
     /// The bytes of the other groups, including the room reserved for moves.
     pub bytes: u64,
-    /// The bytes of those groups that cannot evict a key.
+    /// The part of `bytes` that belongs to groups that cannot evict a key.
     pub pinned: u64,
 }
 
@@ -115,8 +115,8 @@ impl Neighbours {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum Share {
-    /// The limit is split into this many equal parts, until the placement actor reports the
-    /// neighbours.
+    /// One of this many equal shares. It applies until the placement actor reports the neighbours'
+    /// memory use.
     OneOf(u64),
     /// The memory that the neighbours do not use.
     Rest {
@@ -157,8 +157,8 @@ impl AccessClock {
 /// The initial frequency. It keeps new keys from being evicted before idle ones.
 const OFTEN_AT_FIRST: u8 = 5;
 
-/// An entry's last access time, in steps of 256 store accesses. The lowest byte is its frequency
-/// counter.
+/// An entry's last access time and, in the lowest byte, its frequency counter. The time counts in
+/// steps of 256 accesses to the store.
 #[derive(Debug, Default)]
 pub(super) struct AccessStats(AtomicU32);
 
@@ -174,8 +174,8 @@ impl AccessStats {
         now.wrapping_sub(self.0.load(Relaxed) & !0xff) >> 8
     }
 
-    /// Returns the frequency, decayed by one for each period in which every key could have been
-    /// accessed.
+    /// Returns the decayed frequency. It drops by one per idle period, and a period is long enough
+    /// to access every key.
     pub(super) fn often(&self, now: u32, keys: u64) -> u8 {
         let forgotten = u64::from(self.steps_ago(now)) * 256 / keys.max(1024);
         let often = self.0.load(Relaxed) as u8;

@@ -38,7 +38,8 @@ impl Store {
                 self.note_stored(address);
                 Ok(version)
             }
-            // An earlier attempt used a higher version if the slot had already deleted this one.
+            // The restore is being retried. The earlier try stored a higher version if the slot had
+            // already deleted a key at `version` or above.
             Some(stored)
                 if stored.holds(content)
                     && (stored.version() == version

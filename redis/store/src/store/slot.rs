@@ -164,7 +164,7 @@ impl Leaf {
     fn take_expired(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let mut room = most;
         let goes = self.deadlines.iter().zip(&self.rows).map(|(due, row)| {
-            // Keep a row if only one of its fields has expired.
+            // Keep the row if a hash field has expired but the key has not.
             let goes = due.has_passed(now) && room > 0 && row.entry.has_expired(now);
             room -= usize::from(goes);
             goes
@@ -198,7 +198,7 @@ pub struct Slot {
     held: Totals,
     /// The highest version of any removed key in this slot. New keys start above it.
     pub(crate) lost: Version,
-    /// The removed keys. The highest version in it is `lost`.
+    /// The slot's deleted keys. Their highest version equals `lost`.
     pub(crate) deleted: Deletions,
     /// The highest version of any current or past key.
     highest: Version,
@@ -347,7 +347,7 @@ impl Slot {
         }
     }
 
-    /// Changes a leaf, which is copied first if a snapshot has it too.
+    /// Modifies a leaf. Copies it first if a snapshot shares it.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Leaf) -> T) -> T {
         let Some(next) = at.checked_sub(1) else { return change(&mut self.first) };
         let next = &mut self.rest[next];
@@ -527,7 +527,7 @@ impl Slot {
         empty
     }
 
-    /// Whether a deadline in it is a Unix time.
+    /// Whether the slot has a Unix-time deadline.
     pub fn has_calendar(&self) -> bool {
         self.due().has_calendar()
     }

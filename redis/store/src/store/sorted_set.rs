@@ -18,7 +18,7 @@ use super::{
 const SCORE_BYTES: usize = 8;
 const SIGN: u64 = 1 << 63;
 
-/// Members with their scores, of which none is NaN.
+/// Members with their scores. No score is NaN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SortedSet {
     items: Items,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{CommandTraits, KeyUse, Problem};
 use crate::commands::{glob, sort_options::reads_others};
 
-/// Keys that may be used.
+/// A pattern of the keys that a selector allows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KeyPattern {
     pattern: Bytes,
@@ -151,7 +151,7 @@ impl Selector {
             Some(category) => command.is_in(category),
             None => match rule.strip_prefix(command.name) {
                 Some("") => true,
-                // The first argument of a command that has no subcommands.
+                // For a command without subcommands, `name|word` matches on the first argument.
                 Some(rest) => rest.strip_prefix('|').is_some_and(|first| {
                     args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(first.as_bytes()))
                 }),

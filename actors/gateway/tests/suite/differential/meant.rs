@@ -10,7 +10,7 @@ type Differ = fn(&Value, &Value) -> bool;
 type Part = fn(&str, &Value, &Value) -> bool;
 type Avoid = fn(&mut Step);
 
-/// These answers may differ.
+/// The replies that may differ from Redis'.
 pub(super) const ANSWERS: [(&str, Differ); 3] = [
     ("Of a command that is wrong, and not for this user, either may be told", |ours, theirs| {
         let is_refused = |answer| {

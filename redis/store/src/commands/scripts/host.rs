@@ -24,7 +24,8 @@ const VERSION: [u8; 3] = [7, 0, 15];
 /// Blocking commands that scripts may call since Redis 7.2. In a script they return immediately.
 const WAITING: [&str; 6] = ["blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin"];
 
-/// Commands that the store does not have, with their flags and families. Scripts must not call those with `noscript`.
+/// Redis commands that the store does not implement, with their flags and command groups. Scripts
+/// must not call those with `noscript`.
 const ELSEWHERE: &[(&str, &str, &[&str])] = &[
     (
         "noscript admin",
@@ -200,7 +201,8 @@ impl<'a, 'w> Redis<'a, 'w> {
         let slots = self.writer.store.served();
         let is_elsewhere = |key: &Bytes| !slots.contains(&HashSlot::of(key).number());
         let is_whole = command.keys.first == 0 && slots.len() < usize::from(crate::HASH_SLOT_COUNT);
-        // In an attempt, the store records such keys, and the group borrows them.
+        // During an attempt, a non-local key is no error: the store records it, and the group
+        // borrows it.
         if !self.writer.store.records_access()
             && (is_whole || command.keys_of(&args).any(is_elsewhere))
         {

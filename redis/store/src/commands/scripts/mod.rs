@@ -75,7 +75,7 @@ thread_local! {
     static PROGRAMS: RefCell<Programs> = RefCell::default();
 }
 
-/// A script that was compiled, and its name.
+/// A compiled script and its name.
 #[derive(Clone)]
 struct CompiledScript {
     program: Program,
