@@ -244,7 +244,7 @@ pub fn is_for(certificate: &CertificateDer<'_>, node: NodeId) -> bool {
     parsed.is_ok_and(|parsed| verify_server_name(&parsed, &server_name(node)).is_ok())
 }
 
-/// Whether a certificate names the host by which clients reach its node.
+/// Whether a certificate is valid for `host`, the name that clients use for its node.
 ///
 /// # Errors
 /// There is no certificate.

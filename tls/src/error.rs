@@ -5,7 +5,8 @@ use rustls::{client::VerifierBuilderError, pki_types::pem};
 
 use crate::name_of;
 
-/// Why credentials cannot be made or used. A `&str` names the file by its key in the configuration.
+/// An error from generating or loading credentials. Each `&str` field is the configuration key of
+/// the affected file.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {

@@ -182,7 +182,7 @@ fn follow(
         clock::pause(ROUND);
         follower.follow()?;
     }
-    // The order to switch is valid only now, so a failed switch is not retried.
+    // A switch request applies only to this moment, so a failed switch is not retried.
     switch::switch(&mut follower, login).map_err(|stop| Stop::Fatal(stop.into()))
 }
 

@@ -1,7 +1,7 @@
 //! The tools of the `quorate` command: [`import`], [`doctor`] and [`bench`](mod@bench).
 //!
-//! The other modules are what the tools share with the other subcommands: requests to nodes, the
-//! clock, pipes and the terminal. The tools are clients of a node, and run no actor.
+//! The other modules are helpers that these tools share with the other subcommands: requests to
+//! nodes, the clock, pipes and terminal output. The tools are clients of a node and run no actor.
 
 pub mod bench;
 pub mod clock;

@@ -14,8 +14,8 @@ pub(crate) const PASSWORD: &str = "QUORATE_PASSWORD";
 /// The error for a missing password.
 pub(crate) const NEEDED: &str = "NOAUTH the cluster has passwords: set QUORATE_PASSWORD, and QUORATE_USER if you are not the user default";
 
-/// Logs in on a new connection to `node`, if a password is set. The outer error means that no
-/// reply arrived, and the inner one that the node did not accept the login.
+/// Logs in on a new connection to `node`, if a password is set. The outer error means that no reply
+/// arrived. The inner error means that the node rejected the login.
 pub(crate) async fn log_in(
     connection: &mut DirectConnection,
     node: &str,

@@ -44,7 +44,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// Whether the store has a shardmaster, so that a node holds only a part of it.
+    /// Whether the store has a shardmaster. If so, a node may hold only a part of the data.
     pub fn is_sharded(&self) -> bool {
         let stage =
             |one: &GroupStatus| ShardingStage::of_replica(GroupId(one.group), one.shards.is_some());

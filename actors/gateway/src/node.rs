@@ -121,7 +121,8 @@ impl NodeInfo {
         self.is_sharded()
     }
 
-    /// Like [`Topology::reaches`], but a new peer does not count as down before its link is due.
+    /// Like [`Topology::reaches`], but a new peer counts as reachable while its first link is still
+    /// expected.
     pub fn reaches(&self, op: &Op) -> bool {
         self.topology.reaches_or(op, |slot| self.topology.awaits_links(slot, self.now_us))
     }

@@ -105,7 +105,7 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    /// Whether the outbox holds anything besides log entries.
+    /// Whether the outbox holds anything besides denials for ACL LOG.
     pub(crate) fn has_effects(&self) -> bool {
         !(self.published.is_empty()
             && self.monitor_lines.is_empty()
@@ -149,8 +149,8 @@ impl Session {
         }
     }
 
-    /// Whether protected mode refuses the client: it is remote, and the default user without a
-    /// password.
+    /// Whether protected mode refuses the client. It does if the client is remote and is the
+    /// default user, and that user needs no password.
     pub(crate) fn is_denied(&self, node: &NodeInfo) -> bool {
         node.access.is_protected()
             && self.is_remote

@@ -57,7 +57,7 @@ impl Ballots {
         let is_ours = self.highest.proposer == Some(me);
         let step = u64::from(!(is_ours && is_planted(Bug::BallotReused)));
         let ballot = Ballot::new(self.highest.round + step, me);
-        // A faulty peer can break this, by using the last round.
+        // A faulty peer can break this assertion by using the maximum round number.
         debug_assert!(
             ballot > self.highest || is_planted(Bug::BallotReused),
             "PROPOSER-1: {ballot} begins after {}",

@@ -84,9 +84,9 @@ impl ReadBarriers {
         Some(&confirm.acks)
     }
 
-    /// Completes request `id`, which a majority has confirmed. Returns the other nodes to notify
-    /// that the leader is alive: those that only probed, and those that must wait because only the
-    /// slots before `below` are chosen.
+    /// Completes request `id`, which a majority has confirmed. All slots before `below` are chosen.
+    /// Returns the remote barriers whose nodes must be told that the leader is alive: probes, and
+    /// barriers that still wait for a slot to be chosen.
     pub(crate) fn confirm(
         &mut self,
         id: u64,

@@ -29,7 +29,7 @@ pub(crate) struct Campaign {
     promised: BTreeSet<NodeId>,
     /// Per slot, the vote in the highest ballot.
     votes: BTreeMap<Slot, Vote>,
-    /// Below this slot some acceptor has forgotten its votes.
+    /// At least one acceptor has forgotten its votes for the slots below this one.
     forgotten: Slot,
     /// The log clock that each acceptor has reported.
     clocks: BTreeMap<NodeId, LeaderClock>,
@@ -93,8 +93,8 @@ impl Campaign {
     }
 
     /// Returns the slowest clock among the acceptors that have promised, or a stopped clock if one
-    /// of them has none. One of them voted for each entry of a former leader, so this clock expires
-    /// no key early (RSM-9).
+    /// of them has none. Each entry that a former leader got chosen has a vote from one of these
+    /// acceptors, so this clock expires no key early (RSM-9).
     pub(crate) fn clock(&self, now: Duration) -> LeaderClock {
         let clocks =
             self.promised.iter().map(|node| self.clocks.get(node).copied().unwrap_or_default());
@@ -203,7 +203,7 @@ impl Campaign {
         let mut reached = self.first;
         loop {
             let next = parts.range(..=reached).map(|(_, below)| *below);
-            // `None` reaches to the end, so it is the highest.
+            // `None` means that the range has no upper bound, so it sorts highest.
             match next.max_by_key(|below| below.map_or(u64::MAX, |slot| slot.0)) {
                 Some(None) => return self.promised.insert(node),
                 Some(Some(below)) if below > reached => reached = below,

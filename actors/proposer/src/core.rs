@@ -292,7 +292,8 @@ impl Proposer {
         }
     }
 
-    /// Forwards this node's requests to the leader or, with an appeal, to a voter that may lead.
+    /// Forwards this node's requests to the leader. If `appeal` is set, the receiver is instead a
+    /// voter that is asked to campaign.
     pub(crate) fn forward(
         &mut self,
         to: NodeId,

@@ -218,7 +218,8 @@ impl Leader {
 
     /// Like `enqueue_last`, but at the front of the queue.
     pub(crate) fn enqueue_first(&mut self, proposal: Proposal) -> Slot {
-        // This moves the queued proposals to later slots. A sole survivor has accepted no offer.
+        // This shifts the queued proposals to later slots, which would break the slots given to
+        // offers. It is safe for a sole survivor, which accepts no offers.
         assert!(self.alone, "PROPOSER-6: a proposal overtakes the offers in the queue");
         self.queue.push_first(PendingProposal { slot: None, proposal });
         self.next_slot
@@ -254,7 +255,7 @@ impl Leader {
             entries.is_sorted_by(|(one, _), (next, _)| one < next),
             "PROPOSER-2: a round of {ballot} repeats a slot, or is out of order"
         );
-        // A damaged position can break this.
+        // A corrupt position can break this assertion.
         debug_assert!(
             *last < self.limit(),
             "PROPOSER-7: the configuration of slot {last} is unknown"
@@ -523,8 +524,8 @@ impl Leader {
     /// Handles the resend timeout: resends unacknowledged messages from before the timer was set.
     pub(crate) fn resend(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
         self.resend_armed = false;
-        // The pause counts timers of up to twice `resend` each. A node that is reachable again waits at most
-        // `backoff_max` and one timer.
+        // `pause_max` is a number of resend timeouts, each lasting up to twice `resend`. So a node
+        // that becomes reachable again waits at most `backoff_max` plus one timeout.
         let pause_max = (config.timing.backoff_max.as_micros()
             / (2 * config.timing.resend.as_micros()).max(1))
         .max(1) as u32;

@@ -142,7 +142,8 @@ impl Proposer {
         out.want_drained();
     }
 
-    /// Campaigns if this node should lead. The leader yields to the higher ballot.
+    /// Campaigns if this node is the preferred leader. The current leader steps down when it sees
+    /// the higher ballot.
     pub(crate) fn on_prefer_leader(&mut self, node: NodeId, out: &mut Out<Self>) {
         let is_following = matches!(self.phase, Phase::Following);
         if node == self.config.me.node && is_following && self.ready() && self.may_campaign() {

@@ -1,4 +1,4 @@
-//! What a step of the proposer puts out: messages and timers.
+//! The outputs of a proposer's step: messages and timers.
 
 use quorate_acceptor::Message as ToAcceptor;
 use quorate_learner::Message as ToLearner;
@@ -6,8 +6,8 @@ use quorate_protocol::{Core, NodeId, log::Event};
 
 use crate::messages::Message;
 
-/// A core with the outputs of a proposer. The leader writes to its `Out` through this bound, so it
-/// does not depend on the proposer that holds it.
+/// A core with a proposer's output types. The leader uses this bound for `Out`, so it does not
+/// depend on `Proposer` itself.
 pub(crate) trait ProposerCore: Core<Outbound = Outbound, Timer = Timer> {}
 
 /// The proposer's timers.

@@ -8,13 +8,13 @@ use quorate_protocol::NodeId;
 /// The leader's state for another member.
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// The end of the chosen rounds announced to this peer, inclusive.
+    /// The last chosen round that was announced to this peer.
     announced: Round,
     /// The last announced round that the peer has acknowledged.
     acked: Round,
     down: bool,
-    /// The number of resend timeouts to skip before the next resend. `last_pause` is its last
-    /// starting value.
+    /// The number of resend timeouts to skip before the next resend. `last_pause` is the value that
+    /// this countdown started from.
     pause: u32,
     last_pause: u32,
     /// Whether the peer has sent a request since the last resend, which shows that it is alive.

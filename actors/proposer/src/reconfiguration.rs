@@ -7,8 +7,8 @@ use quorate_protocol::Change;
 pub(crate) struct Reconfiguration {
     /// A requested membership change that has not yet been passed to a leader.
     change: Option<Change>,
-    /// Whether a configuration's slots are complete and the next configuration needs a leader, so
-    /// that all members learn of it.
+    /// Whether the next configuration needs a leader because all slots of the previous one are
+    /// chosen. That leader tells all members about the change.
     hands_over: bool,
 }
 

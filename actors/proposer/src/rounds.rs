@@ -156,8 +156,8 @@ impl Rounds {
         }
     }
 
-    /// Drops the oldest chosen rounds while all `members` have accepted them or more than
-    /// `kept_max` remain.
+    /// Drops chosen rounds, oldest first. A round is dropped if all `members` have accepted it, or
+    /// if more than `kept_max` rounds remain.
     pub(crate) fn drop_known(&mut self, members: usize, kept_max: usize) {
         while let Some((round, sent)) = self.kept.first_key_value() {
             let is_known = sent.votes.len() == members || self.kept.len() > kept_max;

@@ -118,8 +118,8 @@ impl Proposer {
             .is_some_and(|(_, configuration, _)| evidence.is_of(&configuration, me));
         // A disk that was believed lost may be back.
         let is_over = evidence.known.fenced.holds(me) || self.fenced.holds(by);
-        // If the promise is not higher, the two nodes have communicated since, or each has
-        // testified to the other.
+        // The testimony's promise must exceed the highest ballot seen here. Otherwise the two nodes
+        // have communicated since the testimony, or each has testified to the other.
         if self.ready() && is_ours && !is_over && evidence.known.promised > self.ballots.highest() {
             self.fenced.fence(lost);
             let promised = evidence.known.promised;

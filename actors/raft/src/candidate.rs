@@ -25,7 +25,7 @@ pub(crate) struct Candidate {
     transfer: bool,
     /// The answer of each voter.
     votes: BTreeMap<NodeId, bool>,
-    /// The nodes that any of these voters ignores.
+    /// The nodes that any voter in `votes` has fenced, and so ignores.
     fenced: Fenced,
 }
 

@@ -59,8 +59,8 @@ pub struct Timing {
     /// individual messages needs 1. TCP loses messages only when a connection fails, and the peer
     /// is notified of that.
     pub resend_after: u64,
-    /// Minimum and maximum randomized delay before the first voter campaigns when the link to the
-    /// leader is down. Each further voter adds the minimum once for every voter before it.
+    /// The range of the random delay before the first voter campaigns when the link to the leader
+    /// is down. Each later voter waits longer than the previous one by the lower bound.
     pub hurry: (Duration, Duration),
 }
 

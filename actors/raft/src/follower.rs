@@ -47,7 +47,7 @@ impl Follower {
     }
 
     pub(crate) fn invariants(&self, shared: &Shared) {
-        // A faulty leader can break this, by replacing its own entries.
+        // A faulty leader can break this assertion by replacing its own entries.
         debug_assert!(
             self.matched <= shared.log.last() || is_planted(Bug::MatchedCutOff),
             "RAFT-12: {} is acknowledged, but the log ends at {}",

@@ -35,8 +35,8 @@ use crate::{
 /// Number of consecutive retries without progress, while the leader's messages arrive, before the
 /// next route is tried.
 const FAILURES_MAX: u32 = 3;
-/// Number of retries before the direct route is tried again. It is then abandoned at the first
-/// failure.
+/// Number of retries on a detour before the direct route is tried again. One failure then ends that
+/// attempt.
 const DETOUR_RETRIES_MAX: u32 = 16;
 
 /// How local requests reach the leader, in addition to the first Forward.
@@ -151,7 +151,7 @@ impl Shared {
         }
     }
 
-    /// A leader needs no retry.
+    /// Cancels the retry timer, which a leader does not need.
     pub(crate) fn stop_retry(&mut self, out: &mut Out<impl RaftCore>) {
         self.forwarding.pending.unwatch();
         out.cancel_timer(Timer::Retry);

@@ -111,8 +111,9 @@ impl Log {
         self.indexed(at).map_or(self.base.index, |indexed| indexed.index)
     }
 
-    /// The first log index whose command index is at least `index`. This is that command's entry,
-    /// if it is retained.
+    /// Returns the log index of the command with this `index`. If that command is compacted,
+    /// returns the first log index after the base. If it is not appended yet, returns the log index
+    /// after the last entry.
     pub fn place_of(&self, index: Index) -> LogIndex {
         let before = self.entries.partition_point(|indexed| indexed.index < index);
         LogIndex(self.base.log_index + before as u64).next()

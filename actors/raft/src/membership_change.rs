@@ -72,7 +72,7 @@ impl Leader {
         if target.voters.difference(&newest.voters).any(lags) {
             return None;
         }
-        // Addresses and expected nodes need only the current voters.
+        // A change of only addresses or expected nodes needs no joint configuration.
         let is_same = target.voters == newest.voters;
         let outgoing = if is_same { BTreeSet::new() } else { newest.voters.clone() };
         Some(Configuration { outgoing, ..target.clone() })

@@ -1,11 +1,11 @@
-//! What a step of a peer puts out: messages and timers.
+//! The outputs of a peer's step: messages and timers.
 
 use quorate_protocol::{Core, NodeId, log::Event};
 
 use crate::messages::{Message, Record};
 
-/// A core with the outputs of a peer. The parts of a peer write to its `Out` through this bound, so
-/// they do not depend on the peer that holds them.
+/// A core with a peer's output types. The peer's components use this bound for `Out`, so they do
+/// not depend on `Peer` itself.
 pub(crate) trait RaftCore:
     Core<Outbound = Outbound, Timer = Timer, Record = Record>
 {

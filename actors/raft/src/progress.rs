@@ -29,7 +29,7 @@ pub(crate) enum Mode {
     },
 }
 
-/// The message that every follower must get, in addition to its missing entries.
+/// The kind of heartbeat that every follower must get, in addition to its missing entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Beat {
     /// Nothing.

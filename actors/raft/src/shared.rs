@@ -43,7 +43,7 @@ pub(crate) struct Shared {
     pub(crate) down: BTreeSet<NodeId>,
     /// Nodes declared lost. Their messages are ignored, even if they are still listed as voters.
     pub(crate) fenced: Fenced,
-    /// The three voters of which this peer is the sole survivor (RAFT-10). Usually empty.
+    /// The three voters, if this peer continues as their sole survivor (RAFT-10). Otherwise empty.
     pub(crate) alone: BTreeSet<NodeId>,
 }
 
@@ -132,8 +132,8 @@ impl Shared {
             self.log.append(entry.clone());
             if let Payload::Command(proposal) = &entry.payload {
                 if entry.term != self.clock.0 {
-                    // Start a new copy. This leader's clock may lag the former one, and the faster
-                    // clock would expire keys early.
+                    // Start a new copy of the clock. This leader's clock may lag the former
+                    // leader's, and keeping the faster one would expire keys early.
                     self.clock = (entry.term, LeaderClock::default());
                 }
                 if proposal.time_ms > 0 {

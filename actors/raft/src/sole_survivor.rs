@@ -52,8 +52,8 @@ impl Peer {
     /// Produces a testimony. Called when one voter has lost its disk and the other is unreachable.
     pub(crate) fn on_testify(&mut self, lost: NodeId, out: &mut Out<Self>) {
         let me = self.shared.me();
-        // Only an unanswered candidate testifies. Any other peer has a leader, or may soon find
-        // one.
+        // Only a candidate that got no replies testifies. Any other peer has a leader, or may soon
+        // find one.
         let is_left = match &self.role {
             Role::Candidate(candidate) => candidate.is_unanswered(&self.shared),
             Role::Follower(_) | Role::Leader(_) => false,
@@ -94,8 +94,8 @@ impl Peer {
         let ours = (shared.log.last_term(), shared.log.last());
         let has_all =
             ours >= (last_log_term, last_log_index) || is_planted(Bug::TestimonyNotCompared);
-        // If the term is not new, the two peers have been in contact since, or each has testified
-        // to the other.
+        // The testimony's term must exceed the local term. Otherwise the two peers have been in
+        // contact since the testimony, or each has testified to the other.
         if let Some(voters) = voters
             && has_all
             && term > shared.term

@@ -100,7 +100,7 @@ struct Running {
     aborts: Vec<AbortHandle>,
 }
 
-/// Some nodes with snapshot transfers and files, and nothing else.
+/// A cluster whose nodes run only the snapshots and files actors.
 #[derive(Clone)]
 struct World {
     seed: u64,
@@ -226,7 +226,7 @@ impl World {
         self.tell(N3, Message::Fetch { from, index: Index(index) });
     }
 
-    /// Puts a checkpoint on a node's disk, and tells its snapshot transfer.
+    /// Writes a checkpoint to a node's disk, and notifies the node's snapshots actor.
     fn keep(&self, node: NodeId, index: u64, content: &[u8]) {
         write_atomic(&self.disks[&node], &path(index), content).unwrap();
         self.tell(node, Message::Kept { index: Index(index) });
@@ -295,7 +295,8 @@ fn image_file(part: u32, index: u64) -> std::path::PathBuf {
 const REST: &[u8] = b"what is in no part";
 
 impl World {
-    /// Puts a checkpoint in images on a node's disk, and tells its snapshot transfer.
+    /// Writes a checkpoint made of images to a node's disk, and notifies the node's snapshots
+    /// actor.
     fn keep_parts(&self, node: NodeId, index: u64, parts: &Parts) {
         let disk = &self.disks[&node];
         let mut images = vec![];
@@ -489,7 +490,7 @@ fn checkpoint_arrives_intact_despite_network_faults() {
             let needed = (content.len() / BYTES) as u64;
             let parts = world.network.sent("Part");
             assert!(parts >= needed && parts < 2 * needed + 10, "{parts} parts for {needed}");
-            // It is durable, and nothing else is left.
+            // The fetched checkpoint survives a power loss, and no other file remains.
             world.kill(N3, true);
             assert_eq!(world.content(N3, 70).unwrap(), content);
             assert_eq!(world.files(N3), ["checkpoint-70"]);

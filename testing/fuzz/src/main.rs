@@ -1,4 +1,4 @@
-//! libFuzzer against the decoder that this binary is named after, see docs/internals/testing.md.
+//! Runs libFuzzer on one decoder, selected by this binary's name. See docs/internals/testing.md.
 
 #![no_main]
 

@@ -1,5 +1,5 @@
-//! Generates a history of a million operations on a thousand keys by 64 clients, has it judged, and
-//! says how long that took.
+//! Measures how long the checker takes on a generated history: a million operations on a thousand
+//! keys by 64 clients.
 //!
 //! `cargo run --release -p quorate-history --example million [OPERATIONS] [KEYS] [FILE]`, which also
 //! leaves the history in FILE, for `quorate check`.
@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use quorate_history::{History, Input, Operation, Outcome, Output, check, read, write};
 
-/// How many clients there are; each has one operation under way at any time.
+/// The number of clients. Each has one operation in flight at a time.
 const CLIENTS: u64 = 64;
 
 /// A small generator (xorshift64*).
@@ -24,7 +24,7 @@ impl Rng {
     }
 }
 
-/// Of ten operations four are Gets, three Appends, two Puts and one is a Delete.
+/// Returns a random operation: 40% Gets, 30% Appends, 20% Puts and 10% Deletes.
 fn input(rng: &mut Rng, place: usize) -> Input {
     let value = format!("<{place}>").into_bytes().into();
     match rng.below(10) {
@@ -53,8 +53,8 @@ fn apply(held: &mut Option<Vec<u8>>, input: &Input) -> Output {
     }
 }
 
-/// Clients take turns at random: ask, take effect, hear the answer. One write in a hundred is never
-/// answered.
+/// Generates a history. In each step, a random client invokes an operation, has it take effect, or
+/// receives the reply. One write in a hundred gets no reply.
 fn generate(operations: usize, keys: u64) -> History {
     let mut rng = Rng(42);
     let mut store: BTreeMap<u64, Option<Vec<u8>>> = BTreeMap::new();

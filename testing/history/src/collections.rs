@@ -106,7 +106,7 @@ impl Collection {
 /// The state after one possible order of the calls so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
-    /// Calls that have taken effect before their answers came.
+    /// Calls that have taken effect but have not returned yet.
     early: BTreeSet<usize>,
     stored: Collection,
 }

@@ -153,7 +153,8 @@ fn decompose(
             useful.push(edge);
         }
     }
-    // Count the edges that cover each byte, and the earlier bytes that have more than one.
+    // `crowded` is a prefix sum. It counts the bytes before each offset that are not covered by
+    // exactly one edge.
     let mut over = vec![0_i64; prefixes.len() + 1];
     for edge in &useful {
         over[edge.from] += 1;

@@ -34,7 +34,7 @@ pub enum Input {
 }
 
 impl Input {
-    /// Whether the operation leaves every state as it is, whatever its outcome.
+    /// Whether the operation never changes the state, whatever its outcome.
     pub fn is_read(&self) -> bool {
         matches!(self, Input::Get)
     }
@@ -97,7 +97,7 @@ pub struct Operation {
     pub input: Input,
     /// The invocation time, in microseconds since the start.
     pub invoked: u64,
-    /// The outcome of an operation.
+    /// The outcome.
     pub outcome: Outcome,
 }
 

@@ -23,9 +23,9 @@ pub(crate) struct State {
 pub(crate) enum Observation {
     /// A value, and perhaps its version.
     Value { print: Print, version: Option<u64> },
-    /// No key: a Get, a Delete, a versioned Put that met ErrNoKey.
+    /// The key was absent, as shown by a Get, a Delete, or a versioned Put that got ErrNoKey.
     Absent,
-    /// A present key at another version than this: ErrVersion.
+    /// The key was present, and its version was not this one (ErrVersion).
     NotVersion(u64),
 }
 
@@ -53,7 +53,7 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step {
     pub(crate) role: Role,
-    /// The event of its return; [`NEVER`] when its outcome is unknown.
+    /// The index of the return event, or [`NEVER`] if the outcome is unknown.
     pub(crate) returned: u32,
     /// The class, for a write that overwrites the whole state.
     pub(crate) class: Option<u32>,
@@ -61,25 +61,25 @@ pub(crate) struct Step {
     pub(crate) family: Option<(u32, u32)>,
     /// The previous identical operation, for an operation with an unknown outcome.
     pub(crate) twin: Option<u32>,
-    /// The version that this write must produce, if a read observed a version that only it
-    /// explains.
+    /// The version that this write must produce. It is set if a read saw that version, and no other
+    /// write explains the read.
     pub(crate) target: Option<u64>,
-    /// For a write that alone explains some reads: the earliest return event among them, and its
-    /// read. The write must take effect by then.
+    /// The event by which this write must take effect, and the read that returns at that event. It
+    /// is the earliest return among the reads that only this write explains.
     pub(crate) deadline: Option<(u32, u32)>,
-    /// The latest invocation event among the same reads, and its read. Until then no other write
-    /// may overwrite the state.
+    /// The event until which no other write may overwrite this one, and the read that is invoked at
+    /// that event. It is the latest invocation among the reads that only this write explains.
     pub(crate) holds_until: Option<(u32, u32)>,
     /// The group and the index in it, for a read of a value when the key has appends.
     pub(crate) group: Option<(u32, u32)>,
     /// The token, for an append.
     pub(crate) token: Option<u32>,
-    /// An append that all values of a group above some length must contain. Holds the group, and
-    /// the length of the value that was appended to.
+    /// The group and the offset of a pinned append. Every value of that group that is longer than
+    /// the offset must contain the append at that offset.
     pub(crate) pin: Option<(u32, u64)>,
 }
 
-/// The return of an operation whose outcome is unknown.
+/// The value of `Step::returned` for an operation whose outcome is unknown.
 pub(crate) const NEVER: u32 = u32::MAX;
 
 /// The class of the writes that leave the key absent.
@@ -129,7 +129,7 @@ pub(crate) struct Plan<'a> {
     pub(crate) tokens: usize,
     /// Whether some values were too expensive to decompose. They may contain any append.
     pub(crate) is_opaque: bool,
-    /// Which write leads to a version, where that is certain.
+    /// Maps a version to the write that produced it, if that write is certain.
     pub(crate) owners: BTreeMap<u64, u32>,
     /// The key's initial state.
     pub(crate) initial: State,
@@ -144,7 +144,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) is_blind: bool,
     /// Whether planning already found a violation: an impossible reply, or zones that clash.
     pub(crate) is_impossible: bool,
-    /// With appends: the reads of values in order of return, each with its event.
+    /// The return event and the index of each read of a value, in return order. Empty if the key
+    /// has no appends.
     pub(crate) value_returns: Vec<(u32, u32)>,
 }
 
@@ -348,8 +349,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// The classes whose value is a prefix of this one, in order. Without appends the values must
-    /// be equal.
+    /// Returns the sorted classes whose value is a prefix of the value that operation `place` read.
+    /// If the key has no appends, the two values must be equal.
     fn roots(
         &self,
         place: usize,
@@ -375,7 +376,7 @@ impl<'a> Plan<'a> {
         roots
     }
 
-    /// Works out which write led to which version, where the answers leave no choice.
+    /// Finds the version that each write produced, where the replies determine it.
     fn find_targets(&mut self) {
         if !self.has_versions {
             return;

@@ -1,29 +1,36 @@
 //! The search for a linearization of one key.
 //!
-//! Wing & Gong (1993) with Lowe's just-in-time order (2017): walk along the events; only when an
-//! operation returns that has not yet taken effect, choose pending operations to take effect, the
-//! last of them the one that returns. A configuration - which operations took effect, and the state
-//! - that led nowhere is never tried again. The stack is explicit; backtracking undoes a trail.
+//! The algorithm is Wing & Gong (1993) with Lowe's just-in-time order (2017). The search visits the
+//! events in time order. When an operation returns without having taken effect, the search chooses
+//! a sequence of pending operations that ends with it, and applies them. A configuration is the set
+//! of applied operations plus the state. A configuration that led to a dead end is memoized and
+//! never retried. The stack is explicit, and backtracking uses an undo log, the trail.
+//!
+//! `plan.rs` defines classes and families. `lineage.rs` defines groups, tokens and pinned appends.
+//! A remaining operation is one that has not taken effect yet.
 //!
 //! Most histories would still be intractable without pruning based on the replies. Each rule
 //! preserves at least one linearization if there is one:
 //!
-//! SEARCH-1. A read takes effect as soon as the state agrees: it changes nothing.
-//! SEARCH-2. When no write is left that could begin the string a read saw, the state must be a
-//!     prefix of that string until the read has taken effect (equal to it, when the key has no
-//!     appends).
-//! SEARCH-3. A write whose version is known from answers happens at that version and no other does.
-//! SEARCH-4. A write that alone explains some reads waits for all other overwrites, and all appends
-//!     that no read contains, whose deadline is before the last of those reads is invoked. They
-//!     cannot happen between the write and its reads.
-//! SEARCH-5. If the only observations are values read by Gets, and nothing is deleted: a Put that
-//!     no remaining read can descend from, or an append that none can contain, happens just before
-//!     the next Put, where no read sees it.
-//! SEARCH-6. Without versions, an operation of unknown outcome that a later write hides,
-//!     unobserved, did not happen. Of two identical ones, the older happens first. Without lengths,
-//!     one that no remaining read can show happens only to an absent key, which it makes present.
-//! SEARCH-7. An append that has the same offset in every decomposition of a read's value waits for
-//!     that offset. Once it took effect, rule SEARCH-2 holds for that read too.
+//! SEARCH-1. A read takes effect as soon as it matches the state, because it changes nothing.
+//! SEARCH-2. A read's value may start with the value of an overwrite. Once no such overwrite
+//!     remains, the state must stay a prefix of the read's value until the read takes effect. If
+//!     the key has no appends, the state must equal that value.
+//! SEARCH-3. If the replies show which version a write produced, the write must produce that
+//!     version. No other write may produce it.
+//! SEARCH-4. If only one write can explain some reads, no overwrite or unobserved append can come
+//!     between the write and those reads. So such an operation must precede the write if its
+//!     deadline is before the invocation of the last of those reads.
+//! SEARCH-5. A Put is dead if no remaining read can descend from it. An append is dead if no
+//!     remaining read can contain it. Dead writes take effect just before the next Put, which hides
+//!     them. This rule applies only if all observations are values read by Gets, and nothing is
+//!     deleted.
+//! SEARCH-6. Three rules limit operations of unknown outcome. In a history without versions, one
+//!     that is overwritten before anything observes it counts as not having happened. Of two
+//!     identical ones, the older takes effect first. In a history without versions and lengths, a
+//!     dead one takes effect only on an absent key, which it creates.
+//! SEARCH-7. If an append has the same offset in every decomposition of a read's value, it must
+//!     take effect at that offset. After that, SEARCH-2 applies to the read too.
 
 use std::collections::BTreeSet;
 
@@ -94,7 +101,7 @@ struct Frame {
 pub(crate) struct Search<'p, 'a> {
     plan: &'p Plan<'a>,
     state: State,
-    /// Whether an unknown operation took effect that nothing has observed yet (rule SEARCH-6).
+    /// Whether an operation of unknown outcome has taken effect and is still unobserved (SEARCH-6).
     is_loose: bool,
     /// The next event.
     event: usize,
@@ -109,23 +116,26 @@ pub(crate) struct Search<'p, 'a> {
     states: Vec<(State, bool)>,
     frames: Vec<Frame>,
     memo: Memo,
-    /// Per family: writes of its classes still to come; reads still to come.
+    /// For each family, `open` counts the remaining writes that its reads may descend from, and
+    /// `remaining` counts its remaining reads.
     open: Vec<u32>,
     remaining: Vec<u32>,
-    /// Per family: all reads before this rank have taken effect.
+    /// For each family, an index into its `reads`. All reads before that index have taken effect.
     cursor: Vec<u32>,
-    /// Per class: reads still to come that may descend from it.
+    /// For each class, the number of remaining reads that may descend from it.
     live: Vec<u32>,
-    /// Per group: reads still to come; all reads before this rank have taken effect.
+    /// For each group, the number of its remaining reads. `group_cursor` is like `cursor`, for
+    /// groups.
     remaining_in_group: Vec<u32>,
     group_cursor: Vec<u32>,
-    /// Per group: the offsets of its pinned appends that took effect.
+    /// For each group, the offsets of the pinned appends that have taken effect.
     places_taken: Vec<Vec<u64>>,
-    /// Groups that have such an offset and remaining reads.
+    /// The groups that have remaining reads and an entry in `places_taken` (SEARCH-7).
     bound_groups: BTreeSet<u32>,
-    /// Per token: groups with reads still to come that may contain it.
+    /// For each token, the number of groups that may contain it and have remaining reads.
     live_tokens: Vec<u32>,
-    /// Families with no writes and some reads still to come: rule SEARCH-2 binds the state to them.
+    /// The families that have remaining reads but no remaining writes. Their reads constrain the
+    /// state (SEARCH-2).
     bound: BTreeSet<u32>,
     tables: Tables,
 }
@@ -280,8 +290,8 @@ impl<'p, 'a> Search<'p, 'a> {
         let is_unknown = step.returned == NEVER;
         let mut is_loose = self.is_loose;
         match step.role {
-            // This write hides an unobserved operation, which then need not have happened
-            // (SEARCH-6).
+            // The search prunes this branch: the write would hide an unobserved operation of
+            // unknown outcome (SEARCH-6).
             Role::Write(Change::Put { .. }) if is_loose => return false,
             Role::Write(Change::Delete) if is_loose && is_unknown => return false,
             Role::Write(Change::Delete | Change::Append { length: Some(_), .. }) => {
@@ -300,7 +310,7 @@ impl<'p, 'a> Search<'p, 'a> {
         self.is_bound_kept()
     }
 
-    /// Rule SEARCH-5: linearizes writes that no read observes just before a Put that hides them.
+    /// Rule SEARCH-5: applies the pending dead writes. The Put `except` follows and hides them.
     fn take_dead(&mut self, except: u32) {
         let mut next = self.lists.first(KNOWN);
         while let Some(op) = next {
@@ -311,7 +321,7 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Rule SEARCH-1.
+    /// Rule SEARCH-1: applies all pending reads that match the state.
     fn take_matching_reads(&mut self) {
         let mut next = self.lists.first(READS);
         while let Some(op) = next {
@@ -324,8 +334,8 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Rules SEARCH-2 and SEARCH-7: whether the state can still reach the values that its bound
-    /// reads saw.
+    /// Rules SEARCH-2 and SEARCH-7: whether the state can still grow into the values that the
+    /// remaining reads of `bound` and `bound_groups` saw.
     fn is_bound_kept(&mut self) -> bool {
         let plan = self.plan;
         for family in &self.bound {
@@ -399,8 +409,9 @@ impl<'p, 'a> Search<'p, 'a> {
     fn squeezed_out(&self, op: u32) -> Option<u32> {
         let step = &self.plan.steps[op as usize];
         let (holds_until, last_read) = step.holds_until?;
-        // The initial value may also explain a Put's reads, and did explain the reads that have
-        // taken effect. The reads of a pinned append wait for it.
+        // Before the first overwrite, the initial value may explain a Put's reads instead. It may
+        // also have explained the reads that have already taken effect. A pinned append always
+        // precedes its reads.
         let is_certain = |step: &Step| step.pin.is_some() || self.fixes > 0;
         if !is_certain(step) || self.has_effect[last_read as usize] {
             return None;
@@ -481,7 +492,8 @@ impl<'p, 'a> Search<'p, 'a> {
         None
     }
 
-    /// Whether a pending append makes a longer prefix of what a read saw.
+    /// Whether `op` is an append that extends the state to a longer prefix of the value that `read`
+    /// saw.
     fn leads_to(&mut self, op: u32, read: u32) -> bool {
         let plan = self.plan;
         let step = &plan.steps[op as usize];
@@ -494,8 +506,8 @@ impl<'p, 'a> Search<'p, 'a> {
         }
     }
 
-    /// Returns the candidates, `required` and the operations that may precede it, with the best
-    /// guess last.
+    /// Returns the writes that may take effect next, before or as `required`. The best guess is
+    /// last.
     fn candidates(&mut self, required: u32) -> Vec<u32> {
         let plan = self.plan;
         let mut ranked = Vec::new();

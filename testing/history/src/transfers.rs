@@ -24,7 +24,7 @@ pub struct Transfer {
     pub accounts: Vec<String>,
     /// The time of its invocation.
     pub invoked: u64,
-    /// What its client has learned.
+    /// The outcome that its client saw.
     pub outcome: Outcome,
     /// A transfer that was sent before it in one pipeline.
     pub follows: Option<u64>,
@@ -42,7 +42,7 @@ struct Read {
 enum Node<'a> {
     Transfer(u64),
     Read(usize),
-    /// A node that comes after all postings that reads have seen in an account.
+    /// A graph node that follows all postings that any read has seen in this account.
     End(&'a str),
     Time(u64),
 }
@@ -54,7 +54,7 @@ pub enum Anomaly {
     /// An account holds bytes that are not postings.
     #[error("{0} holds {text}", text = .1.escape_ascii())]
     Garbled(String, Vec<u8>),
-    /// Two reads of an account show different transfers in one place.
+    /// Two reads of an account show different transfers at the same position.
     #[error("reads of {0} have seen transfer {1} and transfer {2} in one place")]
     Forked(String, u64, u64),
     /// A read of all accounts does not sum to zero.

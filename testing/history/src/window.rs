@@ -5,10 +5,9 @@
 //! result implies one in the original history.
 //!
 //! WINDOW-1. The end is cut off. Operations that had not returned by then get an unknown outcome.
-//! WINDOW-2. The beginning is cut off at an operation that reveals the key's state when it took
-//!     effect, which becomes the initial state. Operations that returned before its invocation are
-//!     removed. Concurrent operations may have come before or after it, so their outcome becomes
-//!     unknown.
+//! WINDOW-2. The beginning is cut off at an operation that reveals the key's state. That state
+//!     becomes the initial state. Operations that returned before its invocation are removed.
+//!     Concurrent operations may have come before or after it, so their outcome becomes unknown.
 //! WINDOW-3. An operation that changed nothing is removed, since it only adds constraints.
 //! WINDOW-4. If the only observations are values read by Gets: a Put is removed with all Gets of
 //!     values that begin with its own; an Append with all Gets of values that contain its own;

@@ -109,7 +109,7 @@ fn cut(one: u32, other: u32) -> BTreeSet<(NodeId, NodeId)> {
     BTreeSet::from([(NodeId(one), NodeId(other)), (NodeId(other), NodeId(one))])
 }
 
-/// Three nodes, of which those in `awake` propose and learn.
+/// Builds three Paxos nodes. Only the nodes in `awake` run a proposer and a learner.
 fn paxos(awake: &[u32], rounds_max: u64) -> Paxos {
     let nodes: Vec<NodeId> = (1..=3).map(NodeId).collect();
     let sleeps = |node: &NodeId| !awake.contains(&node.0);
@@ -151,7 +151,8 @@ fn raft(campaigns: &[u32], terms_max: u64) -> Raft {
 fn raft_world(engine: Raft, timers: u32, inputs: Vec<(NodeId, Input)>) -> World<Raft> {
     let nodes = engine.nodes.clone();
     let (mortal, slow_disks) = (set([]), set([]));
-    // A leader numbers its rounds, and a duplicate reply may start a new one.
+    // Limit the deliveries per message. Each duplicate reply may start a new numbered round, which
+    // adds states.
     let (cut, copies) = (BTreeSet::new(), Some(2));
     World { nodes, engine, inputs, timers, crashes: 0, copies, cut, mortal, slow_disks }
 }
@@ -432,8 +433,8 @@ fn model_detects_a_wiped_raft_peer_that_keeps_its_id() {
     assert!(broken.contains("votes for"), "{broken}");
 }
 
-/// A voter loses its disk. Its newcomer relays testimonies between the other two, which cannot
-/// reach each other.
+/// A voter loses its disk. Its replacement relays testimonies between the other two voters, which
+/// cannot reach each other.
 fn carried_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
     let world = lost_raft_disk(planted);
     let mut engine = Raft { carries: true, terms_max: 4, ..world.engine };
@@ -463,8 +464,8 @@ fn unsynced_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
     World { copies: Some(1), crashes: 1, mortal: set([2]), cut: cut(1, 3), ..world }
 }
 
-/// Why every answer waits for the disk: a loss of power would cost a node its membership. See
-/// docs/internals/decisions.md.
+/// Acknowledging unsynced entries is safe if a node loses its membership after a power loss. That
+/// cost is why Quorate syncs before it replies. See docs/internals/decisions.md.
 #[test]
 #[ignore = "long"]
 fn raft_is_safe_if_a_peer_that_lost_unsynced_entries_gets_a_new_id() {

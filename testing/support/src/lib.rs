@@ -1,4 +1,4 @@
-//! What the tests of several crates share. Crates use it only as a development dependency.
+//! Test helpers that several crates share. Use this crate only as a dev-dependency.
 
 pub mod tools;
 pub mod world;

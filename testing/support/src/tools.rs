@@ -1,6 +1,7 @@
-//! Programs that tests need and a machine may lack.
+//! Checks for external programs that tests need.
 //!
-//! A test that lacks one says so and passes. With `QUORATE_TOOLS=required`, as in CI, it fails.
+//! If a program is missing, the test reports a skip and passes. With `QUORATE_TOOLS=required`, as
+//! in CI, the test fails instead.
 
 use std::{env, io::Write, process::Command, thread};
 

@@ -1,4 +1,4 @@
-//! The world in which the tests of both engines run their cores: without actors, in virtual time.
+//! A simulator for testing the Raft and Paxos cores in virtual time, without actors.
 //!
 //! [`Environment`] has the clock, the network, and each node's timers and syncs. An engine's tests add the cores,
 //! their disks and their checks by implementing [`Simulation`].
@@ -14,7 +14,7 @@ use rand_chacha::ChaCha8Rng;
 
 /// A message between cores.
 pub trait Packet: Clone {
-    /// Whether the rules keep this message from passing between two different nodes.
+    /// Whether `rules` block this message between two different nodes.
     fn is_stopped(&self, rules: &Rules, from: NodeId, to: NodeId) -> bool;
 }
 
@@ -35,7 +35,7 @@ pub struct Rules {
     pub deaf: BTreeSet<NodeId>,
 }
 
-/// What happens to a running node.
+/// An input to a running node.
 pub enum Input<M, T> {
     /// A message arrives from a node.
     Message(NodeId, M),
@@ -45,14 +45,15 @@ pub enum Input<M, T> {
     Synced,
     /// The mailbox is empty.
     Drained,
-    /// A node answers a request for a snapshot that reaches an index.
+    /// A node replies to a snapshot request. The snapshot must cover this index.
     Fetched(NodeId, Index),
 }
 
-/// An input that waits for its time.
+/// A scheduled input.
 struct Task<M, T> {
     node: NodeId,
-    /// The process that it is for. A message from the network reaches any.
+    /// The target process. `None` for a network message, which reaches whichever process is
+    /// running.
     process: Option<u64>,
     input: Input<M, T>,
 }
@@ -66,7 +67,8 @@ struct Process<T> {
     draining: bool,
 }
 
-/// All that surrounds the cores, which exchange messages `M` and set timers `T`.
+/// The simulated clock, network, timers and disk syncs. `M` is the cores' message type, and `T` is
+/// their timer type.
 pub struct Environment<M, T> {
     /// The virtual time.
     pub now_us: u64,
@@ -104,7 +106,7 @@ impl<M: Packet, T: Copy + Ord> Environment<M, T> {
         self.rng.random_range(0..bound)
     }
 
-    /// Draws `true` so many times in a thousand.
+    /// Returns `true` with a probability of `permille` / 1000.
     pub fn permille(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
@@ -114,7 +116,7 @@ impl<M: Packet, T: Copy + Ord> Environment<M, T> {
         self.running.contains_key(&node)
     }
 
-    /// Gives a node a new process, which gets no input meant for a former one.
+    /// Starts a new process on a node. Inputs scheduled for an earlier process do not reach it.
     pub fn spawn(&mut self, node: NodeId) {
         self.numbered += 1;
         let (number, timers) = (self.numbered, BTreeMap::new());
@@ -174,7 +176,7 @@ impl<M: Packet, T: Copy + Ord> Environment<M, T> {
         }
     }
 
-    /// Cancels the timers of a node that `is_meant` selects.
+    /// Cancels each of a node's timers for which `is_meant` returns `true`.
     pub fn cancel_timers(&mut self, node: NodeId, is_meant: impl Fn(T) -> bool) {
         self.process(node).timers.retain(|timer, _| !is_meant(*timer));
     }
@@ -224,7 +226,7 @@ pub trait Simulation: DerefMut<Target = Environment<Self::Message, Self::Timer>>
     /// Passes an input to a node's cores, and checks what they do.
     fn handle(&mut self, node: NodeId, input: Input<Self::Message, Self::Timer>);
 
-    /// Describes all nodes, for the message of a failure.
+    /// Describes all nodes, for a failure message.
     fn describe(&self) -> String;
 
     /// Runs the next task. Returns `false` if none is left.

@@ -34,7 +34,7 @@ struct Facts {
     expected: (u32, String),
     /// Whether the node would initialize an empty directory as a founder.
     bootstrap: bool,
-    /// Whether the directory is on the same disk as when the cluster was formed.
+    /// Whether the directory is still on the disk that held it when the cluster was formed.
     is_on_its_disk: Option<bool>,
     /// A file whose owner differs from the owner of the identity file.
     foreign: Option<PathBuf>,

@@ -177,7 +177,7 @@ fn ahead_ms(theirs: i64, begun: i64, ended: i64) -> i64 {
 
 fn judge(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Vec<Finding> {
     let mut findings = judge_reached(machines, groups);
-    // Without the password, only the reports name the nodes that have joined.
+    // Without the password, joined nodes are known only from the reports.
     let is_unknown = |report: &&Report| machines.iter().all(|it| it.node != report.node);
     let silent = reports.iter().filter(is_unknown).filter(|report| !report.reachable);
     findings.extend(silent.filter(|_| groups.is_empty()).map(|report| {

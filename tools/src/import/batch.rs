@@ -15,7 +15,7 @@ pub(super) enum Mode {
     /// A read, or a command that is not about keys.
     Plain,
     Write,
-    /// A write that only a retry needs.
+    /// A write that is needed only when the batch is retried.
     Cleanup,
 }
 

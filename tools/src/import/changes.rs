@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::batch::Key;
 
-/// From this size on, replaying a command costs less than copying its key.
+/// The minimum value size at which replaying a command is cheaper than copying the key.
 const LARGE_BYTES: usize = 4096;
 /// Values above these sizes are compared only by length. The first limit is for values that keep
 /// changing, and the second for all others.
@@ -25,7 +25,7 @@ pub(super) struct Position {
     pub(super) offset: u64,
     /// The selected database.
     pub(super) database: u64,
-    /// Identifies the master's process, which may change `id` without losing anything.
+    /// The id of the master's process. The same process may change `id` without losing data.
     #[serde(default)]
     pub(super) run_id: String,
 }
@@ -161,7 +161,8 @@ impl Changes {
         result
     }
 
-    /// Job queues move elements from a long list to a short one.
+    /// Replays the pop on the source list, and copies the destination list. In a job queue, the
+    /// source is long and the destination is short.
     fn on_move(
         &mut self,
         master: usize,
@@ -235,8 +236,8 @@ impl Changes {
         self.large.contains_key(key)
     }
 
-    /// Returns the type of a value that is compared only by its length. That works only if no field
-    /// expires.
+    /// Returns the value's type if it is so large that only its length is compared. Returns `None`
+    /// if a field has a deadline, because expiry changes the length.
     pub(super) fn too_large_to_compare(&self, key: &Key) -> Option<Kind> {
         self.large
             .get(key)

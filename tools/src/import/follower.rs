@@ -134,7 +134,8 @@ impl<'a> Follower<'a> {
                     );
                 }
                 (master, Event::Snapshot(file, mut position)) => {
-                    // The connection is older than the link, so the same process answers.
+                    // This connection was opened before the replication link, so both reach the
+                    // same process.
                     let server = Info::of(&self.source.ask(master, &[b"INFO", b"server"])?);
                     position.run_id = server.get("run_id").into();
                     files.push(file);
@@ -252,7 +253,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Gives the store every write that the source acknowledged before this call.
+    /// Copies to the store every write that the source acknowledged before this call.
     pub(super) fn catch_up(&mut self) -> Result<(), Stop> {
         let goals = self.source.offsets()?;
         self.evictions.check(&mut self.source, self.report)?;
@@ -397,7 +398,8 @@ impl<'a> Follower<'a> {
         self.catch_up().map(|()| differs && !self.changes.unverified().contains(key))
     }
 
-    /// Compares the keys that have changed. Returns how many have changed meanwhile.
+    /// Compares the keys that have changed. Returns the number of keys that changed during the
+    /// comparison.
     pub(super) fn verify_changes(&mut self) -> Result<usize, Stop> {
         let keys = self.changes.take_unverified();
         self.verify(keys).map(|()| self.changes.unverified().len())

@@ -72,7 +72,7 @@ pub(super) struct Login {
 }
 
 impl Login {
-    /// Errors never repeat the URL, since it may hold a password.
+    /// Parses the source's URL. Errors never include the URL, since it may hold a password.
     pub(super) fn parse(
         url: &str,
         master_name: Option<String>,

@@ -31,7 +31,7 @@ struct Sentinel {
 /// What the import has learned about the source's servers. It outlasts the connections.
 #[derive(Default)]
 pub(super) struct Servers {
-    /// Each server, and the replication id that it was last seen to follow as a replica.
+    /// Maps each server to the replication id that it last followed as a replica.
     followed_ids: BTreeMap<String, Option<String>>,
     sentinels: BTreeMap<String, Sentinel>,
 }
@@ -43,11 +43,11 @@ pub(super) struct Survey {
     pub(super) replicas: Vec<Client>,
     /// Running replicas that the import cannot use, each with its address and the reason.
     pub(super) inaccessible: Vec<(String, Stop)>,
-    /// For each server that has left its master and does not answer, the error.
+    /// One error for each server that has left its master and does not answer.
     pub(super) missing: Vec<Stop>,
     /// Whether a Sentinel has confirmed the master.
     pub(super) is_confirmed: bool,
-    /// For each Sentinel that does not answer, the error.
+    /// One error for each Sentinel that does not answer.
     pub(super) silent_sentinels: Vec<Stop>,
 }
 

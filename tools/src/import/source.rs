@@ -25,7 +25,7 @@ use crate::remote::Client;
 #[derive(Clone, Copy)]
 pub(super) enum Query {
     Value,
-    /// The value, and the replication offset at which the key has it.
+    /// The value, and the replication offset at which it was read.
     ValueAtOffset,
     /// Only the reply to this command, such as LLEN.
     Length(&'static str),
@@ -156,7 +156,7 @@ impl Source {
         Ok(self.describe("replication")?.values().flat_map(Info::replicas).collect())
     }
 
-    /// The start of the id of each Sentinel that is connected to the master.
+    /// The id prefix of each Sentinel that is connected to the master.
     pub(super) fn sentinels(&mut self) -> Result<Vec<String>, Stop> {
         let clients = text(&self.ask(0, &[b"CLIENT", b"LIST", b"TYPE", b"pubsub"])?);
         let id = |field: &str| {
@@ -269,7 +269,7 @@ impl Source {
         Ok(self.counts()?.values().map(|(keys, _)| keys).sum())
     }
 
-    /// For each database that has keys: all keys, and those that may expire.
+    /// Returns two counts for each non-empty database: all keys, and keys that may expire.
     pub(super) fn counts(&mut self) -> Result<BTreeMap<Database, (u64, u64)>, Stop> {
         let mut counts = BTreeMap::new();
         for master in self.masters() {
@@ -281,7 +281,8 @@ impl Source {
                     .filter_map(|part| part.parse::<u64>().ok());
                 if let (Some(keys), Some(expiring)) = (numbers.next(), numbers.next()) {
                     let total = counts.entry(database).or_insert((0, 0));
-                    // The average time to live follows, and then the hashes with field deadlines.
+                    // The next two numbers are the average TTL and the count of hashes with field
+                    // deadlines.
                     *total = (total.0 + keys, total.1 + expiring + numbers.nth(1).unwrap_or(0));
                 }
             }

@@ -113,7 +113,7 @@ impl Fence {
             )
             .into());
         }
-        // A Redis Cluster names its masters itself.
+        // A missing server is no error in a Redis Cluster, which reports its own masters.
         if let Some(why) = survey
             .missing
             .into_iter()

@@ -62,7 +62,8 @@ impl Target {
             Target { nodes, client: None, patience, marker, writes: 0, is_unfinished: false };
         target.check_node()?;
         let mut probe = Batch::default();
-        // VGET outside the first database needs feature level 2, as the import does.
+        // Probe for feature level 2, which the import needs. VGET outside the first database fails
+        // below that level.
         probe.push_key(
             Mode::Plain,
             "VGET",
@@ -291,7 +292,8 @@ fn passing_error(
         let command = format!("{}{subject}", command.args[0].escape_ascii());
         let why = TargetError::Reply { command, error: error.clone() };
         return match ErrorCode::of(error) {
-            // VERSION: the key changed between its parts, or two masters of a cluster both had it.
+            // VERSION means that the key changed while it was written in parts, or that two masters
+            // of a cluster both had it.
             ErrorCode::TryAgain
             | ErrorCode::ClusterDown
             | ErrorCode::Loading

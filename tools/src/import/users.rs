@@ -29,13 +29,14 @@ pub(super) fn copy(source: &mut Source, target: &mut Target) -> Result<(), Stop>
     Ok(())
 }
 
-/// The store refuses a rule about a command that it lacks. Omitting the rule grants nothing.
+/// Whether a rule names a command that the store lacks. The store would refuse such a rule, and
+/// omitting it grants nothing.
 fn names_missing_command(rule: &[u8], commands: &[Bytes]) -> bool {
     let [b'+' | b'-', name @ ..] = rule else { return false };
     let parent = name.split(|byte| *byte == b'|').next().unwrap_or(name);
     let has_subcommands =
         commands.iter().any(|command| command.starts_with(&[parent, b"|"].concat()));
-    // Otherwise the part after the bar is an argument.
+    // If the command has no subcommands, the part after `|` is an argument.
     let command = if has_subcommands { name } else { parent };
     !name.starts_with(b"@") && !commands.iter().any(|other| other == command)
 }

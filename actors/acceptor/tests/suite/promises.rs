@@ -97,7 +97,7 @@ fn a_repeated_accept_writes_nothing() {
     written_once(accept(ballot(2, N1), 1, 1..=3));
 }
 
-/// A testimony raises the round. If no round is left, it would lower the promise instead.
+/// Testifying raises the promised round. At the maximum round, it would lower the promise instead.
 #[test]
 fn acceptor_sends_no_testimony_after_promising_the_maximum_ballot() {
     let mut node = Node::default();

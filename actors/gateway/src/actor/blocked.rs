@@ -13,7 +13,8 @@ use quorate_kvserver::{Database, Op, RedisCall, Reply, Value, commands};
 use super::client::Clients;
 use crate::{ConnectionId, GatewayCall, Seq, waiting::BlockingCall};
 
-/// The connection id for answers about blocked clients. No client has it.
+/// The connection id under which the gateway receives replies to readiness queries. No client has
+/// this id.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
 /// Identifies a queue: the command's database and its arguments without the timeout.

@@ -26,7 +26,8 @@ pub(super) struct Client {
     pub(super) writing: usize,
     /// `writing` plus the bytes of the replies queued after it.
     pub(super) unread: usize,
-    /// The client has not read for a while. It may read only after sending all its requests.
+    /// The client has not read for a while. It may be sending all its requests before it reads any
+    /// reply.
     pub(super) only_writes: bool,
     /// The reader task is paused.
     pub(super) paused: bool,

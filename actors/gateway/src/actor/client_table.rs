@@ -153,8 +153,8 @@ impl ClientTable {
         }
     }
 
-    /// Handles a client that has not read for a while. It may read only after sending all its
-    /// requests, so leaving them in the socket would deadlock both sides.
+    /// Handles a client that has not read for a while. It may be sending all its requests before it
+    /// reads any reply. If the gateway stopped reading too, both sides would deadlock.
     pub(super) fn on_unread(&mut self, id: ConnectionId, node: &mut NodeInfo) {
         if self.logins.has(id) {
             self.close(id, node);

@@ -107,7 +107,8 @@ impl Requests {
     }
 }
 
-/// Returns the outcome of an operation that is not submitted, and so is certainly not executed.
+/// Returns a refusal if the gateway must not submit the operation. A refused operation is certainly
+/// not executed.
 fn refusal(op: &Op, node: &NodeInfo) -> Option<Outcome> {
     if node.lacks_memory_for(op) {
         return Some(Outcome::Done(Reply::Error(KvError::OutOfMemory)));

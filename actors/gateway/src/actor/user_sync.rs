@@ -266,8 +266,8 @@ fn redirect(clients: &mut Clients, last: u64, next: u64) {
     }
 }
 
-/// The connections of removed users, and those with subscriptions that are now forbidden. As in
-/// Redis, other connections go on, blocked ones included.
+/// Returns the connections to close: those of removed users, and those with subscriptions that are
+/// now forbidden. As in Redis, all other connections stay open, even blocked ones.
 fn barred(node: &NodeInfo, clients: &mut Clients) -> impl Iterator<Item = ConnectionId> {
     clients.iter_mut().filter_map(|(id, client)| {
         // The client that made the change gets its answer first.

@@ -59,7 +59,7 @@ pub(super) struct RefreshState {
     /// The ids of the last query sent and the last query answered.
     asked: u64,
     answered: u64,
-    /// Counts unanswered queries. Each one moves the next query to another group.
+    /// The number of overdue queries. Each one moves the next query to another group.
     turn: u64,
     /// The send time of each query in flight.
     under_way: BTreeMap<u64, Moment>,
@@ -150,8 +150,8 @@ impl RefreshState {
         (self.asked, Op::Redis(call))
     }
 
-    /// Returns the last query in flight. If that query is overdue, switches to another group
-    /// instead.
+    /// Returns the id of the last query in flight. If that query is overdue, returns `None` and
+    /// directs the next query to another group.
     pub(super) fn reuse_query(&mut self, now: Moment) -> Option<u64> {
         let (number, asked) = self.under_way.last_key_value()?;
         let is_young =
@@ -188,7 +188,7 @@ impl RefreshState {
         self.remote_changes.insert((node, change), query);
     }
 
-    /// Takes the changes that preceded query `number`.
+    /// Takes the other nodes' changes that are covered by the reply to query `number`.
     pub(super) fn take_remote_changes(&mut self, number: u64) -> Vec<(NodeId, u64)> {
         let (earlier, later) = std::mem::take(&mut self.remote_changes)
             .into_iter()

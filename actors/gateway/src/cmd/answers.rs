@@ -25,7 +25,7 @@ pub enum Shape {
     },
     /// At most this many keys of a SCAN result (CLUSTER GETKEYSINSLOT).
     Found(usize),
-    /// An array of these (EXEC), or null when a watched key has changed.
+    /// An array with one element per command (EXEC), or null if a watched key has changed.
     Each(Vec<Part>),
 }
 

@@ -37,8 +37,9 @@ fn spec_of(command: &StoreCommand) -> Spec {
 /// each leader covers the slots that it leads, and clients combine the results. A node that leads
 /// no slots covers all of them.
 ///
-/// A node that knows no leader of a local group names itself in its slot map, and may just have
-/// become the leader. A read there covers those slots, since a client would count the others twice.
+/// A node that knows no leader of a local group names itself for that group's slots, and may just
+/// have become the leader. If it leads no other slots, a read covers only these. Covering all slots
+/// would make a client count the other groups' keys twice.
 fn own_slots(node: &NodeInfo, is_read: bool) -> Vec<(u16, u16)> {
     if !node.is_sharded() {
         return vec![];

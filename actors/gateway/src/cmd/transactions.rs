@@ -177,7 +177,8 @@ mod tests {
     use super::*;
     use crate::{NodeInfo, cmd::read};
 
-    /// Sends commands. The users are unknown for those that begin with `!`. Returns the first word of each reply.
+    /// Sends commands and returns the first word of each reply. A command with the prefix `!` runs
+    /// on a node that cannot fetch the users.
     fn replies(commands: &[&str]) -> Vec<String> {
         let (known, mut unknown) = (NodeInfo::default(), NodeInfo::default());
         unknown.access.on_store_lost();

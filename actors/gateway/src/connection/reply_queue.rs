@@ -275,8 +275,9 @@ impl ReplyQueue {
         }
     }
 
-    /// Whether another reply may be encoded. An unencoded reply shares its values with the store.
-    /// So the output exceeds its usual limit only to make room for more requests.
+    /// Whether another reply may be encoded. An unencoded reply costs little memory, because it
+    /// shares its values with the store. So the output grows beyond its usual limit only when the
+    /// queue is full and blocks further requests.
     fn may_encode(&self) -> bool {
         let is_full = self.answers.len() >= OUTSTANDING_MAX || self.local_bytes >= LOCAL_BYTES_MAX;
         self.output.len() < self.output_bytes_max

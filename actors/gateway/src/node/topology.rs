@@ -44,7 +44,7 @@ pub struct Topology {
     peers: Vec<Member>,
     /// All configured groups with their nodes. Empty if the store is not sharded.
     groups: BTreeMap<GroupId, Vec<NodeId>>,
-    /// The highest stage that the node has evidence of.
+    /// The most advanced sharding stage that this node knows the store to have reached.
     sharding: ShardingStage,
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
@@ -54,7 +54,7 @@ pub struct Topology {
     claims: BTreeMap<GroupId, NodeId>,
     /// The hash slot ranges that this node led recently, each with the last time that it led them.
     led: BTreeMap<(u16, u16), u64>,
-    /// The peers that have had no link yet, each with the time until which that is normal.
+    /// The peers that have never had a link, each with the deadline for its first link.
     unlinked: BTreeMap<NodeId, u64>,
     /// The master reported to Sentinel clients.
     master: NodeId,
@@ -154,7 +154,7 @@ impl Topology {
         }
     }
 
-    /// Expects a first link to those of these peers that are down.
+    /// Starts the deadline for the first link to each of these peers that is down.
     pub(crate) fn expect_links<'a>(
         &mut self,
         peers: impl IntoIterator<Item = &'a Member>,
@@ -165,7 +165,9 @@ impl Topology {
         self.unlinked.extend(down.map(|peer| (peer.node, now_us + FIRST_LINK_US)));
     }
 
-    /// Whether the group of a hash slot would have a majority with its nodes that are new to this one.
+    /// Whether the group of a hash slot would have a majority if its new nodes counted as
+    /// reachable. A node is new if it is unknown here, or if its first link is still expected. At
+    /// least one peer must be reachable.
     pub(super) fn awaits_links(&self, slot: u16, now_us: u64) -> bool {
         let is_new = |node: NodeId| {
             self.unlinked.get(&node).is_some_and(|until_us| now_us < *until_us)
@@ -274,7 +276,7 @@ impl Topology {
         self.reaches_or(op, |_| false)
     }
 
-    /// Like [`Self::reaches`], but the hash slots that `is_excused` accepts need not be reachable.
+    /// Like [`Self::reaches`], but ignores the hash slots for which `is_excused` returns `true`.
     pub(super) fn reaches_or(&self, op: &Op, is_excused: impl Fn(u16) -> bool) -> bool {
         if let [only] = self.map.ranges()
             && only.row.reachable
@@ -310,7 +312,8 @@ impl Topology {
         shards.map(|shard| shard.slots(self.configuration.shards()).len() as u16).sum()
     }
 
-    /// A hash slot of a reachable group. Any group can be asked for the users.
+    /// Returns a hash slot of a reachable group, for a query of the users. Any group can answer it,
+    /// and `turn` rotates through the groups.
     pub(crate) fn slot_of_users(&self, turn: u64) -> Option<u16> {
         let ranges = self.map.ranges().iter();
         let mut slots: BTreeMap<Option<GroupId>, u16> = BTreeMap::new();

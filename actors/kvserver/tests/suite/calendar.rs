@@ -85,7 +85,8 @@ fn setting_the_clock_back_revives_no_expired_key() {
     assert_eq!(log.machine.size().0, 1);
 }
 
-/// Replicas of commit `008dd5c` may be in the group.
+/// Below level 2, the group may include replicas built from commit `008dd5c`, and all replicas must
+/// behave the same.
 #[test]
 fn absolute_deadlines_use_log_time_below_feature_level_2() {
     let mut log = Log::new();

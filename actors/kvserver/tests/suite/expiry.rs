@@ -182,7 +182,7 @@ fn key_expiry_matches_the_model_across_restarts() {
                 assert_eq!(machine.store(), log.machine.store());
                 assert_eq!(machine.snapshot().flatten().collect::<Vec<u8>>(), bytes);
                 log.machine = machine;
-                // As the rsm does: the next entry is later.
+                // Pass the log time to the restored machine, as the rsm does before the next entry.
                 log.machine.on_time(log.at);
             }
             if let Command::Op(op) = log.call(&line).into() {

@@ -224,7 +224,7 @@ fn field_expiry_matches_the_model_across_restarts() {
                 machine.on_feature_level(FeatureLevel(1));
                 assert_eq!(machine.snapshot().flatten().collect::<Vec<u8>>(), bytes);
                 log.machine = machine;
-                // As the rsm does: the next entry is later.
+                // Pass the log time to the restored machine, as the rsm does before the next entry.
                 log.machine.on_time(log.at);
             }
         }

@@ -309,7 +309,7 @@ fn cross_shard_operations_need_the_feature_level_in_all_groups() {
         group.machine.on_feature_level(FeatureLevel(level));
         group.apply((0, 0, 0), Command::Configure(configuration(1, &OWNERS)));
     }
-    // The log of the third group takes no loan message yet.
+    // Drop the messages to group 3, whose feature level does not support loans yet.
     let greetings: Vec<_> =
         store.groups.groups.iter_mut().flat_map(|group| group.outbox()).collect();
     store.groups.in_flight.extend(greetings.into_iter().filter(|(id, _)| *id < 3));

@@ -54,7 +54,8 @@ fn has_planted_error() -> bool {
 /// A distinct state of one group.
 struct Local {
     group: Group,
-    /// What a read of each key returns now, unless it must wait or ask another group.
+    /// The value that a read of each key returns now. `None` if the read must wait or ask another
+    /// group.
     values: Vec<Option<Bytes>>,
     repeats: Vec<usize>,
     aborts: Vec<usize>,
@@ -81,7 +82,7 @@ struct Explorer<'a> {
     world: &'a World,
     locals: Vec<Local>,
     local_numbers: BTreeMap<Vec<u8>, usize>,
-    /// Each with its client.
+    /// The distinct messages, each with its client id.
     messages: Vec<(Delivery, u64)>,
     message_numbers: BTreeMap<(u32, u64, Bytes), usize>,
     steps: BTreeMap<(usize, usize), Step>,
@@ -191,7 +192,7 @@ impl Explorer<'_> {
                 return Err("a read sees an operation in part, twice, or against its outcome");
             }
         }
-        // No key has more than two operations, and no world more than three.
+        // At most two operations change any one key, and a world has at most three operations.
         let names =
             |value: &Bytes| Vec::from_iter(value.iter().copied().filter(|name| *name != b'0'));
         let pairs: Vec<Vec<u8>> =

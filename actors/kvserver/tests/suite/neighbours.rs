@@ -13,7 +13,7 @@ fn group_evicts_only_its_share_after_a_policy_change() {
         groups.run(1, (1, serials.next().unwrap(), 0), command)
     };
     let share = |pinned| Command::Share { number: 1, neighbours: Neighbours::new(12_800, pinned) };
-    // Each key takes 64 bytes, so the group has a third of the node's 19,200.
+    // Each of the 100 keys takes 64 bytes, so the group holds a third of the node's 19,200 bytes.
     for number in 100..200 {
         run(&mut groups, op(&format!("set {number} v")).into());
     }

@@ -1,4 +1,4 @@
-//! Retries by clients that have their own session.
+//! Tests retries by clients that manage their own session.
 
 use quorate_kvserver::{
     KEPT_ANSWER_BYTES_MAX, KvError, Machine, Op, Reply, Value, client_id,

@@ -110,7 +110,7 @@ impl Move {
         }
     }
 
-    /// Has the old owner begin the round that the new one needs.
+    /// Makes the old owner begin the round that the new owner needs next.
     fn begin_round(&mut self) -> Reply {
         let (round, bytes_max) = (self.cursor().unwrap().round(), self.left_max);
         self.groups.apply(

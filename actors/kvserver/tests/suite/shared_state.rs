@@ -21,7 +21,8 @@ fn load(number: u32) -> String {
     )
 }
 
-/// A read that any group answers from its own copy, here the group of this shard.
+/// Builds a read that any group can answer from its own copy, and routes it to the group of
+/// `shard`.
 fn read(line: &str, shard: u16) -> Op {
     let slot = *ShardId(shard).slots(3).start();
     let call = op(line).call().expect("a command").clone();
@@ -198,7 +199,7 @@ fn flushall_and_swapdb_run_once_on_a_migrating_shard() {
         while !store.groups.completed.contains_key(&(2, 1)) {
             assert!(store.groups.deliver());
         }
-        // The other group has not heard of the outcome, and still holds its locks.
+        // The other group has not learned the outcome, and still holds its locks.
         let late = std::mem::take(&mut store.groups.in_flight);
         assert_eq!(store.ask("set a:key new"), Value::OK);
         configure(&mut store, &configuration(2, &[2, 2, 2]));

@@ -37,7 +37,7 @@ fn random_history(seed: u64) -> History {
     history
 }
 
-/// Changes some answers for others of the same history, or moves them in time.
+/// Corrupts a history: replaces some replies with other plausible ones, or moves them in time.
 fn spoil(rng: &mut Rng, history: &mut History) {
     let others: Vec<(Input, Option<Output>)> =
         history.ops.iter().map(|op| (op.input.clone(), op.output().cloned())).collect();

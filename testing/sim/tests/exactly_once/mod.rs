@@ -1,8 +1,10 @@
-//! A model of exactly-once: a clerk pipelines two writes to two nodes, by the rules of the real clerk and rsm.
+//! A model check of exactly-once execution. A clerk pipelines two writes to two nodes, following
+//! the rules of the real clerk and rsm.
 //!
-//! The clerk may retry at either node, or give up, at any time. An answer arrives late, repeatedly or never. The log
-//! chooses any proposal at any time, repeatedly or never, which covers all that changes of the leader can do. Replicas
-//! apply the same log, so one stands for all. Log time stands still, and no shard moves.
+//! The clerk may retry at either node, or give up, at any time. A reply may arrive late, repeatedly
+//! or never. The log may commit any proposal at any time, repeatedly or never. This covers every
+//! effect of a leader change. All replicas apply the same log, so the model has only one. Log time
+//! does not advance, and no shard moves.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -137,7 +139,7 @@ impl State {
         steps.extend(busy.map(|node| Step::Renumber { node }));
         for &serial in self.open.keys() {
             steps.extend([Step::GiveUp { serial }, Step::Busy { serial }]);
-            // The nodes are alike until one has proposed.
+            // The nodes are symmetric until one has proposed, so trying one is enough.
             let nodes = if self.proposals.is_empty() { 0..1 } else { 0..2 };
             steps.extend(nodes.map(|node| Step::Send { serial, node }));
         }
@@ -234,7 +236,8 @@ impl State {
     }
 }
 
-/// Explores all runs, the shortest first. It stays on this thread, where the error is planted.
+/// Explores all runs, shortest first. It uses only this thread, because the bug is planted per
+/// thread.
 fn explore(bug: Option<Bug>) -> Result<(), &'static str> {
     plant(bug);
     let op = Op::command(["append", "key", "value"]);

@@ -50,10 +50,10 @@ impl Explored for Learner {
     }
 }
 
-/// An error planted on purpose: the model must find each.
+/// A deliberately planted bug. The model must find each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
-    /// The acceptor's promises are not on its disk.
+    /// The acceptor does not persist its promises.
     PromisesForgotten,
     /// Sends do not wait for the disk.
     SpokenEarly,
@@ -127,7 +127,7 @@ pub enum Timer {
 pub enum Part {
     /// The process.
     Node,
-    /// One actor, which starts again in place.
+    /// One actor crashes and restarts, while the process keeps running.
     Acceptor,
     Proposer,
     Learner,

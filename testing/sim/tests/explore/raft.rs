@@ -46,7 +46,7 @@ impl Explored for Peer {
     }
 }
 
-/// An error planted on purpose: the model must find each.
+/// A deliberately planted bug. The model must find each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Planted {
     /// The term is persisted, but the vote is not.
@@ -57,10 +57,9 @@ pub enum Planted {
     VoteCountedTwice,
     /// A follower's acknowledgement counts for the next node too.
     AppendedCountedTwice,
-    /// A node that has lost its disk restarts under its old name, in the term that its peers
-    /// report.
+    /// A node that has lost its disk restarts with its old id, in the term that its peers report.
     LostDiskKeepsItsName,
-    /// A node keeps its name after a power loss, although it acknowledged unsynced entries.
+    /// A node keeps its id after a power loss, although it acknowledged unsynced entries.
     LostEntriesKeepTheName,
     /// A relayed testimony claims an empty log.
     LogNotTestified,
@@ -80,10 +79,10 @@ pub struct Raft {
     /// Whether a crash destroys the disk. The machine then returns as a new member that is not yet
     /// admitted.
     pub loses_disk: bool,
-    /// Whether that machine then relays testimonies between the other two.
+    /// Whether the wiped machine relays testimonies between the other two.
     pub carries: bool,
-    /// Whether entries count once they are written, before they are synced. Terms and votes are synced.
-    /// A crash is a loss of power then, after which the machine comes back as another member.
+    /// Whether written entries count towards a majority before they are synced. Terms and votes are
+    /// still synced. In this mode a crash is a power loss, and the machine returns as a new member.
     pub counts_unsynced: bool,
     pub planted: Option<Planted>,
 }
@@ -305,7 +304,7 @@ impl Raft {
         Testimony { known: encode(&known), ..testimony }
     }
 
-    /// The machine starts with this disk.
+    /// Restarts the machine from `disk`.
     fn come_back(&self, node: &mut Node, disk: Vec<Record>, fx: &mut Effects<Self>) {
         let core = Peer::from_records(config(node.me, &self.nodes), disk.clone());
         let core = core.unwrap_or_else(|error| panic!("the disk cannot be read: {error}"));

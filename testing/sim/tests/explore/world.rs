@@ -189,7 +189,7 @@ pub struct Sent<W> {
     wire: W,
 }
 
-/// A world at one moment.
+/// The state of the whole model at one moment.
 pub struct State<E: Engine> {
     pub nodes: Vec<HashedCow<E::Node>>,
     /// Every message ever sent, sorted by hash, with its delivery count if deliveries are limited.
@@ -292,7 +292,7 @@ pub struct World<E: Engine> {
     pub cut: BTreeSet<(NodeId, NodeId)>,
     /// Which nodes may crash.
     pub mortal: BTreeSet<NodeId>,
-    /// Nodes whose syncs are events of their own, rather than part of the step that asks for them.
+    /// Nodes whose syncs are separate events. Other nodes sync within the step that requests it.
     pub slow_disks: BTreeSet<NodeId>,
 }
 
@@ -483,5 +483,5 @@ impl<E: Engine> World<E> {
     }
 }
 
-/// The property that no run may break; `State::broken` says how it did.
+/// The name of the safety property. If a run violates it, `State::broken` describes the violation.
 pub const NOTHING_BROKEN: &str = "nothing is broken";

@@ -1,4 +1,4 @@
-//! Random histories: clients work against a real store, then perhaps an answer is changed.
+//! Generates random histories by running simulated clients against a sequential store.
 
 use quorate_history::{Blob, History, Input, Operation, Outcome, Output};
 
@@ -45,7 +45,7 @@ enum Phase {
     Idle,
     /// The operation with this index is invoked and has not taken effect.
     Asked(usize),
-    /// Took effect; the answer is on its way.
+    /// The operation has taken effect, and its reply is in flight.
     Answered(usize, Output),
 }
 
