@@ -12,7 +12,7 @@ use std::fmt;
 
 pub use quorate_persistence::Writer;
 use quorate_protocol::log::Index;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::snapshot::NoParts;
 pub use self::{
@@ -20,6 +20,7 @@ pub use self::{
     policy::{Admission, Answer, Policy},
     snapshot::{Decoder, Layout, Part, RestoreError, Section, decode_whole},
 };
+pub use crate::sessions::Caller;
 
 /// A deterministic service. The same commands in the same order must produce the same replies and
 /// state on every replica and in every process. Do not read clocks, use randomness or iterate over
@@ -83,19 +84,6 @@ pub struct At {
     /// Log time in milliseconds since an arbitrary origin. It never decreases and never runs faster
     /// than real time.
     pub time_ms: u64,
-}
-
-/// The request that a command came in.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Caller {
-    /// See [`Admission::Accepted`].
-    pub scope: u16,
-    /// The client's id.
-    pub client_id: u64,
-    /// The command's serial.
-    pub serial: u64,
-    /// The serial of the write that the command follows, or 0.
-    pub after: u64,
 }
 
 /// The values of a machine that make the rsm act.

@@ -9,8 +9,6 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::machine::Caller;
-
 /// Maximum number of cached replies per client. Beyond it, the oldest is dropped and its command
 /// still counts as applied.
 pub const REPLIES_MAX: usize = 16 * 1024;
@@ -19,6 +17,19 @@ pub const EXPIRY_MS: u64 = 60 * 60 * 1000;
 /// Maximum age of a batch at apply time, in log time. An older batch is not executed: its sessions
 /// may have expired, and no client still waits for it.
 pub const STALE_MS: u64 = EXPIRY_MS / 2;
+
+/// The request that a command came in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// See [`crate::machine::Admission::Accepted`].
+    pub scope: u16,
+    /// The client's id.
+    pub client_id: u64,
+    /// The command's serial.
+    pub serial: u64,
+    /// The serial of the write that the command follows, or 0.
+    pub after: u64,
+}
 
 /// One client's session.
 #[derive(Clone, Debug, Serialize, Deserialize)]
