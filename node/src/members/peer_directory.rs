@@ -122,10 +122,10 @@ impl PeerDirectory {
             if configuration.to_string() != self.newest.to_string() {
                 tracing::info!("the members are {configuration}");
             }
-            // The log forgets a removed machine's address, but the links must still hear of the removal.
+            // The log forgets a machine's address when its removal begins, but the links must still
+            // hear of the removal.
             for machine in self.machines() {
-                if configuration.member_at(machine).is_none() && !configuration.is_expected(machine)
-                {
+                if configuration.lives.get(&machine).is_some_and(|next| next.address.is_none()) {
                     let address = self.address(machine);
                     self.configured.entry(machine).or_insert(address);
                 }
@@ -303,7 +303,10 @@ mod tests {
     fn links_hear_of_the_removal_of_a_node_that_had_joined() {
         let four = taken_in(&joined(&Configuration::of([1, 2, 3].map(NodeId)), 9, 40), 4);
         let mut peer_directory = PeerDirectory::new(&config(1, &[1, 2, 3]), Some(four.clone()));
-        assert!(peer_directory.learn(&four.after(&Change::Remove(NodeId(4))).unwrap()));
+        let without = four.after(&Change::Remove(NodeId(4))).unwrap();
+        let mut joint = without.clone();
+        joint.outgoing = four.voters;
+        assert!(peer_directory.learn(&joint) && peer_directory.learn(&without));
         let removed = peer_directory.peers().into_iter().filter(|peer| peer.removed);
         assert_eq!(removed.map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(4)]);
         assert_eq!(peer_directory.machines(), [1, 2, 3].map(NodeId));
