@@ -7,8 +7,9 @@ use crate::extent::{self, Owner};
 use crate::files::{AtomicReader, FileError, read_atomic};
 use crate::images;
 use crate::journal::{self, JournalError};
-use crate::layout::{DataDir, Identity, LayoutError, Numbered};
+use crate::layout::{DataDir, Identity, LayoutError, Numbered, REPLICAS_FILE};
 use crate::pins::read_pins;
+use crate::quarantine::PROTECTED;
 use crate::real::LOCK_FILE;
 use crate::scrub::Damage;
 use crate::shared;
@@ -150,8 +151,10 @@ fn directory(
             Some(Numbered::Incoming(_) | Numbered::IncomingImage { .. })
         ) {
             found.note(&path, "incomplete transfer from another node; not checked");
-        } else if name == LOCK_FILE || (is_journal && journal::sequence_of(&name).is_some()) {
-            // The lock file is empty, and segments were read with their journal.
+        } else if [LOCK_FILE, PROTECTED].contains(&name.as_str())
+            || (is_journal && journal::sequence_of(&name).is_some())
+        {
+            // These two files have no content, and segments were read with their journal.
         } else if name == "members" {
             if let Err(error) = read_atomic(disk, &path) {
                 found.note(
@@ -182,7 +185,7 @@ fn directory(
 
 /// Returns whether a node writes atomic files with this name. Other files never count as damage.
 fn is_atomic(name: &str) -> bool {
-    matches!(name, "identity" | "peers" | "lineage" | "member" | "users")
+    matches!(name, "identity" | "peers" | "lineage" | "member" | "users" | REPLICAS_FILE)
         || Numbered::of(name).is_some()
 }
 

@@ -459,6 +459,14 @@ fn inspection_reports_a_missing_image() {
     assert!(wrong[0].contains("it is missing"), "{wrong:?}");
 }
 
+#[test]
+fn inspection_reports_a_damaged_list_of_replicas() {
+    let (disk, list) = (with(&[40]), Path::new("/data/replicas"));
+    disk.plant(list, b"a list without its checksum");
+    let found = inspect(&disk, Path::new("/data"), &mut |_| {}).unwrap();
+    assert!(found.damage.iter().any(|damage| damage.path == list), "{:?}", found.notes);
+}
+
 /// Damage causes a quarantine, so unrelated files must not count as damage.
 #[test]
 fn unrelated_files_do_not_count_as_corruption() {
