@@ -11,8 +11,10 @@ use crate::name_of;
 #[non_exhaustive]
 pub enum TlsError {
     /// A file is not in the PEM format.
-    #[error("the {0} cannot be read: {1}")]
-    Unreadable(&'static str, pem::Error),
+    #[error(
+        "the {0} cannot be read: the file is incomplete, or not in the PEM format; copy it again"
+    )]
+    Unreadable(&'static str, #[source] pem::Error),
     /// A file holds no certificate.
     #[error("the {0} file holds no certificate in the PEM format")]
     Empty(&'static str),

@@ -30,7 +30,7 @@ const INSTALLED: &str = "/etc/quorate/node.toml";
 #[derive(Debug, thiserror::Error)]
 #[error(
     "there is nothing to examine: no {INSTALLED}, and no `quorate local` at port 7001. --config names the \
-     configuration of a node"
+     configuration of a node. If a local cluster has a password, set QUORATE_PASSWORD"
 )]
 #[non_exhaustive]
 pub struct NothingToExamine;
