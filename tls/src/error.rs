@@ -14,7 +14,7 @@ pub enum TlsError {
     #[error(
         "the {0} cannot be read: the file is incomplete, or not in the PEM format; copy it again"
     )]
-    Unreadable(&'static str, #[source] pem::Error),
+    Unreadable(&'static str, pem::Error),
     /// A file holds no certificate.
     #[error("the {0} file holds no certificate in the PEM format")]
     Empty(&'static str),
