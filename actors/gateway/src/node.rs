@@ -236,7 +236,7 @@ mod tests {
         let topology = Topology::new(member(4, true), peers);
         let mut node = NodeInfo { topology, ..NodeInfo::default() };
         let on = |group: u32, nodes: [u32; 3]| (GroupId(group), nodes.map(NodeId).into());
-        let groups = [on(1, [1, 2, 3]), on(2, [5, 6, 7])].into();
+        let groups = [on(1, [2, 3, 4]), on(2, [5, 6, 7])].into();
         let owners = vec![GroupId(1), GroupId(2)];
         node.on_configured(Arc::new(Configuration { number: 1, owners, groups, splits: 0 }));
         let op = |slot| Op::Redis(RedisCall { slots: vec![(slot, slot)], ..RedisCall::default() });
