@@ -608,7 +608,7 @@ impl<R: Clone, O> MembershipCore<R, O> {
         if self.testimonies.should_ask(self.join_requests.attempts()) {
             let (incarnation, generation) = (self.config.me.incarnation, self.last_generation);
             out.send(Outbound::Peers(
-                others.to_vec(),
+                self.testimonies.witnesses(self.join_requests.attempts()),
                 Inbound::Testify { incarnation, life: generation },
             ));
         }
@@ -667,6 +667,7 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             }
             Inbound::Members { configuration } => {
                 self.peers.on_members(from.node, &configuration);
+                self.testimonies.note_answer(from.node, self.join_requests.attempts());
                 out.send(Outbound::Reported(configuration.clone()));
                 self.on_configuration(&configuration, out);
                 if !self.pending_changes.is_empty() {

@@ -15,12 +15,16 @@ const FIRST_AFTER: u32 = 8;
 /// Number of join requests after which the newcomer asks for testimonies again. The other two
 /// voters may have been in contact meanwhile, but too briefly to admit it.
 const AGAIN_AFTER: u32 = 128;
+/// A voter counts as running for this many join requests after its last answer.
+const RUNNING_FOR: u32 = 4;
 
 /// The state for relaying testimonies as a newcomer, and for giving one as a voter.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Testimonies {
     /// The testimony of each machine, collected while this node waits for admission.
     collected: BTreeMap<NodeId, Testimony>,
+    /// The number of join requests that had been sent when each machine last answered.
+    answered: BTreeMap<NodeId, u32>,
     /// The voters that the local engine has reported to ignore.
     fenced: Fenced,
     /// Machines that have asked to join, with the incarnation in their latest request.
@@ -32,6 +36,17 @@ impl Testimonies {
     pub(crate) fn should_ask(&self, join_attempts: u32) -> bool {
         let after = if self.collected.is_empty() { FIRST_AFTER } else { AGAIN_AFTER };
         join_attempts.is_multiple_of(after)
+    }
+
+    pub(crate) fn note_answer(&mut self, from: NodeId, join_attempts: u32) {
+        self.answered.insert(from.machine(), join_attempts);
+    }
+
+    /// The machines to ask. A link would keep the request for one that is down. That voter would then testify as soon as it
+    /// returns, and could no longer use the other one's testimony.
+    pub(crate) fn witnesses(&self, join_attempts: u32) -> Vec<NodeId> {
+        let running = self.answered.iter().filter(|(_, at)| join_attempts - **at <= RUNNING_FOR);
+        running.map(|(machine, _)| *machine).collect()
     }
 
     pub(crate) fn keep(&mut self, testimony: Testimony) {

@@ -591,11 +591,27 @@ fn asked(outbound: &[Outbound]) -> Vec<Request> {
 }
 
 #[test]
+fn newcomer_asks_only_running_voters_for_a_testimony() {
+    let mut blank = membership(member(3, 7), MembershipState::Blank);
+    step(&mut blank, Membership::start);
+    receive(&mut blank, 2, members_message(formed()));
+    let outbound = (0..10).flat_map(|_| {
+        receive(&mut blank, 1, members_message(formed()));
+        step(&mut blank, |blank, out| blank.on_timer(Timer::Again, out))
+    });
+    let asked = outbound.flat_map(|outbound| match outbound {
+        Outbound::Peers(to, Message::Testify { .. }) => to,
+        _ => vec![],
+    });
+    assert_eq!(asked.collect::<Vec<_>>(), [NodeId(1)]);
+}
+
+#[test]
 fn unadmitted_node_relays_testimonies_between_the_voters() {
     let mut blank = membership(member(3, 7), MembershipState::Blank);
     step(&mut blank, Membership::start);
-    receive(&mut blank, 1, members_message(formed()));
     let again = |blank: &mut Membership| {
+        [1, 2].into_iter().for_each(|voter| _ = receive(blank, voter, members_message(formed())));
         let outbound = step(blank, |blank, out| blank.on_timer(Timer::Again, out));
         let other = outbound.into_iter().filter_map(|outbound| match outbound {
             Outbound::Peers(_, Message::JoinRequest { .. }) => None,
