@@ -313,6 +313,11 @@ bugs! {
     ReadsOvertakeEachOther = "reads-overtake-each-other",
     /// The clerk acknowledges the serials of each shard separately.
     AcknowledgedByShard = "acknowledged-by-shard",
+
+    // Remote calls.
+
+    /// A lender that restarts from a checkpoint forgets the keys on which it has tried calls.
+    FrozenKeyForgotten = "frozen-key-forgotten",
 }
 
 impl fmt::Display for Bug {

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use quorate_redis::RemoteCalls;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall};
 
@@ -74,15 +75,30 @@ impl Span {
 }
 
 /// Keys to lock, in all databases, and how much of each to copy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct Claim {
     pub(super) keys: BTreeMap<Key, Need>,
     pub(super) span: Span,
     /// The Unix time of the request. The lender checks deadlines against it.
     pub(super) unix_us: u64,
     /// Whether it also locks the users, functions and settings. Requires feature level 5.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(super) has_shared_state: bool,
+    /// The commands that the lender tries on keys that it does not copy. Requires feature level 5.
+    #[serde(default)]
+    pub(super) calls: RemoteCalls,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Claim {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Claim { keys, span, unix_us, has_shared_state, calls } = self;
+        match (has_shared_state, calls.is_empty()) {
+            (false, true) => (keys, span, unix_us).serialize(serializer),
+            (true, true) => (keys, span, unix_us, has_shared_state).serialize(serializer),
+            (_, false) => (keys, span, unix_us, has_shared_state, calls).serialize(serializer),
+        }
+    }
 }
 
 impl Claim {
@@ -132,6 +148,6 @@ impl Claim {
     }
 
     pub(super) fn weight(&self) -> usize {
-        self.keys.keys().map(|key| key.len() + 16).sum()
+        self.keys.keys().map(|key| key.len() + 16).sum::<usize>() + self.calls.weight()
     }
 }

@@ -212,8 +212,8 @@ impl Coordinator {
                     coordinator.commit(operation, result, turn);
                     Some(reply.clone())
                 }
-                Execution::Incomplete { keys, is_about_all }
-                    if operation.learn(keys, *is_about_all, turn.table.group) =>
+                Execution::Incomplete(needs)
+                    if operation.learn(needs, turn.table.group, turn.store.small_bytes_max()) =>
                 {
                     coordinator.advance(number, operation, turn)
                 }

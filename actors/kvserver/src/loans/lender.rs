@@ -10,14 +10,14 @@ use quorate_protocol::{
     FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Borrowed, Copier};
+use quorate_redis::{Borrowed, Copier, Frozen};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::{
     claim::{Claim, Job, Span},
     locks::{Locks, Ticket},
-    messages::{Effect, Execution, Grant, Order, Peer, Step},
+    messages::{Effect, Execution, Grant, Needs, Order, Peer, Step},
     shared::SharedState,
     turn::Turn,
 };
@@ -39,6 +39,9 @@ struct Loan {
     state: State,
     /// The last attempt that this group has executed.
     executed: Option<(u32, Arc<Execution>)>,
+    /// The keys of the claim's remote calls, while the loan is held.
+    #[serde(default, skip_serializing_if = "Frozen::is_empty")]
+    frozen: Frozen,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -86,6 +89,10 @@ impl Lender {
         self.loans.len()
     }
 
+    pub(super) fn frozen_mut(&mut self) -> impl Iterator<Item = &mut Frozen> {
+        self.loans.values_mut().map(|loan| &mut loan.frozen)
+    }
+
     /// `is_closed` says whether a shard takes no new loans, because it is about to move.
     pub(super) fn on_lend(
         &mut self,
@@ -117,8 +124,8 @@ impl Lender {
         let former = self.loans.remove(&id);
         let (ticket, is_granted) = self.lock(id, former.as_ref(), &claim, turn);
         let (state, executed) = (State::Queued(ticket), former.and_then(|former| former.executed));
-        self.loans
-            .insert(id, Loan { coordinator: coordinator.clone(), round, claim, state, executed });
+        let (coordinator, frozen) = (coordinator.clone(), Frozen::default());
+        self.loans.insert(id, Loan { coordinator, round, claim, state, executed, frozen });
         match is_granted {
             true => self.on_granted(id, turn),
             false => self.report(id, false, turn),
@@ -156,17 +163,20 @@ impl Lender {
         if let State::Queued(ticket) = loan.state {
             turn.store.expire_keys(loan.claim.keys.keys(), loan.claim.unix_us);
             loan.state = State::Held(ticket, turn.store.time_ms());
+            loan.frozen = turn.store.freeze(&loan.claim.calls);
             self.report(id, false, turn);
         }
     }
 
     /// Tells the coordinator the state of a loan.
     fn report(&self, id: LoanId, is_repeated: bool, turn: &mut Turn<'_>) {
-        let Loan { coordinator, round, claim, state, .. } = &self.loans[&id];
+        let Loan { coordinator, round, claim, state, frozen, .. } = &self.loans[&id];
         let (loan, round) = (id.1, *round);
         let step = match state {
             State::Queued(_) => Step::Queued { loan, round },
-            State::Held(_, since) => Step::Lent { loan, round, grant: grant(claim, *since, turn) },
+            State::Held(_, since) => {
+                Step::Lent { loan, round, grant: grant(claim, (*since, frozen), turn) }
+            }
             State::Committed => return,
         };
         turn.answer(coordinator, step, is_repeated);
@@ -210,10 +220,11 @@ impl Lender {
         let settled = self.settled.entry(coordinator.group).or_default();
         settled.raise(settled_below);
         let is_repeated = settled.has(loan) || !settled.above.insert(loan);
-        let state = self.loans.remove(&(coordinator.group, loan)).map(|loan| loan.state);
+        let ended = self.loans.remove(&(coordinator.group, loan));
+        let (state, frozen) = ended.map(|loan| (Some(loan.state), loan.frozen)).unwrap_or_default();
         match state {
-            Some(State::Held(_, since)) => take_back(effect, since, turn),
-            None if is_planted(Bug::KeyReturnedTwice) => take_back(effect, 0, turn),
+            Some(State::Held(_, since)) => take_back(effect, (since, &frozen), turn),
+            None if is_planted(Bug::KeyReturnedTwice) => take_back(effect, (0, &frozen), turn),
             _ => {}
         }
         turn.answer(coordinator, Step::Returned { loan }, is_repeated);
@@ -221,8 +232,8 @@ impl Lender {
     }
 }
 
-/// Copies the claimed keys, with deadlines relative to log time `since`.
-fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
+/// Copies the claimed keys, with deadlines relative to log time `since`, and tries the remote calls.
+fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Grant {
     let (store, table, is_for_all) = (&*turn.store, turn.table, claim.span >= Span::Store);
     let shards: Vec<ShardId> = if is_for_all { table.served().collect() } else { vec![] };
     let slots = || shards.iter().map(|shard| shard.slots(table.shards()));
@@ -240,6 +251,7 @@ fn grant(claim: &Claim, since: u64, turn: &Turn<'_>) -> Grant {
     if turn.sharing.is_enabled {
         copier.add_deletions(claim.keys.keys().filter(|key| table.serves_key(key)));
     }
+    copier.add_replies(&claim.calls, frozen);
     let copies = copier.finish().filter(|_| fits).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {
@@ -279,7 +291,9 @@ fn execute(
     let table = turn.table;
     let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
     let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
-    let borrowed = Borrowed::new(&order.copies, listed, OPERATION_BYTES_MAX as u64);
+    let may_call = turn.sharing.is_enabled && claim.span == Span::None && !order.is_listed;
+    let borrowed = Borrowed::new(&order.copies, listed, OPERATION_BYTES_MAX as u64)
+        .with_remote_calls(may_call);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {
             true => !locks.holds(key, Some(ticket)) || is_planted(Bug::KeyLentTwice),
@@ -297,14 +311,19 @@ fn execute(
     let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));
     let is_too_large = !is_kept && is_complete(&attempt);
     let Attempt { reply, access, changes, .. } = attempt;
-    let names: usize = access.keys.keys().map(|key| key.len() + 16).sum();
     let shared = before.and_then(|before| settle(&before, (op, &reply), is_kept, turn));
     match changes.filter(|_| is_kept) {
         Some(changes) => {
             Execution::Done { reply, changes, moves_deadlines: access.moves_deadlines, shared }
         }
-        None if is_too_large || names > OPERATION_BYTES_MAX => Execution::TooLarge,
-        None => Execution::Incomplete { keys: access.keys, is_about_all: access.is_about_all },
+        None => {
+            let (calls, is_about_all) = (access.remote_calls(), access.is_about_all);
+            let needs = Needs { keys: access.keys, is_about_all, calls };
+            match is_too_large || needs.weight() > OPERATION_BYTES_MAX {
+                true => Execution::TooLarge,
+                false => Execution::Incomplete(needs),
+            }
+        }
     }
 }
 
@@ -324,13 +343,13 @@ fn settle(
     changed
 }
 
-fn take_back(effect: &Effect, lent_ms: u64, turn: &mut Turn<'_>) {
+fn take_back(effect: &Effect, (lent_ms, frozen): (u64, &Frozen), turn: &mut Turn<'_>) {
     // A time to live keeps running while its key is lent. A time to live that was moved from
     // another group's key counts from now, because that key may have been copied later.
     let since = if effect.moves_deadlines { turn.store.time_ms() } else { lent_ms };
     let table = turn.table;
     let serves = |slot| table.serves(ShardId::of_slot(slot, table.shards())).is_ok();
-    turn.store.take_back(&effect.changes, since, serves);
+    turn.store.take_back(&effect.changes, (since, frozen), serves);
     if let Some(state) = &effect.shared {
         turn.sharing.adopt(state, turn.store);
     }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
+use quorate_redis::RemoteCalls;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -110,9 +111,24 @@ pub(super) enum Execution {
         shared: Option<SharedState>,
     },
     /// The attempt was undone, because it accessed keys that were neither local nor borrowed.
-    Incomplete { keys: BTreeMap<Key, Need>, is_about_all: bool },
+    Incomplete(Needs),
     /// The attempt was undone, because its changes exceed one message.
     TooLarge,
+}
+
+/// What an attempt has accessed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Needs {
+    pub(super) keys: BTreeMap<Key, Need>,
+    pub(super) is_about_all: bool,
+    #[serde(default, skip_serializing_if = "RemoteCalls::is_empty")]
+    pub(super) calls: RemoteCalls,
+}
+
+impl Needs {
+    pub(super) fn weight(&self) -> usize {
+        self.keys.keys().map(|key| key.len() + 16).sum::<usize>() + self.calls.weight()
+    }
 }
 
 /// The effect of a committed operation on one lender. It is empty after an abort.
@@ -174,7 +190,7 @@ impl LoanMessage {
                         + changes.weight()
                         + shared.as_ref().map_or(0, SharedState::weight)
                 }
-                Execution::Incomplete { keys, .. } => keys.keys().map(|key| key.len() + 16).sum(),
+                Execution::Incomplete(needs) => needs.weight(),
                 Execution::TooLarge => 0,
             },
             Step::Return { effect, .. } => effect.weight(),
@@ -186,18 +202,19 @@ impl LoanMessage {
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
-            Step::Lend { claim, .. } => claim.has_shared_state,
-            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.has_deletions()),
-            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.has_deletions()),
+            Step::Lend { claim, .. } => claim.has_shared_state || !claim.calls.is_empty(),
+            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_5()),
+            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_5()),
             Step::Executed { result, .. } => match &**result {
                 Execution::Done { changes, shared, .. } => {
-                    shared.is_some() || changes.has_deletions()
+                    shared.is_some() || changes.need_level_5()
                 }
-                _ => false,
+                Execution::Incomplete(needs) => {
+                    needs.keys.values().any(|need| *need == Need::Small)
+                }
+                Execution::TooLarge => false,
             },
-            Step::Return { effect, .. } => {
-                effect.shared.is_some() || effect.changes.has_deletions()
-            }
+            Step::Return { effect, .. } => effect.shared.is_some() || effect.changes.need_level_5(),
             _ => false,
         };
         if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }

@@ -3,7 +3,8 @@
 //! The group of an operation's first key is its *coordinator*. The coordinator borrows the keys
 //! from their groups, the *lenders*, and from itself. One lender executes the operation on its own
 //! keys and on copies of the others. The executor is the coordinator, unless another group has
-//! larger values. The coordinator then answers the client and returns the keys.
+//! larger values. The coordinator then answers the client and returns the keys. A large value of any other lender is not
+//! copied for commands on that key alone. The lender tries these *remote calls* instead, and commits them when the key returns.
 //!
 //! ```text
 //!   clerk      coordinator                       lender
@@ -30,6 +31,7 @@
 //! once the open ones have ended.
 //! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is
 //! locked by a change to them.
+//! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
 
 mod claim;
 mod consistent_snapshots;
@@ -128,6 +130,20 @@ impl Loans {
     /// Whether a checkpoint can leave the state out.
     pub(crate) fn is_unused(&self) -> bool {
         !self.is_enabled && self.able.is_empty() && self.sharing.is_unused()
+    }
+
+    /// Returns the state for a checkpoint that also has `store`.
+    pub(crate) fn beside(&self, store: &Store) -> Loans {
+        let mut loans = self.clone();
+        loans.lender.frozen_mut().for_each(|frozen| frozen.leave_to(store));
+        loans
+    }
+
+    /// Completes the state of a checkpoint from that checkpoint's store.
+    pub(crate) fn complete_from(&mut self, store: &Store) {
+        if !is_planted(Bug::FrozenKeyForgotten) {
+            self.lender.frozen_mut().for_each(|frozen| frozen.take_from(store));
+        }
     }
 
     /// Statistics, by name.

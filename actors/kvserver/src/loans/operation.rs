@@ -12,9 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     claim::{Claim, Job, Span},
-    messages::{Grant, Order, Peer},
+    messages::{Grant, Needs, Order, Peer},
 };
 use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
+
+/// After this many attempts, an operation makes no more remote calls, and has its values copied.
+const REMOTE_ATTEMPTS_MAX: u32 = 64;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Operation {
@@ -31,7 +34,7 @@ pub(super) struct Operation {
     pub(super) loans: BTreeMap<GroupId, Loan>,
     pub(super) executor: GroupId,
     claim: Claim,
-    /// The keys whose values an attempt has needed.
+    /// The keys whose values the executor must have.
     values: BTreeSet<Key>,
     /// The group to ask for each shard.
     routes: BTreeMap<ShardId, Peer>,
@@ -91,7 +94,20 @@ impl Loan {
         !matches!(self.state, LoanState::Outdated)
             && self.claim.span >= wanted.span
             && wanted.keys.iter().all(has)
+            && self.claim.calls.cover(&wanted.calls)
     }
+}
+
+/// The values of one group that an operation uses.
+#[derive(Default)]
+struct Usage<'a> {
+    bytes: u64,
+    /// The bytes of those that the executor must have.
+    whole_bytes: u64,
+    has_omitted: bool,
+    /// What is copied unless this group executes the operation: the bytes, and the keys whose values are still missing.
+    copied_bytes: u64,
+    to_copy: Vec<&'a Key>,
 }
 
 impl Operation {
@@ -142,6 +158,9 @@ impl Operation {
                 let (_, claim) =
                     plan.entry(peer.group).or_insert_with(|| (peer.clone(), empty.clone()));
                 claim.keys.insert(key.clone(), *need);
+            }
+            for (_, (_, claim)) in plan.iter_mut().filter(|(group, _)| **group != self.executor) {
+                claim.calls = self.claim.calls.on_keys(|key| claim.keys.contains_key(key));
             }
         }
         // The executor accesses its own keys directly, so it copies none.
@@ -215,37 +234,33 @@ impl Operation {
         (self.executor == coordinator || order.weight() <= OPERATION_BYTES_MAX).then_some(order)
     }
 
-    /// Extends the claim after an incomplete attempt. The group with the most needed bytes becomes the executor, so the
-    /// largest values stay where they are. Returns false if the rest is too large to copy.
-    pub(super) fn learn(
-        &mut self,
-        keys: &BTreeMap<Key, Need>,
-        is_about_all: bool,
-        coordinator: GroupId,
-    ) -> bool {
+    /// Extends the claim after an incomplete attempt, and chooses the executor so that the largest values stay where they are.
+    /// Returns false if the rest is too large to copy.
+    pub(super) fn learn(&mut self, needs: &Needs, coordinator: GroupId, small_bytes: u64) -> bool {
         let before = (self.claim.clone(), self.executor);
-        self.claim.extend(keys, is_about_all);
-        self.values.extend(
-            keys.iter().filter(|(_, need)| **need == Need::Whole).map(|(key, _)| key.clone()),
-        );
-        let mut omitted: BTreeMap<GroupId, (u64, Vec<&Key>)> = BTreeMap::new();
-        for (group, loan) in &self.loans {
-            let sizes = loan.copies().into_iter().flat_map(|copies| copies.sizes());
-            for (key, bytes, is_omitted) in sizes.filter(|(key, ..)| self.values.contains(*key)) {
-                let (sum, keys) = omitted.entry(*group).or_default();
-                *sum += bytes;
-                keys.extend(is_omitted.then_some(key));
-            }
-        }
-        omitted.retain(|_, (_, keys)| !keys.is_empty());
-        let largest =
-            omitted.iter().max_by_key(|(group, (bytes, _))| (*bytes, **group == coordinator));
-        self.executor = largest.map_or(coordinator, |(group, _)| *group);
-        omitted.remove(&self.executor);
-        for key in omitted.values().flat_map(|(_, keys)| keys) {
+        self.claim.extend(&needs.keys, needs.is_about_all);
+        let may_call = self.attempts < REMOTE_ATTEMPTS_MAX && self.claim.span == Span::None;
+        let is_whole = |need: Need| need == Need::Whole || need == Need::Small && !may_call;
+        let whole = needs.keys.iter().filter(|(_, need)| is_whole(**need));
+        self.values.extend(whole.map(|(key, _)| key.clone()));
+        // An attempt costs about as much as copying a small value. So copying this much at most doubles the cost so far.
+        let cheap_bytes = small_bytes.saturating_mul(self.attempts.into());
+        let mut usages = usages(&self.loans, &self.values, needs, cheap_bytes);
+        let has_calls = needs.keys.values().any(|need| *need == Need::Small);
+        let rank = |(group, usage): &(&GroupId, &Usage<'_>)| {
+            let whole_bytes = Some(usage.whole_bytes).filter(|bytes| *bytes > cheap_bytes);
+            // Another executor would have to call this one's keys instead.
+            let stays = has_calls && **group == before.1 && usage.bytes > cheap_bytes;
+            (whole_bytes, stays, usage.bytes, **group == coordinator)
+        };
+        self.executor = usages.iter().max_by_key(rank).map_or(coordinator, |(group, _)| *group);
+        usages.remove(&self.executor);
+        for key in usages.values().flat_map(|usage| &usage.to_copy) {
             self.claim.add(key, Need::Whole);
         }
-        let bytes: u64 = omitted.values().map(|(bytes, _)| bytes).sum();
+        let is_called = |key: &Key| may_call && self.claim.keys.get(key) != Some(&Need::Whole);
+        self.claim.calls = needs.calls.on_keys(is_called);
+        let bytes: u64 = usages.values().map(|usage| usage.copied_bytes).sum();
         let has_changed = (&self.claim, self.executor) != (&before.0, before.1);
         has_changed && bytes + self.claim.weight() as u64 <= OPERATION_BYTES_MAX as u64
     }
@@ -259,4 +274,30 @@ impl Operation {
         let lender = |slot| self.routes.get(&ShardId::of_slot(slot, table.shards()));
         changes.split(|slot| lender(slot).map(|peer| peer.group))
     }
+}
+
+/// Returns the usage of each group that has omitted a used value. `whole` are the keys that the executor must have. Others are
+/// copied only up to `cheap_bytes`.
+fn usages<'a>(
+    loans: &'a BTreeMap<GroupId, Loan>,
+    whole: &BTreeSet<Key>,
+    needs: &Needs,
+    cheap_bytes: u64,
+) -> BTreeMap<GroupId, Usage<'a>> {
+    let is_used = |key: &Key| whole.contains(key) || needs.keys.get(key) == Some(&Need::Small);
+    let usage = |(group, loan): (&GroupId, &'a Loan)| {
+        let mut usage = Usage::default();
+        let sizes = loan.copies().into_iter().flat_map(|copies| copies.sizes());
+        for (key, bytes, is_omitted) in sizes.filter(|(key, ..)| is_used(key)) {
+            usage.bytes += bytes;
+            usage.has_omitted |= is_omitted;
+            usage.whole_bytes += if whole.contains(key) { bytes } else { 0 };
+            if whole.contains(key) || bytes <= cheap_bytes {
+                usage.copied_bytes += bytes;
+                usage.to_copy.extend(is_omitted.then_some(key));
+            }
+        }
+        usage.has_omitted.then_some((*group, usage))
+    };
+    loans.iter().filter_map(usage).collect()
 }

@@ -53,7 +53,7 @@ impl Machine {
     pub(super) fn written_with(&self, store: Snapshot) -> Writer {
         let (table, unix) = (self.table.clone(), self.store.unix_origin_ms());
         let (limit, functions) = (self.store.limit(), self.store.functions().clone());
-        let (users, loans) = (self.store.users().clone(), self.loans.clone());
+        let (users, loans) = (self.store.users().clone(), self.loans.beside(&self.store));
         let dirty = self.copied_slots().into_iter().flat_map(|slots| self.store.dirty(slots));
         let rounds: Rounds = (self.rounds.clone(), dirty.collect());
         // Encoded lazily, on the file I/O thread.
@@ -271,6 +271,7 @@ impl Decoder<Machine> for MachineRestore {
             Machine { store, table, rounds, loans: self.loans, outputs, garbage: None };
         machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
         machine.store.restore_dirty(dirty);
+        machine.loans.complete_from(&machine.store);
         Ok(machine)
     }
 }

@@ -78,7 +78,7 @@ impl Store {
         self.groups.apply(coordinator(&op), (client, 1, 0), op.into())
     }
 
-    fn pass(&mut self, ms: u64) {
+    pub(crate) fn pass(&mut self, ms: u64) {
         self.groups.groups.iter_mut().for_each(|group| group.at.time_ms += ms);
     }
 
@@ -126,12 +126,12 @@ fn operation_that_would_borrow_too_much_data_is_refused_without_effect() {
     store.ask("copy a:large a:copy");
     store.fill("b:large", 64);
     for op in
-        [op("rename a:large c:other"), atomic(&["set c:flag 1", "lmove a:large b:large left left"])]
+        [op("rename a:large c:other"), atomic(&["copy b:large b:flag", "copy a:large a:flag"])]
     {
         assert_eq!(store.run(op), Reply::Error(KvError::TooMuchToBorrow));
     }
     assert!(store.groups.bytes < 64 * 1024, "it is refused before a value is copied");
-    assert_eq!(store.ask("exists c:other c:flag"), Value::Integer(0));
+    assert_eq!(store.ask("exists c:other b:flag"), Value::Integer(0));
     assert_eq!(store.ask("llen a:large"), store.ask("llen a:copy"));
     assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
 }

@@ -25,8 +25,8 @@ struct World {
     /// Each operation with the keys that it changes. Its index serves as its client id and its
     /// name.
     ops: Vec<(Op, Vec<usize>)>,
-    /// Whether values count as large, so that lenders execute operations.
-    has_large_values: bool,
+    /// The keys that begin with a large value.
+    large_keys: &'static [usize],
     /// Whether shard 1 moves to group 1.
     moves: bool,
 }
@@ -112,7 +112,7 @@ impl Explorer<'_> {
         restore.feed(&checkpoint).expect("a checkpoint can be read");
         group.machine = restore.finish().expect("it is whole");
         group.machine.on_feature_level(FeatureLevel::NEWEST);
-        group.machine.set_small_bytes_max(if self.world.has_large_values { 0 } else { 1000 });
+        group.machine.set_small_bytes_max(if self.world.large_keys.is_empty() { 1000 } else { 0 });
         let value = |at| match group
             .machine
             .read(group.at, &Op::command(["get".into(), key(at, "")]).into())?
@@ -230,8 +230,9 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     let (locals, local_numbers, messages, message_numbers, steps) = Default::default();
     let mut explorer = Explorer { world, locals, local_numbers, messages, message_numbers, steps };
     let mut groups = Groups::new(&OWNERS);
-    if world.has_large_values {
-        groups.run(2, (0, 0, 0), Op::command(["set".into(), key(1, ""), "0".into()]).into());
+    for at in world.large_keys {
+        let set = Op::command(["set".into(), key(*at, ""), "0".into()]);
+        groups.run(OWNERS[*at], (0, 0, 0), set.into());
     }
     let mut moves = vec![];
     if world.moves {
@@ -269,18 +270,22 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 6] {
-    let world = |ops| World { ops, has_large_values: false, moves: false };
+fn worlds() -> [(&'static str, World); 7] {
+    let world = |ops| World { ops, large_keys: &[], moves: false };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
         (
             "a lender executes",
-            World { has_large_values: true, ..world(vec![append(1, &[0, 1]), append(2, &[0])]) },
+            World { large_keys: &[1], ..world(vec![append(1, &[0, 1]), append(2, &[0])]) },
         ),
         ("three groups", world(vec![append(1, &[1, 0, 2])])),
         ("opposite orders", world(vec![append(1, &[0, 1]), append(2, &[1, 0])])),
         ("a shard moves", World { moves: true, ..world(vec![append(1, &[0, 1])]) }),
         ("a ring", world(vec![append(1, &[0, 1]), append(2, &[1, 2]), stray(3, [2, 0])])),
+        (
+            "remote calls",
+            World { large_keys: &[0, 1], ..world(vec![append(1, &[0, 1]), append(2, &[1])]) },
+        ),
     ]
 }
 
@@ -314,6 +319,7 @@ fn loan_model_detects_planted_bugs() {
         (Bug::CommitWithoutLender, 2, in_part),
         (Bug::LoansDeadlock, 3, "a key is lent for ever"),
         (Bug::LentShardMoves, 4, in_part),
+        (Bug::FrozenKeyForgotten, 6, in_part),
     ] {
         plant(Some(bug));
         assert_eq!(explore(&worlds()[world].1, states_max()), Err(violation), "{bug}");

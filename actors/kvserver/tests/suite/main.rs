@@ -15,6 +15,7 @@ mod log;
 mod neighbours;
 mod once;
 mod parts;
+mod remote_calls;
 mod rounds;
 mod scripts;
 mod shards;

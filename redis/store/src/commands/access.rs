@@ -1,16 +1,15 @@
 //! Which keys a command accesses, and whether it needs their values.
 
-use super::{context::ALL_SLOTS, key_positions::Keys, sort, sort_options};
+use super::{
+    blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, remote, sort, sort_options,
+};
 use crate::{
-    HashSlot, Key, RedisCall, Store,
+    Form, HashSlot, Key, RedisCall, Store, Value,
     store::{Address, Need},
 };
 
 /// Commands that need only a key's existence or version.
 const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
-/// Commands that pop from the first existing key and ignore the remaining keys.
-const POPS: [&str; 8] =
-    ["blmpop", "blpop", "brpop", "bzmpop", "bzpopmax", "bzpopmin", "lmpop", "zmpop"];
 
 impl RedisCall {
     /// Whether this runs a script or a function.
@@ -56,8 +55,18 @@ impl RedisCall {
     }
 }
 
-/// Records the keys that a command of an attempt is about to access. Returns false if the command must be skipped.
-pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
+/// Records the keys that a command of an attempt is about to access. Returns its reply if it must not run on this
+/// store.
+pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
+    // A legacy reply includes the key's version, which a remote call does not report.
+    if store.may_call_remotely() && call.form != Form::Old {
+        if let Some((key, needs_value)) = remote::only_key(call) {
+            return store.call_at_key(call, key, needs_value);
+        }
+        if let Some(reply) = remote::in_steps(store, call) {
+            return Some(reply);
+        }
+    }
     let name = call.command().map_or("", |command| command.name);
     let served = store.served();
     if let Some(access) = store.access_mut() {
@@ -67,8 +76,8 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
     }
     if name == "swapdb" {
         store.record_all_values();
-    } else if POPS.contains(&name) {
-        return record_until_found(store, call);
+    } else if remote::POPS.contains(&name) {
+        return (!record_until_found(store, call)).then_some(NOTHING);
     } else if !call.is_script()
         && !call.keys().all(|key| served.contains(&HashSlot::of(key).number()))
     {
@@ -79,7 +88,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> bool {
     if sort_options::reads_others(name, &call.args) {
         sort::keys_read(store, call).iter().for_each(|key| store.record(key, Need::Whole));
     }
-    true
+    None
 }
 
 /// Records the keys up to the first existing one. Returns false if that key's value was not copied,

@@ -12,8 +12,10 @@ use crate::{Form, RedisCall, Store, Value};
 /// Executes a command.
 pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
-    if store.records_access() && !access::record(store, call) {
-        return NOTHING;
+    if store.records_access()
+        && let Some(reply) = access::record(store, call)
+    {
+        return reply;
     }
     if !is_old || call.unix_us > 0 {
         store.expire_for(call);

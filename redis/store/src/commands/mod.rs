@@ -35,6 +35,7 @@ mod packed;
 mod packed_hashes;
 mod packed_streams;
 pub mod rdb;
+mod remote;
 pub mod scripts;
 mod sets;
 mod sort;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::{RemoteCalls, remote::Caller};
 use crate::Key;
 
 /// How much of a key's entry to copy. Each variant includes what the previous ones copy.
@@ -23,8 +24,8 @@ pub enum Need {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Access {
-    /// How much of each key the attempt needs: [`Need::Version`] or [`Need::Whole`]. Omits keys in
-    /// [`Store::served`](super::Store::served).
+    /// How much of each key the attempt needs. [`Need::Small`] means that remote calls can take the place of a large value.
+    /// Omits keys in [`Store::served`](super::Store::served).
     pub keys: BTreeMap<Key, Need>,
     /// Whether a script ran a keyspace-wide command.
     pub is_about_all: bool,
@@ -34,6 +35,8 @@ pub struct Access {
     pub(super) borrowed: BTreeSet<Key>,
     pub(super) omitted: BTreeSet<Key>,
     pub(super) borrowed_slots: BTreeSet<usize>,
+    /// `Some` if the attempt may make remote calls.
+    pub(super) caller: Option<Caller>,
 }
 
 impl Access {
@@ -42,8 +45,23 @@ impl Access {
         self.keys.keys().filter(|key| !self.borrowed.contains(*key))
     }
 
-    /// Whether a command has needed a value that was omitted.
+    /// Whether a command has needed a value that was omitted, or the reply to a call that was not tried.
     pub fn lacks_values(&self) -> bool {
         self.omitted.iter().any(|key| self.keys.get(key) == Some(&Need::Whole))
+            || self.caller.as_ref().is_some_and(Caller::has_guessed)
+    }
+
+    /// The remote calls that the attempt has made.
+    pub fn remote_calls(&self) -> RemoteCalls {
+        self.caller.as_ref().map(|caller| caller.made.on_keys(|_| true)).unwrap_or_default()
+    }
+
+    /// Raises the need of a key. Returns false if it was as high already.
+    pub(super) fn note(&mut self, key: &[u8], need: Need) -> bool {
+        let is_new = self.keys.get(key).is_none_or(|recorded| *recorded < need);
+        if is_new {
+            self.keys.insert(Key::copy_from_slice(key), need);
+        }
+        is_new
     }
 }

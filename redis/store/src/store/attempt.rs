@@ -7,8 +7,8 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-use super::{Access, Address, Copies, Need, Slot, Store, copies::EntryCopy};
-use crate::{Database, HashSlot, Key};
+use super::{Access, Address, Copies, Need, Slot, Store, copies::EntryCopy, remote::Caller};
+use crate::{Database, HashSlot};
 
 /// The result of an attempt.
 #[non_exhaustive]
@@ -40,6 +40,7 @@ pub struct Borrowed<'a> {
     pub(crate) listed: Vec<RangeInclusive<u16>>,
     /// The maximum size of the changes.
     pub(crate) bytes_max: u64,
+    allows_remote_calls: bool,
 }
 
 impl<'a> Borrowed<'a> {
@@ -50,7 +51,13 @@ impl<'a> Borrowed<'a> {
         listed: Vec<RangeInclusive<u16>>,
         bytes_max: u64,
     ) -> Self {
-        Borrowed { copies, listed, bytes_max }
+        Borrowed { copies, listed, bytes_max, allows_remote_calls: false }
+    }
+
+    /// Sets whether commands on omitted values become [`RemoteCalls`](super::RemoteCalls). An operation with a keyspace-wide
+    /// command must make none, since that command would not see their effects.
+    pub fn with_remote_calls(self, allows_remote_calls: bool) -> Self {
+        Borrowed { allows_remote_calls, ..self }
     }
 }
 
@@ -68,7 +75,9 @@ impl Store {
         self.access = Some(access);
         let reply = operation(self);
         let access = self.access.take().unwrap_or_default();
-        let attempt = Attempt { reply, access, changes: self.changes(&swapped, borrowed) };
+        let calls = access.caller.as_ref().map(|caller| caller.made.writes()).unwrap_or_default();
+        let changes = self.changes(&swapped, borrowed).map(|changes| Copies { calls, ..changes });
+        let attempt = Attempt { reply, access, changes };
         let is_kept = keeps(&attempt);
         self.end_undo(!is_kept);
         if !is_kept {
@@ -98,13 +107,16 @@ impl Store {
         else {
             return;
         };
-        if access.keys.get(key).is_some_and(|recorded| *recorded >= need) {
+        // The local entry does not show the effects of remote calls.
+        let has_called = access.caller.as_ref().is_some_and(|caller| caller.has_called(key));
+        let need = if has_called { Need::Whole } else { need };
+        if !access.note(key, need) {
             return;
         }
-        access.keys.insert(Key::copy_from_slice(key), need);
         let is_moving =
             self.suspended[slot.index()] && !access.borrowed_slots.contains(&slot.index());
-        if need == Need::Whole && (is_moving || access.omitted.contains(key)) {
+        if need > Need::Version && is_moving || need == Need::Whole && access.omitted.contains(key)
+        {
             // STORE-4. Remove the key, because no command may see an incomplete collection. The
             // attempt will be undone anyway.
             Database::all().for_each(|database| drop(self.remove(Address { database, key })));
@@ -119,7 +131,9 @@ impl Store {
 
     fn swap_in(&mut self, borrowed: &Borrowed<'_>) -> (Access, Vec<Swapped>) {
         let (mut access, mut slots) = (Access::default(), BTreeMap::<usize, Slot>::new());
+        access.caller = borrowed.allows_remote_calls.then(Caller::default);
         for copies in borrowed.copies {
+            access.caller.iter_mut().for_each(|caller| caller.add_tried(&copies.calls));
             for (slot, lost) in &copies.lost {
                 slots.entry(HashSlot::numbered(*slot).index()).or_default().raise_lost(*lost);
             }
@@ -129,7 +143,12 @@ impl Store {
             }
             for copy in &copies.entries {
                 let slot = slots.entry(HashSlot::of(&copy.key).index()).or_default();
-                copy.entry(self.time_ms).into_iter().for_each(|entry| _ = slot.insert(entry));
+                if let Some(entry) = copy.entry(self.time_ms) {
+                    if let Some(caller) = access.caller.as_mut().filter(|_| copy.is_omitted()) {
+                        caller.add_stub(&copy.key, &entry);
+                    }
+                    slot.insert(entry);
+                }
                 access.borrowed.insert(copy.key.clone());
                 access.omitted.extend(copy.is_omitted().then(|| copy.key.clone()));
             }

@@ -77,6 +77,16 @@ impl Store {
         }
     }
 
+    /// Records the changes of another store.
+    pub(super) fn note_all(&mut self, Changes { events, has_more }: Changes) {
+        for KeyEvent { database, key, name } in &events {
+            self.note(Address::new(*database, key), name);
+        }
+        if has_more {
+            self.note_many();
+        }
+    }
+
     pub(super) fn note_stored(&mut self, address: Address<'_>) {
         if let Some(notes) = &self.notes {
             self.note(address, notes.names[0]);

@@ -6,11 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Need,
-    Store, hash,
+    Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Frozen,
+    Need, RemoteCalls, Store, hash,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
@@ -18,14 +18,29 @@ use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 const HEADER_BYTES: usize = 40;
 
 /// Some entries of a store, with deadlines relative to the time of the copy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct Copies {
     pub(super) entries: Vec<EntryCopy>,
     /// The highest deleted version in the hash slots of the entries.
     pub(super) lost: BTreeMap<u16, Version>,
     /// The recent deletions of lent keys, by hash slot. Requires feature level 5.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub(super) deleted: BTreeMap<u16, Deletions>,
+    /// From a lender: the calls that it has tried. To a lender: the calls to commit. Requires feature level 5.
+    #[serde(default)]
+    pub(super) calls: RemoteCalls,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Copies {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Copies { entries, lost, deleted, calls } = self;
+        match (deleted.is_empty(), calls.is_empty()) {
+            (true, true) => (entries, lost).serialize(serializer),
+            (false, true) => (entries, lost, deleted).serialize(serializer),
+            (_, false) => (entries, lost, deleted, calls).serialize(serializer),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +140,8 @@ impl Copies {
     /// The approximate size in a message.
     pub fn weight(&self) -> usize {
         let deleted: usize = self.deleted.values().map(Deletions::weight).sum();
-        self.entries.iter().map(EntryCopy::weight).sum::<usize>() + 12 * self.lost.len() + deleted
+        let entries: usize = self.entries.iter().map(EntryCopy::weight).sum();
+        entries + 12 * self.lost.len() + deleted + self.calls.weight()
     }
 
     /// Returns the WATCH conditions that hold while none of the copied keys changes.
@@ -139,9 +155,9 @@ impl Copies {
         self.entries.iter().map(condition).collect()
     }
 
-    /// Whether the copies include deletions, which only groups at feature level 5 can read.
-    pub fn has_deletions(&self) -> bool {
-        !self.deleted.is_empty()
+    /// Whether the copies include deletions or remote calls, which only groups at feature level 5 can read.
+    pub fn need_level_5(&self) -> bool {
+        !self.deleted.is_empty() || !self.calls.is_empty()
     }
 
     /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
@@ -177,6 +193,10 @@ impl Copies {
         }
         for (slot, deletions) in &self.deleted {
             parts.entry(owner(*slot)).or_default().deleted.insert(*slot, deletions.clone());
+        }
+        for (key, calls) in &self.calls.by_key {
+            let part = parts.entry(owner(HashSlot::of(key).number())).or_default();
+            part.calls.by_key.insert(key.clone(), calls.clone());
         }
         parts
     }
@@ -239,6 +259,14 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// Tries calls on their frozen keys, and adds as many replies as fit. Call it last.
+    pub fn add_replies(&mut self, calls: &RemoteCalls, frozen: &Frozen) {
+        if !calls.is_empty() {
+            let room = OPERATION_BYTES_MAX.saturating_sub(self.copies.weight());
+            self.copies.calls = frozen.try_calls(calls, room);
+        }
+    }
+
     /// Returns the copies, or `None` if they exceed one message even with values omitted.
     pub fn finish(self) -> Option<Copies> {
         (self.copies.weight() <= OPERATION_BYTES_MAX).then_some(self.copies)
@@ -281,9 +309,19 @@ impl Store {
         self.small_bytes_max = bytes;
     }
 
-    /// Stores the changes that another group has made to lent keys. Their deadlines are relative to
-    /// log time `since`.
-    pub fn take_back(&mut self, changes: &Copies, since: u64, serves: impl Fn(u16) -> bool) {
+    /// The size up to which a value counts as [`Need::Small`].
+    pub fn small_bytes_max(&self) -> u64 {
+        self.small_bytes_max
+    }
+
+    /// Stores the changes that another group has made to lent keys, and commits its remote calls. The deadlines are relative
+    /// to log time `since`.
+    pub fn take_back(
+        &mut self,
+        changes: &Copies,
+        (since, frozen): (u64, &Frozen),
+        serves: impl Fn(u16) -> bool,
+    ) {
         // The executing group already published the keyspace events. These unnamed events only
         // invalidate client caches.
         self.name_changes("", "");
@@ -292,17 +330,18 @@ impl Store {
         for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {
             self.merge_deletions(HashSlot::numbered(*slot), *lost, changes.deleted.get(slot));
         }
-        for copy in &changes.entries {
-            let slot = HashSlot::of(&copy.key);
-            match copy.entry(since) {
-                _ if copy.is_omitted() || !serves(slot.number()) => {}
-                Some(entry) => {
-                    self.filled += u64::from(entry.collection().is_some());
-                    self.change_key(slot.index(), &copy.key, |slot| slot.insert(entry));
-                    self.note_stored(copy.address());
-                }
-                None => drop(self.remove(copy.address())),
-            }
+        let is_served = |key: &Key| serves(HashSlot::of(key).number());
+        for copy in changes.entries.iter().filter(|it| !it.is_omitted() && is_served(&it.key)) {
+            self.put_returned(copy.address(), copy.entry(since));
         }
+        self.commit_calls(&changes.calls.on_keys(is_served), frozen);
+    }
+
+    /// Replaces or removes a lent key.
+    pub(super) fn put_returned(&mut self, address: Address<'_>, entry: Option<Entry>) {
+        let Some(entry) = entry else { return drop(self.remove(address)) };
+        self.filled += u64::from(entry.collection().is_some());
+        self.change_key(HashSlot::of(address.key).index(), address.key, |slot| slot.insert(entry));
+        self.note_stored(address);
     }
 }

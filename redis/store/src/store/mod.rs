@@ -18,6 +18,7 @@ mod entry;
 mod eviction;
 mod expiry;
 mod fields;
+mod frozen;
 mod functions;
 mod hash;
 mod items;
@@ -25,6 +26,7 @@ mod key_hash;
 mod limit;
 mod part;
 mod put_back;
+mod remote;
 mod slot;
 mod sorted_set;
 mod stream;
@@ -54,10 +56,12 @@ pub use self::{
     deletions::Deletions,
     dirty::{Dirty, DirtySlot},
     entry::{Address, Entry, Text},
+    frozen::Frozen,
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
     part::CollectionPart,
+    remote::RemoteCalls,
     slot::{Slot, Slots, Totals},
 };
 use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock};
@@ -568,8 +572,12 @@ impl Store {
 
     /// Whether an entry exists, even an expired one.
     pub fn has(&self, address: Address<'_>) -> bool {
-        let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
-        slot.is_some_and(|slot| slot.get(address).is_some())
+        self.stored(address).is_some()
+    }
+
+    /// Returns a key's entry, even an expired one.
+    fn stored(&self, address: Address<'_>) -> Option<&Entry> {
+        self.slots[HashSlot::of(address.key).index()].as_ref()?.get(address)
     }
 
     /// Inserts an entry from a snapshot or another group. The key must be absent.

@@ -27,5 +27,8 @@ impl Store {
         for (at, former) in former {
             self.change(at, |slot| *slot = former.map(Arc::unwrap_or_clone).unwrap_or_default());
         }
+        if is_undone {
+            self.withdraw_remote_calls();
+        }
     }
 }

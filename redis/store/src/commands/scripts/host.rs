@@ -294,7 +294,7 @@ impl<'a, 'w> Redis<'a, 'w> {
                 self.publish(channel, message, name == "spublish")
             }
             ("time", [_]) => {
-                let unix_ms = self.writer.unix().of_log(self.writer.time_ms());
+                let unix_ms = self.writer.store.clock_ms();
                 let micros = unix_ms % 1000 * 1000 + (self.writer.unix_us % 1000) as i64;
                 let parts = [unix_ms / 1000, micros];
                 Value::Array(parts.map(|part| Value::bulk(part.to_string())).into())

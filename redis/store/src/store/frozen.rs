@@ -1,0 +1,140 @@
+//! Lent keys as they were when their loan was granted, on which the lender runs [`RemoteCalls`].
+//!
+//! The calls run once as a trial and once for good, and both runs must give the same replies. Time passes in between, and may
+//! expire a key or its fields. So both runs begin with the same entry and clocks, in a store of their own.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use quorate_protocol::{FeatureLevel, log::Index};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{
+    Address, Entry, RemoteCalls, Slot, Store, Unix,
+    copies::EntryCopy,
+    remote::{KeyCalls, RemoteCall},
+};
+use crate::{Database, HashSlot, Key, Value, Version, commands};
+
+/// Some entries of a store and its clocks, at one moment. The entries share their memory with the store's.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Frozen {
+    time_ms: u64,
+    unix_origin_ms: i64,
+    level: FeatureLevel,
+    keys: BTreeMap<Key, FrozenKey>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct FrozenKey {
+    database: Database,
+    /// The highest deleted version of its hash slot.
+    lost: Version,
+    /// `None` only in a checkpoint, whose store has the same entry.
+    #[serde(serialize_with = "write_entry", deserialize_with = "read_entry")]
+    entry: Option<Entry>,
+}
+
+fn write_entry<S: Serializer>(entry: &Option<Entry>, serializer: S) -> Result<S::Ok, S::Error> {
+    entry.as_ref().map(|entry| EntryCopy::of(entry, true, 0)).serialize(serializer)
+}
+
+fn read_entry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Entry>, D::Error> {
+    Ok(Option::<EntryCopy>::deserialize(deserializer)?.and_then(|copy| copy.entry(0)))
+}
+
+impl Frozen {
+    /// Whether it has no key.
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Drops the entries that `store` still has, so that a checkpoint holds them only once.
+    pub fn leave_to(&mut self, store: &Store) {
+        for (key, FrozenKey { database, entry, .. }) in &mut self.keys {
+            let stored = store.stored(Address::new(*database, key));
+            entry.take_if(|entry| stored.is_some_and(|stored| stored.is(entry)));
+        }
+    }
+
+    /// Reverses [`Frozen::leave_to`].
+    pub fn take_from(&mut self, store: &Store) {
+        for (key, FrozenKey { database, entry, .. }) in &mut self.keys {
+            *entry = entry.take().or_else(|| store.stored(Address::new(*database, key)).cloned());
+        }
+    }
+
+    /// Returns the calls with their replies. Leaves out those that exceed `room` bytes.
+    pub(super) fn try_calls(&self, wanted: &RemoteCalls, mut room: usize) -> RemoteCalls {
+        let (mut scratch, mut all) = (None, BTreeMap::new());
+        for (key, calls) in &wanted.by_key {
+            let mut tried = KeyCalls::new(calls.database);
+            room = room.saturating_sub(key.len());
+            self.run(scratch.get_or_insert_default(), key, calls, |call, reply| {
+                let Some(rest) = room.checked_sub(call.weight() + reply.weight()) else {
+                    return false;
+                };
+                room = rest;
+                tried.calls.push(call.clone());
+                tried.replies.push(reply);
+                true
+            });
+            all.extend((!tried.calls.is_empty()).then(|| (key.clone(), tried)));
+        }
+        wanted.with(all)
+    }
+
+    /// Runs calls in an empty store for as long as `goes_on` says. Returns the key's hash slot afterwards.
+    fn run(
+        &self,
+        scratch: &mut Store,
+        key: &Key,
+        KeyCalls { database, calls, .. }: &KeyCalls,
+        mut goes_on: impl FnMut(&RemoteCall, Value) -> bool,
+    ) -> Option<Arc<Slot>> {
+        let FrozenKey { lost, entry, .. } = self.keys.get(key)?;
+        let (entry, slot) = (entry.clone()?, HashSlot::of(key));
+        scratch.at(Index(0), self.time_ms);
+        (scratch.unix, scratch.level) = (Unix(self.unix_origin_ms), self.level);
+        scratch.restore(entry);
+        scratch.change(slot.index(), |slot| slot.lost = *lost);
+        for call in calls {
+            if !goes_on(call, commands::apply(scratch, &call.in_database(*database))) {
+                break;
+            }
+        }
+        Some(scratch.cut(slot.number()..=slot.number()).pop().flatten().unwrap_or_default())
+    }
+}
+
+impl Store {
+    /// Freezes the keys of these calls.
+    pub fn freeze(&self, calls: &RemoteCalls) -> Frozen {
+        let freeze = |(key, &KeyCalls { database, .. }): (&Key, &KeyCalls)| {
+            let entry = Some(self.entry(Address::new(database, key))?.clone());
+            let lost = self.slots[HashSlot::of(key).index()].as_ref()?.lost;
+            Some((key.clone(), FrozenKey { database, lost, entry }))
+        };
+        let keys = calls.by_key.iter().filter_map(freeze).collect();
+        Frozen { time_ms: self.time_ms, unix_origin_ms: self.unix.0, level: self.level, keys }
+    }
+
+    /// Runs calls on their frozen keys, and stores the results.
+    pub(super) fn commit_calls(&mut self, committed: &RemoteCalls, frozen: &Frozen) {
+        let mut scratch = None;
+        for (key, calls) in &committed.by_key {
+            let scratch: &mut Store = scratch.get_or_insert_default();
+            scratch.note_changes(self.notes_changes());
+            let Some(after) = frozen.run(scratch, key, calls, |_, _| true) else { continue };
+            let (address, slot) = (Address::new(calls.database, key), HashSlot::of(key));
+            let original = frozen.keys[key].entry.as_ref();
+            if after.get(address).zip(original).is_some_and(|(entry, other)| entry.is(other)) {
+                continue;
+            }
+            if !after.deleted.recent.is_empty() {
+                self.merge_deletions(slot, after.lost, Some(&after.deleted));
+            }
+            self.put_returned(address, after.get(address).cloned());
+            self.note_all(scratch.take_changes().unwrap_or_default());
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Remote calls: an attempt sends a command on a large borrowed key to that key, instead of copying the key.
+//!
+//! The attempt records each such call. The lender tries the calls on its [`Frozen`](super::Frozen) key, and lends the replies.
+//! The next attempt takes a reply as long as it makes the same calls in the same order. After that it guesses, so that one
+//! attempt finds many calls. Only an attempt without a guess is kept, and the lender then repeats its calls for good.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Address, Entry, Need, Store};
+use crate::{Database, Key, RedisCall, Value};
+
+/// A guess repeats the reply to one of this many latest calls.
+const RECENT_CALLS: usize = 8;
+
+/// A command on one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RemoteCall {
+    args: Vec<Bytes>,
+    unix_us: u64,
+}
+
+impl RemoteCall {
+    pub(super) fn in_database(&self, database: Database) -> RedisCall {
+        let RemoteCall { args, unix_us } = self.clone();
+        RedisCall { args, database, unix_us, ..RedisCall::default() }
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        16 + self.args.iter().map(|arg| 8 + arg.len()).sum::<usize>()
+    }
+
+    fn is_write(&self) -> bool {
+        crate::Row::of(&self.args).command(&self.args).is_some_and(|command| !command.is_read())
+    }
+}
+
+/// The calls on one key, in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct KeyCalls {
+    pub(super) database: Database,
+    pub(super) calls: Vec<RemoteCall>,
+    /// One for each call if the lender has tried them. Otherwise empty.
+    pub(super) replies: Vec<Value>,
+}
+
+impl KeyCalls {
+    pub(super) fn new(database: Database) -> KeyCalls {
+        KeyCalls { database, calls: vec![], replies: vec![] }
+    }
+
+    /// Guesses that a loop goes on, for as many calls again as were tried. A loop thus takes a logarithmic number of attempts.
+    fn guess(&self, at: usize, call: &RemoteCall) -> Option<Value> {
+        let mut recent = self.calls.iter().zip(&self.replies).rev().take(RECENT_CALLS);
+        let (_, reply) = recent.find(|(tried, _)| tried.args[0] == call.args[0])?;
+        (at < 2 * self.calls.len() + RECENT_CALLS).then(|| reply.clone())
+    }
+}
+
+/// The commands of an operation that run at their keys. They require feature level 5.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RemoteCalls {
+    pub(super) by_key: BTreeMap<Key, KeyCalls>,
+    /// The Unix time that a script has read. Later attempts read the same, because it may be an argument of a call.
+    pub(super) clock_ms: Option<i64>,
+}
+
+impl RemoteCalls {
+    /// Whether there is no call.
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    /// The approximate size in a message.
+    pub fn weight(&self) -> usize {
+        let of = |(key, KeyCalls { calls, replies, .. }): (&Key, &KeyCalls)| {
+            let replies = replies.iter().map(Value::weight);
+            key.len() + calls.iter().map(RemoteCall::weight).chain(replies).sum::<usize>()
+        };
+        self.by_key.iter().map(of).sum()
+    }
+
+    /// Returns the calls on some of the keys.
+    pub fn on_keys(&self, is_chosen: impl Fn(&Key) -> bool) -> RemoteCalls {
+        let chosen = self.by_key.iter().filter(|(key, _)| is_chosen(key));
+        self.with(chosen.map(|(key, calls)| (key.clone(), calls.clone())).collect())
+    }
+
+    /// Whether trying these calls also answers all of `wanted`.
+    pub fn cover(&self, wanted: &RemoteCalls) -> bool {
+        let has = |(key, wanted): (&Key, &KeyCalls)| {
+            let own = self.by_key.get(key).filter(|own| own.database == wanted.database);
+            own.is_some_and(|own| own.calls.starts_with(&wanted.calls))
+        };
+        wanted.is_empty() || self.clock_ms == wanted.clock_ms && wanted.by_key.iter().all(has)
+    }
+
+    /// Returns other calls of the same attempt.
+    pub(super) fn with(&self, by_key: BTreeMap<Key, KeyCalls>) -> RemoteCalls {
+        RemoteCalls { clock_ms: self.clock_ms.filter(|_| !by_key.is_empty()), by_key }
+    }
+
+    /// Returns each key's calls through its last write.
+    pub(super) fn writes(&self) -> RemoteCalls {
+        let of = |(key, KeyCalls { database, calls, .. }): (&Key, &KeyCalls)| {
+            let calls = calls[..=calls.iter().rposition(RemoteCall::is_write)?].to_vec();
+            Some((key.clone(), KeyCalls { calls, ..KeyCalls::new(*database) }))
+        };
+        self.with(self.by_key.iter().filter_map(of).collect())
+    }
+}
+
+/// The remote calls of a running attempt.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Caller {
+    /// The entries that stand in for omitted values.
+    stubs: BTreeMap<(Database, Key), Entry>,
+    tried: RemoteCalls,
+    pub(super) made: RemoteCalls,
+    /// The keys with a call that was not tried.
+    guessed: BTreeSet<Key>,
+}
+
+impl Caller {
+    pub(super) fn add_stub(&mut self, key: &Key, stub: &Entry) {
+        self.stubs.insert((stub.database(), key.clone()), stub.clone());
+    }
+
+    pub(super) fn add_tried(&mut self, tried: &RemoteCalls) {
+        self.tried.by_key.extend(tried.by_key.clone());
+        self.tried.clock_ms = self.tried.clock_ms.max(tried.clock_ms);
+    }
+
+    pub(super) fn has_guessed(&self) -> bool {
+        !self.guessed.is_empty()
+    }
+
+    pub(super) fn has_called(&self, key: &[u8]) -> bool {
+        self.made.by_key.contains_key(key)
+    }
+
+    /// Records a call. Returns its reply, or a guess if there is one.
+    fn call(&mut self, key: &Key, call: &RedisCall) -> Option<Value> {
+        let database = call.database;
+        let call = RemoteCall { args: call.args.clone(), unix_us: call.unix_us };
+        let made = self.made.by_key.entry(key.clone()).or_insert_with(|| KeyCalls::new(database));
+        let tried = self.tried.by_key.get(key).filter(|tried| tried.database == database);
+        let at = made.calls.len();
+        let reply = match tried {
+            Some(tried) if tried.calls.get(at) == Some(&call) && !self.guessed.contains(key) => {
+                Some(tried.replies[at].clone())
+            }
+            _ => {
+                self.guessed.insert(key.clone());
+                tried.and_then(|tried| tried.guess(at, &call))
+            }
+        };
+        made.calls.push(call);
+        reply
+    }
+}
+
+impl Store {
+    fn caller(&self) -> Option<&Caller> {
+        self.access.as_ref()?.caller.as_ref()
+    }
+
+    /// Whether an attempt is running that may make remote calls.
+    pub(crate) fn may_call_remotely(&self) -> bool {
+        self.caller().is_some()
+    }
+
+    /// Whether the running attempt has made a remote call on this key.
+    pub(crate) fn has_called(&self, key: &[u8]) -> bool {
+        self.caller().is_some_and(|caller| caller.has_called(key))
+    }
+
+    /// Records a command that accesses only `key`. Returns its reply, unless it must run on this store.
+    pub(crate) fn call_at_key(
+        &mut self,
+        call: &RedisCall,
+        key: &Key,
+        needs_value: bool,
+    ) -> Option<Value> {
+        let (address, caller) = (Address::new(call.database, key), self.caller()?);
+        let stub = caller.stubs.get(&(call.database, key.clone()));
+        let is_stub = stub.is_some_and(|stub| self.entry(address).is_some_and(|it| it.is(stub)));
+        let is_remote = match caller.made.by_key.get(key) {
+            Some(made) => made.database == call.database,
+            None => is_stub && needs_value,
+        };
+        if !is_remote {
+            self.record(key, if needs_value { Need::Small } else { Need::Version });
+            return None;
+        }
+        let access = self.access.as_mut()?;
+        access.note(key, Need::Small);
+        let reply = access.caller.as_mut()?.call(key, call);
+        if reply.is_none() && is_stub {
+            // STORE-4. The guess is the reply for an absent key.
+            self.remove(address);
+        }
+        reply
+    }
+
+    /// Returns the Unix time for a script, in milliseconds.
+    pub(crate) fn clock_ms(&mut self) -> i64 {
+        let now = self.unix.of_log(self.time_ms);
+        match self.access.as_mut().and_then(|access| access.caller.as_mut()) {
+            Some(caller) => {
+                *caller.made.clock_ms.get_or_insert(caller.tried.clock_ms.unwrap_or(now))
+            }
+            None => now,
+        }
+    }
+
+    /// Has the called keys copied instead, because remote calls cannot be rolled back.
+    pub(super) fn withdraw_remote_calls(&mut self) {
+        // After a guess, the next attempt may not need the rollback.
+        let caller = self.caller().filter(|caller| !caller.has_guessed());
+        let keys = caller.into_iter().flat_map(|caller| caller.made.by_key.keys().cloned());
+        keys.collect::<Vec<Key>>().iter().for_each(|key| self.record(key, Need::Whole));
+    }
+}
