@@ -1,12 +1,13 @@
 //! A large shard moves between groups of real processes while clients write to it.
 
-use std::thread;
+use std::{env, thread, time::Duration};
 
 use serde_json::Value;
 
 use crate::{
-    common::{Cluster, ask, http_get, on_each_engine, wait_until},
+    common::{Cluster, ask, http_get, now, on_each_engine, pause, wait_until},
     groups::settled,
+    growth::await_level,
 };
 
 const KEYS: u64 = 20_000;
@@ -61,5 +62,60 @@ fn a_shard_is_served_while_it_is_copied_and_keeps_every_change() {
         assert!(served_meanwhile > 0, "none of {deleted} writes was answered during the copy");
         assert_eq!(ask::<u64>(&cluster, 2, &["GET", "count"]), deleted);
         assert_eq!(ask::<u64>(&cluster, 2, &["DBSIZE"]), KEYS + 1 - deleted);
+    });
+}
+
+/// Returns the command that adds items to a collection of this kind. The collection has the name of its kind.
+fn add(kind: &str, items: std::ops::Range<u64>) -> redis::Pipeline {
+    let (mut pipeline, text) = (redis::pipe(), |item: u64| format!("{item:0100}"));
+    match kind {
+        "list" => pipeline.rpush(kind, Vec::from_iter(items.map(text))),
+        "hash" => pipeline.hset_multiple(kind, &Vec::from_iter(items.map(|it| (it, text(it))))),
+        "ranks" => pipeline.zadd_multiple(kind, &Vec::from_iter(items.map(|it| (it, text(it))))),
+        _ => items.fold(&mut pipeline, |pipeline, item| {
+            pipeline.cmd("XADD").arg((kind, "*", "job", text(item)))
+        }),
+    };
+    pipeline
+}
+
+/// `QUORATE_ITEMS=1000000` gives each collection 100 MB.
+#[test]
+#[ignore = "long"]
+fn large_collections_move_once_while_they_are_written() {
+    const KINDS: [(&str, &str); 4] =
+        [("list", "LLEN"), ("hash", "HLEN"), ("ranks", "ZCARD"), ("stream", "XLEN")];
+    let items = env::var("QUORATE_ITEMS").map_or(20_000, |items| items.parse().unwrap());
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).sharded(2, 1);
+        cluster.start_all();
+        await_level(cluster.debug(0));
+        let mut connection = cluster.connect(0);
+        for ((kind, _), first) in (0..items).step_by(1000).flat_map(|at| KINDS.map(|it| (it, at))) {
+            add(kind, first..first + 1000).exec(&mut connection).expect("nothing fails");
+        }
+        let (begun, mut written, mut longest) = (now(), 0, Duration::ZERO);
+        ask::<u64>(&cluster, 1, &["SHARDS", "MOVE", "s0", "g2"]);
+        while status(&cluster, 2).expect("it runs")["shards"]["serving"] != 1 {
+            for _ in 0..20 {
+                // Each collection gets 1,000 writes a second, also after a slow reply.
+                let (due, mut writes) = (begun.elapsed().as_millis() as u64, redis::pipe());
+                for (item, (kind, _)) in (written..due).flat_map(|at| KINDS.map(|it| (at, it))) {
+                    let one = add(kind, items + item..items + item + 1);
+                    one.cmd_iter().for_each(|command| _ = writes.add_command(command.clone()));
+                }
+                let sent = now();
+                if !writes.is_empty() {
+                    writes.exec(&mut connection).expect("no write fails");
+                }
+                (written, longest) = (due, longest.max(sent.elapsed()));
+                pause(5);
+            }
+        }
+        println!("{engine:?}: moved in {:?}, the longest pause was {longest:?}", begun.elapsed());
+        for (kind, length) in KINDS {
+            assert_eq!(ask::<u64>(&cluster, 2, &[length, kind]), items + written, "{kind}");
+        }
+        assert!((0..3).all(|node| !cluster.log(node).contains("kept changing")));
     });
 }

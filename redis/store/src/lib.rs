@@ -58,7 +58,7 @@ pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, Entry, EvictionPolicy,
-    Frozen, Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit, Need,
-    Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, hash,
+    Frozen, Function, FunctionLibraries, Journal, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit,
+    Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, hash,
 };
 pub use value::{Publication, Value};

@@ -6,7 +6,7 @@ use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Address, CORRECTIONS, Entry};
+use quorate_redis::{Address, CORRECTIONS, Entry, Journal};
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
 
@@ -14,11 +14,15 @@ use super::{
     Chunk, ChunkExtras, ChunkRound, Cursor, Load, Machine,
     table::{Arrival, ClockLead, ShardState},
 };
-use crate::{HashSlot, Pair, Reply, loans::SharedState};
+use crate::{HashSlot, Pair, Reply, Store, loans::SharedState};
 
 /// A copy starts over if this group's log time has fallen this far behind the sender's. The copied
 /// keys would otherwise outlive their deadlines by as much.
 const CLOCK_LAG_MS_MAX: i64 = 5_000;
+
+fn has_edits(pair: &Pair) -> bool {
+    pair.extras.part.is_some_and(|part| part.form == Journal::FORM)
+}
 
 impl Machine {
     pub(super) fn receive(
@@ -93,6 +97,7 @@ impl Machine {
             // A replica of an older version cannot read such a chunk.
             && (!chunk.extras.has_calendar || level >= CORRECTIONS)
             && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
+            && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits))
             && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !chunk.pairs.iter().any(is_foreign)
             && fits()
@@ -128,7 +133,8 @@ impl Machine {
             self.loans.sharing.receive(&state, serves_any, &mut self.store);
         }
         let (keys, bytes) = (self.store.len(), self.store.bytes());
-        let is_sound = chunk.pairs.iter().all(|pair| self.store_pair(pair, since));
+        let mut scratch = None;
+        let is_sound = chunk.pairs.iter().all(|pair| self.store_pair(pair, since, &mut scratch));
         let (keys, bytes) = match chunk.round {
             Some(_) => self.store.load(slots),
             None => (
@@ -181,10 +187,15 @@ impl Machine {
     }
 
     /// Returns false if the pair is inconsistent with the preceding ones.
-    fn store_pair(&mut self, Pair { key, value, version, extras }: &Pair, since: i64) -> bool {
+    fn store_pair(&mut self, pair: &Pair, since: i64, scratch: &mut Option<Store>) -> bool {
+        let Pair { key, value, version, extras } = pair;
         let deadline = extras.deadline.map(|deadline| deadline.shifted(since));
         let address = Address::new(extras.database, key);
         match extras.part {
+            Some(_) if has_edits(pair) => {
+                let scratch = scratch.get_or_insert_default();
+                self.store.repeat_edits((address, value), (*version, deadline), scratch)
+            }
             Some(part) => {
                 self.store.restore_part(address, part, value, (*version, deadline), since)
             }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
-use quorate_redis::{Address, Dirty, DirtySlot, Entry, Text, hash};
+use quorate_redis::{Address, Dirty, DirtySlot, Entry, Journal, Text, hash};
 use quorate_rsm::Sessions;
 use quorate_shardmaster::ShardId;
 
@@ -177,10 +177,13 @@ impl<'a> ChunkBuilder<'a> {
             let dirty = only.map_or(Some(&DirtySlot::All), |only| only.get(&slot));
             match (dirty, if is_begun { rest } else { Some(0) }) {
                 (None, _) | (_, None) => true,
-                (Some(DirtySlot::Hashes(hashes)), Some(from)) => {
-                    hashes.range(from..).all(|hash| self.add_place((slot, *hash)))
-                }
-                (Some(_), Some(from)) => self.add_slot((slot, from), is_begun),
+                (Some(dirty), Some(from)) => match dirty.hashes() {
+                    Some(hashes) => hashes.range(from..).all(|hash| match dirty.journal(*hash) {
+                        Some(journal) => self.add_edits((slot, *hash), journal),
+                        None => self.add_place((slot, *hash)),
+                    }),
+                    None => self.add_slot((slot, from), is_begun),
+                },
             }
         })
     }
@@ -207,23 +210,39 @@ impl<'a> ChunkBuilder<'a> {
             && self.pass(place, PAIR_BYTES)
     }
 
+    fn add_edits(&mut self, place: (u16, u32), journal: &Journal) -> bool {
+        if self.is_full() {
+            return false;
+        }
+        let first = match self.after {
+            Cursor::Items { place: begun, from, .. } if *begun == place => *from as usize,
+            _ => 0,
+        };
+        let Some((pair, cost, next)) = journal.part(first, self.bytes_max - self.bytes) else {
+            return self.pass(place, PAIR_BYTES);
+        };
+        let key = (pair.extras.database, pair.key.clone());
+        self.chunk.pairs.push(pair);
+        let Some(from) = next else { return self.pass(place, cost + self.pair_bytes) };
+        self.chunk.next = Some(Cursor::Items { place, key, from: from as u64 });
+        false
+    }
+
     fn add_entry(&mut self, place: (u16, u32), entry: &Entry) -> bool {
         let Address { database, key, .. } = entry.address();
         let at_item = |from: usize| {
             let key = (database, Key::copy_from_slice(key));
             Some(Cursor::Items { place, key, from: from as u64 })
         };
-        let is_dirty = self.store.is_dirty(place);
+        let original = self.store.original(place, entry);
         if self.is_full() {
             // The cursor must not pass over other keys with the same hash.
-            if self.chunk.next == Some(Cursor::Hash(place.0, place.1)) && !is_dirty {
+            if self.chunk.next == Some(Cursor::Hash(place.0, place.1)) && original.is_some() {
                 self.chunk.next = at_item(0);
             }
             return false;
         }
-        if is_dirty {
-            return self.pass(place, PAIR_BYTES);
-        }
+        let Some(entry) = original else { return self.pass(place, PAIR_BYTES) };
         let first = match self.after {
             Cursor::Items { place: within, key: (database, key), from } if *within == place => {
                 match entry.address().cmp(&Address::new(*database, key)) {

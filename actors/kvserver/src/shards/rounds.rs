@@ -5,6 +5,9 @@
 //! out the keys that have changed since it began, because the next one carries them. Every replica
 //! therefore supplies the same data, even if some have applied more of the log.
 //!
+//! A collection with a [`Journal`](quorate_redis::Journal) is an exception. A round carries it as it was when the round began, and
+//! the next one carries only its edits.
+//!
 //! The entry that gives the shard up begins the last round. If there was no earlier round, the
 //! whole shard is sent at once, in the format of older versions.
 
@@ -53,12 +56,15 @@ impl Round {
     fn fits(&self, store: &Store, bytes_max: u64) -> bool {
         let mut left = bytes_max;
         let mut take = |bytes: u64| left.checked_sub(bytes).map(|rest| left = rest).is_some();
-        let keys_fit = self.keys.iter().all(|(slot, dirty)| match dirty {
-            DirtySlot::Hashes(hashes) => hashes.iter().all(|hash| {
-                let bytes: u64 = store.entries_at((*slot, *hash)).map(Entry::weight).sum();
+        let keys_fit = self.keys.iter().all(|(slot, dirty)| match dirty.hashes() {
+            Some(hashes) => hashes.iter().all(|hash| {
+                let bytes = match dirty.journal(*hash) {
+                    Some(journal) => journal.cost() as u64,
+                    None => store.entries_at((*slot, *hash)).map(Entry::weight).sum(),
+                };
                 take(bytes + KEY_COST as u64)
             }),
-            _ => {
+            None => {
                 let (keys, bytes) = store.load(*slot..=*slot);
                 take(bytes + keys * KEY_COST as u64)
             }
@@ -141,15 +147,16 @@ impl Machine {
     }
 }
 
-/// Returns the largest of these keys, if they are large.
+/// Returns the largest of the keys that are sent whole, if they are large.
 fn large_keys(store: &Store, keys: &Dirty) -> Vec<LargeKey> {
     let slots = keys.iter().filter(|(slot, _)| store.load(**slot..=**slot).1 >= LARGE_KEY_BYTES);
     let entries = slots.flat_map(|(slot, dirty)| -> Box<dyn Iterator<Item = &Entry>> {
-        match dirty {
-            DirtySlot::Hashes(hashes) => {
-                Box::new(hashes.iter().flat_map(|hash| store.entries_at((*slot, *hash))))
+        match dirty.hashes() {
+            Some(hashes) => {
+                let whole = hashes.iter().filter(|hash| dirty.journal(**hash).is_none());
+                Box::new(whole.flat_map(|hash| store.entries_at((*slot, *hash))))
             }
-            _ => Box::new(store.entries_from(*slot..=*slot, (0, 0)).map(|(_, entry)| entry)),
+            None => Box::new(store.entries_from(*slot..=*slot, (0, 0)).map(|(_, entry)| entry)),
         }
     });
     let large = entries.take(SEARCHED_MAX).filter(|entry| entry.weight() >= LARGE_KEY_BYTES);

@@ -155,8 +155,22 @@ impl Move {
 }
 
 /// Commands of every kind that changes keys. `K` is a key of the shard, `F` one of another group,
-/// and `N` a number.
-const WRITES: [&str; 27] = [
+/// and `N` a number. `Q` is one of a few collections that are large enough for a journal, and `L` a long item.
+const WRITES: [&str; 41] = [
+    "rpush Qlist L L L L",
+    "lmove Qlist Qlist left right",
+    "lmove Qlist K right left",
+    "lpop Qlist",
+    "sadd Qset L L L L",
+    "spop Qset",
+    "zadd Qranks N L N L N L",
+    "hset Qhash N L N L N L",
+    "xadd Qstream * N L N L N L",
+    "xgroup create Qstream readers 0",
+    "xreadgroup group readers N count 1 streams Qstream >",
+    "pexpire Qlist N",
+    "eval redis.call('rpush',KEYS[1],'x')redis.call('del',ARGV[1]) 1 Qlist F",
+    "hpexpire Qhash N fields 1 N",
     "set K N",
     "set K N px N",
     "append K N",
@@ -194,7 +208,8 @@ fn write(scene: &mut Move, tags: &[String], rng: &mut ChaCha8Rng) {
         "K" => format!("{}{}", tags.choose(rng).unwrap(), rng.random_range(0..8)),
         "F" => format!("foreign{}", rng.random_range(0..3)),
         "N" => rng.random_range(1..300).to_string(),
-        word => word.into(),
+        "L" => format!("{:0200}", rng.random_range(1..300)),
+        word => word.replacen('Q', &tags[0], 1),
     });
     let words: Vec<String> = words.collect();
     let mut op = op(rng.random_range(0..2), &words);
@@ -216,6 +231,7 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
     let (mut scene, tags) = (Move::new(rng.random_range(0..6000)), [0, 1, 2].map(tag));
     (0..80).for_each(|_| write(&mut scene, &tags, rng));
     let (mut lagging, mut sessions) = (scene.groups.group(OLD).clone(), None);
+    let mut has_restarted = false;
     let load = [0.05, 0.5, 1.0][seed as usize % 3];
     while let Some(cursor) = scene.cursor() {
         if scene.is_served(OLD) && rng.random_bool(load) {
@@ -227,9 +243,12 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         }
         let is_settled = scene.is_served(OLD) && scene.groups.in_flight.is_empty();
         let before = replies(scene.groups.group(OLD).scopes.get(SHARD.0));
-        let mut twin = rng.random_ratio(1, 10).then(|| restarted(scene.groups.group(OLD)));
+        let may_restart = seed % 4 == 0 || !scene.is_served(OLD);
+        let restarts = may_restart && rng.random_ratio(1, 10);
+        let mut twin = restarts.then(|| restarted(scene.groups.group(OLD)));
         if let Some(twin) = &mut twin {
             std::mem::swap(twin, scene.groups.group(OLD));
+            has_restarted = true;
         }
         let has_begun = scene.begin_round() == Reply::Count(1);
         if let Some(mut twin) = twin {
@@ -250,8 +269,11 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         // The stores are equal only if the clocks are.
         let time_ms = chunk.round.as_ref().map_or(giver.at.time_ms, |round| round.time_ms);
         scene.groups.group(NEW).at.time_ms = time_ms;
-        if !scene.receive(&chunk) {
-            return Err("the transfer starts over");
+        match scene.receive(&chunk) {
+            true => {}
+            // A restarted replica cannot supply the originals of edited collections.
+            false if has_restarted && seed % 4 == 0 => continue,
+            false => return Err("the transfer starts over"),
         }
         assert!(scene.cursor().is_none() || !scene.receive(&chunk), "seed {seed}: twice");
         if scene.is_served(OLD) && scene.is_served(NEW) {
@@ -386,13 +408,64 @@ fn change_tracking_stays_bounded_under_many_short_lived_keys() {
 }
 
 #[test]
-fn large_hot_key_is_reported_and_moves_in_the_last_round() {
+fn large_hot_collections_move_once_and_then_only_their_edits() {
+    let mut scene = Move::new(2000);
+    let items = |item: fn(u32) -> String| (0..5000).map(item).collect::<String>();
+    scene.ask(OLD, &format!("rpush #list{}", items(|at| format!(" {at}"))));
+    scene.ask(OLD, &format!("hset #hash{}", items(|at| format!(" {at} {at}"))));
+    scene.ask(OLD, &format!("zadd #ranks{}", items(|at| format!(" {at} {at}"))));
+    (0..2000).for_each(|at| _ = scene.ask(OLD, &format!("xadd #stream * job {at}")));
+    scene.ask(OLD, "xgroup create #stream workers 0");
+    scene.ask(3, &format!("rpush foreign0{}", items(|at| format!(" item{at}"))));
+    let writes = [
+        (OLD, "lmove #list #taken left left"),
+        (3, "lmove foreign0 #list left right"),
+        (OLD, "pexpire #list 60000"),
+        (OLD, "hincrby #hash 7 1"),
+        (OLD, "bzpopmin #none #ranks 0"),
+        (OLD, "xadd #stream * job new"),
+        (OLD, "xreadgroup group workers one count 1 streams #stream >"),
+    ];
+    let mut bytes = vec![0];
+    while let Some(cursor) = scene.cursor() {
+        bytes.extend(cursor.is_between_rounds().then_some(0));
+        let chunk = scene.next_chunk(4000);
+        assert!(scene.receive(&chunk));
+        *bytes.last_mut().unwrap() += chunk.pairs.iter().map(|it| it.value.len()).sum::<usize>();
+        if scene.is_served(OLD) && bytes.len() < 3 && !cursor.is_between_rounds() {
+            writes.iter().for_each(|(group, line)| _ = scene.ask(*group, line));
+        }
+    }
+    assert!(scene.has_arrived_intact());
+    assert!(
+        bytes.len() > 2 && bytes[1] < bytes[0] / 2 && bytes[bytes.len() - 1] < 2000,
+        "{bytes:?}"
+    );
+}
+
+#[test]
+fn copy_starts_over_if_a_restarted_replica_lacks_an_edited_original() {
+    let mut scene = Move::new(0);
+    scene.ask(OLD, &format!("rpush #list{}", " item".repeat(2000)));
+    let first = scene.next_chunk(1000);
+    assert!(scene.receive(&first));
+    scene.ask(OLD, "lpop #list");
+    *scene.groups.group(OLD) = restarted(scene.groups.group(OLD));
+    scene.round(1000);
+    let edits = scene.next_chunk(1000);
+    assert!(!scene.receive(&edits) && scene.cursor() == Some(Cursor::Start));
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+#[test]
+fn large_hot_string_is_reported_and_moves_in_the_last_round() {
     let mut scene = Move::new(2000);
     let item = "x".repeat(LARGE_KEY_BYTES as usize / 2);
-    scene.ask(OLD, &format!("rpush #queue\n {item} {item} {item}"));
+    scene.ask(OLD, &format!("set #queue\n {item}{item}{item}"));
     scene.ask(OLD, &format!("rpush #still {item} {item} {item}"));
     while scene.begin_round() == Reply::Count(1) && scene.is_served(OLD) {
-        scene.ask(OLD, "rpush #queue\n job");
+        scene.ask(OLD, "append #queue\n job");
         let mut pairs = scene.round(1000).into_iter().flat_map(|chunk| chunk.pairs);
         assert!(pairs.all(|pair| pair.key.ends_with(b"still")), "the queue would travel in vain");
     }

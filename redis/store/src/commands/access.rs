@@ -1,7 +1,7 @@
 //! Which keys a command accesses, and whether it needs their values.
 
 use super::{
-    blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, remote, sort, sort_options,
+    blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, single_key, sort, sort_options,
 };
 use crate::{
     Form, HashSlot, Key, RedisCall, Store, Value,
@@ -60,10 +60,10 @@ impl RedisCall {
 pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
     // A legacy reply includes the key's version, which a remote call does not report.
     if store.may_call_remotely() && call.form != Form::Old {
-        if let Some((key, needs_value)) = remote::only_key(call) {
+        if let Some((key, needs_value)) = single_key::only_key(call) {
             return store.call_at_key(call, key, needs_value);
         }
-        if let Some(reply) = remote::in_steps(store, call) {
+        if let Some(reply) = single_key::in_steps(store, call) {
             return Some(reply);
         }
     }
@@ -76,7 +76,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
     }
     if name == "swapdb" {
         store.record_all_values();
-    } else if remote::POPS.contains(&name) {
+    } else if single_key::POPS.contains(&name) {
         return (!record_until_found(store, call)).then_some(NOTHING);
     } else if !call.is_script()
         && !call.keys().all(|key| served.contains(&HashSlot::of(key).number()))

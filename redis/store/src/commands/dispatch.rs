@@ -5,7 +5,7 @@ use super::{
     blocking::{self, NOTHING},
     command::{Run, StoreCommand},
     context::{ALL_SLOTS, Reader, Writer},
-    errors, events,
+    errors, events, single_key,
 };
 use crate::{Form, RedisCall, Store, Value};
 
@@ -14,6 +14,14 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
     if store.records_access()
         && let Some(reply) = access::record(store, call)
+    {
+        return reply;
+    }
+    let may_edit = store.keeps_journals() && !is_old && !call.is_read;
+    let only_key = may_edit.then(|| single_key::only_key(call)).flatten();
+    if may_edit
+        && only_key.is_none()
+        && let Some(reply) = single_key::in_steps(store, call)
     {
         return reply;
     }
@@ -38,8 +46,15 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
                 store.name_changes(events::name(command.name), "del");
             }
             let (database, unix_us, slots) = (call.database, call.unix_us, slots_of(call));
-            let mut writer = Writer { store, database, unix_us, slots, user: &call.user, is_old };
-            run(&mut writer, &call.args).unwrap_or_else(|error| error)
+            let write = |store: &mut Store| {
+                let mut writer =
+                    Writer { store, database, unix_us, slots, user: &call.user, is_old };
+                run(&mut writer, &call.args).unwrap_or_else(|error| error)
+            };
+            match only_key {
+                Some((key, _)) => store.edit(call, key, write),
+                None => write(store),
+            }
         }
     }
 }

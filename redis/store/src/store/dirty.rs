@@ -11,14 +11,14 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Earliest, Entry, Store, hash};
+use super::{Earliest, Entry, Journal, Store, hash};
 use crate::{HASH_SLOT_COUNT, HashSlot};
 
 /// If a hash slot's dirty hashes outnumber its keys by more than this, the whole slot becomes
 /// dirty.
 const SURPLUS_HASHES_MAX: u64 = 1024;
 
-/// The changed keys of one hash slot. Treat an unknown variant like `All`.
+/// The changed keys of one hash slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum DirtySlot {
@@ -26,6 +26,36 @@ pub enum DirtySlot {
     Hashes(Arc<BTreeSet<u32>>),
     /// All keys count as changed.
     All,
+    /// Like `Hashes`, with the journals of some of those keys. Requires feature level 5.
+    Edited(Arc<BTreeSet<u32>>, Arc<BTreeMap<u32, Journal>>),
+}
+
+impl DirtySlot {
+    /// The hashes of the changed keys, or `None` if all count as changed.
+    pub fn hashes(&self) -> Option<&BTreeSet<u32>> {
+        match self {
+            DirtySlot::Hashes(hashes) | DirtySlot::Edited(hashes, _) => Some(hashes),
+            DirtySlot::All => None,
+        }
+    }
+
+    /// The journal that holds all changes to the keys with this hash, if there is one.
+    pub fn journal(&self, hash: u32) -> Option<&Journal> {
+        match self {
+            DirtySlot::Edited(_, journals) => journals.get(&hash),
+            DirtySlot::Hashes(_) | DirtySlot::All => None,
+        }
+    }
+
+    pub(super) fn add_journal(&mut self, hash: u32, journal: Journal) {
+        if let DirtySlot::Hashes(hashes) = self {
+            *self = DirtySlot::Edited(std::mem::take(hashes), Arc::default());
+        }
+        if let DirtySlot::Edited(hashes, journals) = self {
+            Arc::make_mut(hashes).insert(hash);
+            Arc::make_mut(journals).insert(hash, journal);
+        }
+    }
 }
 
 /// The hash slots that have changed keys.
@@ -67,23 +97,36 @@ impl Store {
     }
 
     /// Whether a key with this slot and hash may have changed since tracking began.
-    pub fn is_dirty(&self, (slot, hash): (u16, u32)) -> bool {
-        match self.dirty.get(usize::from(slot)) {
-            Some(Some(DirtySlot::All)) => true,
-            Some(Some(DirtySlot::Hashes(hashes))) => hashes.contains(&hash),
-            _ => false,
+    pub(super) fn is_dirty(&self, (slot, hash): (u16, u32)) -> bool {
+        let dirty = self.dirty.get(usize::from(slot)).and_then(Option::as_ref);
+        dirty.is_some_and(|dirty| dirty.hashes().is_none_or(|hashes| hashes.contains(&hash)))
+    }
+
+    /// Returns what the entry at a place was when tracking began, if this replica knows it.
+    pub fn original<'a>(&'a self, place: (u16, u32), entry: &'a Entry) -> Option<&'a Entry> {
+        match self.is_dirty(place) {
+            true => self.dirty[usize::from(place.0)].as_ref()?.journal(place.1)?.original(entry),
+            false => Some(entry),
         }
     }
 
     /// Records that a key of hash slot `at` changes.
     #[inline]
     pub(super) fn mark_key(&mut self, at: usize, key: &[u8]) {
-        if let Some(Some(DirtySlot::Hashes(hashes))) = self.dirty.get_mut(at) {
-            Arc::make_mut(hashes).insert(hash(key));
-            let keys = self.slots[at].as_ref().map_or(0, |slot| slot.totals().keys);
-            if hashes.len() as u64 > keys + SURPLUS_HASHES_MAX {
-                self.mark_slot(at);
+        let hashes = match self.dirty.get_mut(at) {
+            Some(Some(DirtySlot::Hashes(hashes))) => hashes,
+            Some(Some(DirtySlot::Edited(hashes, journals))) => {
+                if !self.is_editing && journals.contains_key(&hash(key)) {
+                    Arc::make_mut(journals).remove(&hash(key));
+                }
+                hashes
             }
+            _ => return,
+        };
+        Arc::make_mut(hashes).insert(hash(key));
+        let keys = self.slots[at].as_ref().map_or(0, |slot| slot.totals().keys);
+        if hashes.len() as u64 > keys + SURPLUS_HASHES_MAX && !self.is_editing {
+            self.mark_slot(at);
         }
     }
 

@@ -95,8 +95,10 @@ impl Frozen {
         let (entry, slot) = (entry.clone()?, HashSlot::of(key));
         scratch.at(Index(0), self.time_ms);
         (scratch.unix, scratch.level) = (Unix(self.unix_origin_ms), self.level);
-        scratch.restore(entry);
-        scratch.change(slot.index(), |slot| slot.lost = *lost);
+        scratch.change(slot.index(), |slot| {
+            slot.insert(entry);
+            slot.lost = *lost;
+        });
         for call in calls {
             if !goes_on(call, commands::apply(scratch, &call.in_database(*database))) {
                 break;
@@ -124,16 +126,25 @@ impl Store {
         for (key, calls) in &committed.by_key {
             let scratch: &mut Store = scratch.get_or_insert_default();
             scratch.note_changes(self.notes_changes());
-            let Some(after) = frozen.run(scratch, key, calls, |_, _| true) else { continue };
             let (address, slot) = (Address::new(calls.database, key), HashSlot::of(key));
-            let original = frozen.keys[key].entry.as_ref();
+            let original = frozen.keys.get(key).and_then(|frozen| frozen.entry.as_ref());
+            // If the key's shard is moving, the calls go into its journal. A key that time has changed cannot have one.
+            let is_unchanged = self.stored(address).zip(original).is_some_and(|(a, b)| a.is(b));
+            let is_edit = self.keeps_journals() && is_unchanged;
+            scratch.allows_journals = is_edit;
+            std::mem::swap(&mut self.dirty, &mut scratch.dirty);
+            let after = frozen.run(scratch, key, calls, |_, _| true);
+            std::mem::swap(&mut self.dirty, &mut scratch.dirty);
+            let Some(after) = after else { continue };
             if after.get(address).zip(original).is_some_and(|(entry, other)| entry.is(other)) {
                 continue;
             }
             if !after.deleted.recent.is_empty() {
                 self.merge_deletions(slot, after.lost, Some(&after.deleted));
             }
+            self.is_editing = is_edit;
             self.put_returned(address, after.get(address).cloned());
+            self.is_editing = false;
             self.note_all(scratch.take_changes().unwrap_or_default());
         }
     }

@@ -22,6 +22,7 @@ mod frozen;
 mod functions;
 mod hash;
 mod items;
+mod journal;
 mod key_hash;
 mod limit;
 mod part;
@@ -58,6 +59,7 @@ pub use self::{
     entry::{Address, Entry, Text},
     frozen::Frozen,
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
+    journal::Journal,
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
     part::CollectionPart,
@@ -121,6 +123,9 @@ pub struct Store {
     suspended: Vec<bool>,
     /// The keys that have changed in the hash slots that are being copied. Empty if none is.
     dirty: Vec<Option<DirtySlot>>,
+    allows_journals: bool,
+    /// Whether the running command is recorded in its key's journal.
+    is_editing: bool,
     /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
     changed: Vec<Index>,
@@ -160,6 +165,8 @@ struct Undo {
     /// The original contents of the hash slots that have changed.
     slots: BTreeMap<usize, Option<Arc<Slot>>>,
     events: usize,
+    /// The place of each edit that was added to a journal.
+    edits: Vec<(u16, u32)>,
 }
 
 /// Compares the data, ignoring which log entries wrote it.
@@ -186,6 +193,8 @@ impl Store {
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             dirty: vec![],
+            allows_journals: false,
+            is_editing: false,
             index: Index(0),
             changed: vec![Index(0); UNITS],
             time_ms: 0,

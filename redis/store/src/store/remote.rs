@@ -18,8 +18,8 @@ const RECENT_CALLS: usize = 8;
 /// A command on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RemoteCall {
-    args: Vec<Bytes>,
-    unix_us: u64,
+    pub(super) args: Vec<Bytes>,
+    pub(super) unix_us: u64,
 }
 
 impl RemoteCall {

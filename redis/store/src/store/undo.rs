@@ -7,12 +7,12 @@ use super::{Store, Undo};
 impl Store {
     /// Starts recording changes for rollback.
     pub(crate) fn keep_undo(&mut self) {
-        self.undo.push(Undo { slots: BTreeMap::new(), events: self.events() });
+        self.undo.push(Undo { slots: BTreeMap::new(), events: self.events(), edits: vec![] });
     }
 
     /// Stops the last recording, and rolls its changes back if `is_undone` is set.
     pub(crate) fn end_undo(&mut self, is_undone: bool) {
-        let Some(Undo { slots, events }) = self.undo.pop() else { return };
+        let Some(Undo { slots, events, edits }) = self.undo.pop() else { return };
         let former = if is_undone { slots.clone() } else { BTreeMap::new() };
         match self.undo.last_mut() {
             Some(outer) if outer.slots.is_empty() => outer.slots = slots,
@@ -23,6 +23,9 @@ impl Store {
         }
         if is_undone {
             self.truncate_events(events);
+            edits.into_iter().for_each(|place| self.undo_edit(place));
+        } else if let Some(outer) = self.undo.last_mut() {
+            outer.edits.extend(edits);
         }
         for (at, former) in former {
             self.change(at, |slot| *slot = former.map(Arc::unwrap_or_clone).unwrap_or_default());

@@ -1,4 +1,4 @@
-//! Which commands can run at their key, and how those on several keys become commands on one.
+//! Which commands access a single key, and how some others become such commands. Remote calls and journals hold only these.
 
 use bytes::Bytes;
 
@@ -77,7 +77,7 @@ impl Steps<'_> {
         let (before, keys, after) = match name {
             "lmpop" | "zmpop" | "blmpop" | "bzmpop" => {
                 let at = 1 + usize::from(name.starts_with('b'));
-                let (keys, behind) = counted(args, at, "").ok()?;
+                let (keys, behind) = counted(args, at, "").ok().filter(|it| it.1 < args.len())?;
                 ([&args[1..at], &["1".into()]].concat(), keys, &args[behind..])
             }
             _ => (vec![], &args[1..args.len() - 1], &args[args.len() - 1..]),
