@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// | 12 | 33573d9 | `Loans` between kvservers; the operation `Fetch`, and the errors of loans |
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
-/// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports; `Leading` between gateways |
+/// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports; `Leading` and `Relaying` between gateways |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use crate::common::{Cluster, ask, on_each_engine, wait_until};
+use crate::{
+    common::{Cluster, ask, on_each_engine, wait_until},
+    growth::{await_level, join, settled},
+};
 
 #[test]
 fn published_messages_reach_subscribers_on_all_nodes_in_order() {
@@ -108,8 +111,8 @@ impl Raw {
         self.0.write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
     }
 
-    /// Reads until the input ends with `end`.
-    fn read_until(&mut self, end: &str) {
+    /// Reads until the input ends with `end`, and returns it.
+    fn read_until(&mut self, end: &str) -> String {
         let mut received = vec![];
         while !received.ends_with(end.as_bytes()) {
             let mut byte = [0];
@@ -118,6 +121,7 @@ impl Raw {
             read.unwrap_or_else(|error| panic!("{error}: no {end:?} in {}", heard_text()));
             received.push(byte[0]);
         }
+        String::from_utf8_lossy(&received).into()
     }
 }
 
@@ -151,4 +155,40 @@ fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
         cluster.kill_joiners();
         cache.read_until("invalidate\r\n_\r\n");
     });
+}
+
+#[test]
+#[ignore = "long"]
+fn node_of_a_grown_store_lets_its_clients_cache_all_keys() {
+    const ALL: &str = "invalidate\r\n_\r\n";
+    let cluster = Cluster::new(3).fixed("a store that it grows itself").ready();
+    await_level(cluster.debug(0));
+    let joiners = join(&cluster, cluster.resp(0), &["four", "five"]);
+    settled(cluster.resp(0), 5);
+    let keys: Vec<String> = (0..100).map(|number| format!("key{number}")).collect();
+    let mut cache = Raw::new(&cluster, 0);
+    cache.send("HELLO 3");
+    cache.send("CLIENT TRACKING ON");
+    let read_all = |cache: &mut Raw| {
+        wait_until("no key is invalidated without a change", || {
+            keys.iter().for_each(|key| cache.send(&format!("GET {key}")));
+            let mut heard = String::new();
+            // An invalidation follows the reply that it belongs to.
+            for _ in 0..2 {
+                cache.send("PING");
+                heard += &cache.read_until("+PONG\r\n");
+            }
+            (!heard.contains("invalidate")).then_some(())
+        })
+    };
+    read_all(&mut cache);
+    for key in &keys {
+        ask::<String>(&cluster, 1, &["SET", key, "new"]);
+        assert!(!cache.read_until(&format!("\r\n{key}\r\n")).contains(ALL));
+    }
+    read_all(&mut cache);
+    drop(joiners);
+    cluster.freeze(1, true);
+    cluster.freeze(2, true);
+    cache.read_until(ALL);
 }

@@ -8,6 +8,7 @@ mod client;
 mod client_table;
 mod config;
 mod counts;
+mod feeds;
 mod leaders;
 mod listeners;
 mod logins;
@@ -672,7 +673,10 @@ impl Gateway {
 
     fn on_listening(&mut self, node: NodeId, ctx: &Context<Self>) {
         let was_relaying = self.remote_listeners.expire(self.info.now_us);
-        self.remote_listeners.add(node, self.info.now_us);
+        let followed = self.info.followed();
+        let feed =
+            self.remote_listeners.add(node, followed, (&self.info.topology, self.info.now_us));
+        self.send_to_node(node, Message::Relaying(feed), ctx);
         if !was_relaying {
             self.listen_to_changes(ctx);
         }
@@ -688,7 +692,8 @@ impl Gateway {
         let keys = |events: &[KeyEvent]| -> Vec<Bytes> {
             events.iter().map(|event| event.key.clone()).collect()
         };
-        for node in self.remote_listeners.of(group, &self.info.topology) {
+        let messages = events.len().div_ceil(RELAYED_EVENTS_MAX) as u64 + u64::from(has_more);
+        for node in self.remote_listeners.count(group, messages, &self.info.topology) {
             let parts = events.chunks(RELAYED_EVENTS_MAX).map(|events| (events, false));
             for (events, has_more) in parts.chain(has_more.then_some((&[][..], true))) {
                 let message =
@@ -797,7 +802,13 @@ impl Actor for Gateway {
             Message::Counted(keys) => self.info.replicas.on_counted(keys),
             Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
             Message::Listening(node) => self.on_listening(node, ctx),
+            Message::Relaying(feed) => {
+                if self.caches.feeds.on_report(from.node.machine(), feed, self.info.now_us) {
+                    self.invalidate_all(ctx);
+                }
+            }
             Message::Relayed { publications, keys, has_more } => {
+                self.caches.feeds.on_relayed(from.node.machine());
                 self.notify(&publications, &keys, has_more, ctx)
             }
             Message::Managed(id, token, managed) => {
@@ -866,6 +877,9 @@ impl Actor for Gateway {
                 // This runs without clients too, so a new client's INFO is current.
                 self.look(ctx);
                 self.listen_to_changes(ctx);
+                if self.caches.feeds.expire(self.info.now_us) {
+                    self.invalidate_all(ctx);
+                }
             }
         }
     }

@@ -80,7 +80,7 @@ pub use connection::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submiss
 pub use counters::{Counters, Errors, Rates};
 pub use load::{LOAD_INTERVAL, LoadInterval};
 pub use messages::{
-    ClusterStatus, ConnectionId, GroupSummary, Keys, KeyspaceStats, Message, Persistence,
+    ClusterStatus, ConnectionId, Feed, GroupSummary, Keys, KeyspaceStats, Message, Persistence,
 };
 pub use node::{
     AccessControl, ClientGauges, Member, NodeInfo, Program, Redirect, ReplicaSummary, Topology,

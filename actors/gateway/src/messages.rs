@@ -108,6 +108,20 @@ pub enum Message {
     /// From another gateway, every second: its node leads these groups. A node without a replica of a group has no other
     /// way to know the leader.
     Leading(NodeId, Vec<GroupId>),
+    /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node.
+    Relaying(Feed),
+}
+
+/// The changes that one node relays to another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Feed {
+    /// When it began, on the sender's clock. Another time means that changes were left out.
+    pub since_us: u64,
+    /// The number of [`Message::Relayed`] so far.
+    pub messages: u64,
+    /// The groups whose changes are all relayed from now on.
+    pub groups: Vec<GroupId>,
 }
 
 /// The status of this node's replicas.
@@ -200,7 +214,8 @@ quorate_runtime::kinds!(Message {
     Listening,
     Relayed,
     Counted,
-    Leading
+    Leading,
+    Relaying
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -215,7 +230,7 @@ impl quorate_runtime::WireMessage for Message {
         match self {
             Message::UsersChanged { .. } | Message::UsersKnown { .. } => Protocol::USERS,
             Message::Listening(_) | Message::Relayed { .. } => Protocol::GROWTH,
-            Message::Leading(..) => Protocol::ONE_STORE,
+            Message::Leading(..) | Message::Relaying(_) => Protocol::ONE_STORE,
             _ => Protocol::MESSAGES,
         }
     }
@@ -263,6 +278,7 @@ impl fmt::Display for Message {
             Message::UsersKnown { node, change } => write!(f, "UsersKnown {node} {change}"),
             Message::Changed(Some(changes)) => write!(f, "Changed {} events", changes.events.len()),
             Message::Leading(node, groups) => write!(f, "Leading {node} {} groups", groups.len()),
+            Message::Relaying(feed) => write!(f, "Relaying {} groups", feed.groups.len()),
             Message::Listening(node) => write!(f, "Listening {node}"),
             Message::Relayed { keys, .. } => write!(f, "Relayed {} keys", keys.len()),
             Message::Changed(None) => f.write_str("Changed anything"),

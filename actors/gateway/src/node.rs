@@ -173,9 +173,19 @@ impl NodeInfo {
         self.is_sharded().then(|| self.topology.configuration().shards())
     }
 
-    /// Whether this node has a replica of the hash slot.
-    pub(crate) fn has_replica_of(&self, slot: HashSlot) -> bool {
-        self.topology.group_of(slot).is_some_and(|group| self.replicas.level(group).is_some())
+    /// The group that owns a hash slot.
+    pub(crate) fn group_of(&self, slot: HashSlot) -> Option<GroupId> {
+        self.topology.group_of(slot)
+    }
+
+    /// Whether this node has a replica of the group.
+    pub(crate) fn has_replica(&self, group: GroupId) -> bool {
+        self.replicas.level(group).is_some()
+    }
+
+    /// The groups whose local replica has a leader.
+    pub(crate) fn followed(&self) -> impl Iterator<Item = GroupId> {
+        self.replicas.groups().filter(|group| self.topology.leader(*group).is_some())
     }
 
     /// Whether an operation waits, because of CLIENT PAUSE.

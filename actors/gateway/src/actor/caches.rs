@@ -1,7 +1,7 @@
 //! Clients that listen to changes of keys: those that cache what they read (CLIENT TRACKING), and those that have
 //! subscribed to keyspace events.
 //!
-//! The node's replicas report their changes while any client listens. A key counts as read once its read goes to the
+//! The node's replicas report their changes while any client listens, and other nodes relay those of other groups. A key counts as read once its read goes to the
 //! clerk. If it changes before the answer comes, the answer may have either value. So the client is notified at once,
 //! and again after the answer.
 
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_kvserver::{HashSlot, KeyEvent};
 use quorate_protocol::GroupId;
 
-use super::client::Clients;
+use super::{client::Clients, feeds::Feeds};
 use crate::{
     ConnectionId, NodeInfo, Publication, Seq, Tracking,
     resp::{Protocol, Value},
@@ -38,6 +38,7 @@ pub(super) struct Caches {
     is_listening: bool,
     /// The local groups without a known leader. Their changes may be missed.
     cut_off: BTreeSet<GroupId>,
+    pub(super) feeds: Feeds,
 }
 
 impl Caches {
@@ -125,10 +126,11 @@ impl Caches {
         let Some(client) = clients.get_mut(&id) else { return out };
         for (seq, keys) in client.connection.take_reads() {
             for key in keys {
-                if node.has_replica_of(HashSlot::of(&key)) {
+                let group = node.group_of(HashSlot::of(&key));
+                if group.is_some_and(|group| node.has_replica(group) || self.feeds.has(group)) {
                     self.add_reader(key, id, seq);
                 } else {
-                    // The key has no local replica, so the client must not cache it.
+                    // This node could miss a change of the key, so the client must not cache it.
                     self.later.entry(id).or_default().push((seq, Some(key)));
                 }
             }

@@ -7,31 +7,60 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::{GroupId, NodeId};
 
-use crate::node::Topology;
+use crate::{messages::Feed, node::Topology};
 
 /// How long a request to listen stays valid. The listening node renews it every second.
 const LEASE_US: u64 = 5_000_000;
 
-/// The expiry time of each node's request.
+/// The feed to each node, and the expiry time of its request.
 #[derive(Default)]
-pub(super) struct RemoteListeners(BTreeMap<NodeId, u64>);
+pub(super) struct RemoteListeners(BTreeMap<NodeId, (Feed, u64)>);
 
 impl RemoteListeners {
-    pub(super) fn add(&mut self, node: NodeId, now_us: u64) {
-        self.0.insert(node, now_us + LEASE_US);
+    /// Adds or renews a request, and returns the node's feed. `followed` are the groups whose changes this node sees.
+    pub(super) fn add(
+        &mut self,
+        node: NodeId,
+        followed: impl Iterator<Item = GroupId>,
+        (topology, now_us): (&Topology, u64),
+    ) -> Feed {
+        let new = || (Feed { since_us: now_us, ..Feed::default() }, 0);
+        let (feed, end) = self.0.entry(node).or_insert_with(new);
+        feed.groups = followed.filter(|group| relays(*group, node, topology)).collect();
+        *end = now_us + LEASE_US;
+        feed.clone()
     }
 
     /// Forgets the requests that were not repeated. Returns whether any remains.
     pub(super) fn expire(&mut self, now_us: u64) -> bool {
-        self.0.retain(|_, end| *end > now_us);
+        self.0.retain(|_, (_, end)| *end > now_us);
         !self.0.is_empty()
     }
 
-    /// The nodes to which this one relays the changes of a group.
-    pub(super) fn of(&self, group: GroupId, topology: &Topology) -> Vec<NodeId> {
-        let Some(nodes) = topology.configuration().groups.get(&group) else { return vec![] };
-        let relays =
-            nodes.iter().find(|node| topology.is_alive(**node)) == Some(&topology.own().node);
-        self.0.keys().copied().filter(|node| relays && !nodes.contains(node)).collect()
+    /// Returns the nodes to which this one relays the changes of a group, and counts that many messages to each.
+    pub(super) fn count(
+        &mut self,
+        group: GroupId,
+        messages: u64,
+        topology: &Topology,
+    ) -> Vec<NodeId> {
+        let mut nodes = vec![];
+        for (node, (feed, _)) in &mut self.0 {
+            let is_relayed = relays(group, *node, topology);
+            // If this node has promised the group and no longer relays it, the count shows the gap.
+            if is_relayed || feed.groups.contains(&group) {
+                feed.messages += messages;
+            }
+            nodes.extend(is_relayed.then_some(*node));
+        }
+        nodes
     }
+}
+
+/// Whether this node relays the changes of a group to another node.
+fn relays(group: GroupId, to: NodeId, topology: &Topology) -> bool {
+    topology.configuration().groups.get(&group).is_some_and(|nodes| {
+        let first = nodes.iter().find(|node| topology.is_alive(**node));
+        first == Some(&topology.own().node) && !nodes.contains(&to)
+    })
 }
