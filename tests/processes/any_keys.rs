@@ -138,3 +138,48 @@ fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
     assert_eq!(ask::<String>(&cluster, 0, &["RENAME", &c, &a]), "OK");
     assert_eq!(connection.mget(&[&a, &b, &c]), Ok([Some(3), Some(2), None]));
 }
+
+/// `QUORATE_ITEMS=1000000` sets the size of the large keys.
+#[test]
+#[ignore = "long"]
+fn small_commands_on_two_groups_take_about_as_long_with_large_keys() {
+    const SCRIPT: &str = "redis.call('rpush', KEYS[2], redis.call('lpop', KEYS[1])) \
+                          return redis.call('llen', KEYS[2])";
+    let items = std::env::var("QUORATE_ITEMS").map_or(50_000, |items| items.parse().unwrap());
+    let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 3);
+    let keys = start(&mut cluster);
+    crate::growth::await_level(cluster.debug(0));
+    let mut connection = cluster.connect(0);
+    let mut commands = |length: u64| {
+        let [sets, lists, ranks] =
+            ["set", "list", "ranks"].map(|it| keys(&format!("{it}{length}")));
+        for (group, first) in (0..length).step_by(1000).flat_map(|at| [(0, at), (1, at)]) {
+            let items = Vec::from_iter(first..length.min(first + 1000));
+            let pairs = Vec::from_iter(items.iter().map(|item| (item, item)));
+            let mut fill = redis::pipe();
+            fill.sadd(&sets[group], &items).rpush(&lists[group], &items);
+            fill.zadd_multiple(&ranks[group], &pairs).exec(&mut connection).unwrap();
+        }
+        move |turn: u64| {
+            let mut all = [(); 4].map(|()| redis::pipe());
+            all[0].smove(&sets[0], &sets[1], turn);
+            all[1].cmd("LMOVE").arg((&lists[0], &lists[1], "LEFT", "RIGHT"));
+            all[2].atomic().zrem(&ranks[0], turn).zadd(&ranks[1], turn, 0);
+            all[3].cmd("EVAL").arg((SCRIPT, 2, &lists[1], &lists[0]));
+            all
+        }
+    };
+    let sizes = [commands(100), commands(items)];
+    for (kind, name) in ["SMOVE", "LMOVE", "ZREM and ZADD", "a script"].into_iter().enumerate() {
+        let mut times = [vec![], vec![]];
+        // The sizes take turns, so that other load slows both alike.
+        for (turn, size) in (0..99).flat_map(|turn| [(turn, 0), (turn, 1)]) {
+            let (command, begun) = (&sizes[size](turn)[kind], now());
+            command.exec(&mut connection).unwrap();
+            times[size].push(begun.elapsed());
+        }
+        let [small, large] = times.map(|mut times| *times.select_nth_unstable(49).1);
+        println!("{name}: {small:?} with 100 items, {large:?} with {items}");
+        assert!(large < 4 * small, "{name}");
+    }
+}
