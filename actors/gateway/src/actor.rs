@@ -281,6 +281,7 @@ impl Gateway {
 
     fn on_configured(&mut self, configuration: Arc<Configuration>, ctx: &mut Context<Self>) {
         let former = self.info.topology.configuration().number;
+        self.remote_listeners.remember(&self.info.topology);
         self.info.on_configured(configuration);
         if self.info.topology.configuration().number != former {
             // Other nodes may have served keys that this node considered its own.

@@ -12,11 +12,22 @@ use crate::{messages::Feed, node::Topology};
 /// How long a request to listen stays valid. The listening node renews it every second.
 const LEASE_US: u64 = 5_000_000;
 
-/// The feed to each node, and the expiry time of its request.
 #[derive(Default)]
-pub(super) struct RemoteListeners(BTreeMap<NodeId, (Feed, u64)>);
+pub(super) struct RemoteListeners {
+    /// The feed to each node, and the expiry time of its request.
+    feeds: BTreeMap<NodeId, (Feed, u64)>,
+    /// The last known nodes of each group. One that has left the configuration still serves its shards until they have moved.
+    former: Groups,
+}
+
+type Groups = BTreeMap<GroupId, Vec<NodeId>>;
 
 impl RemoteListeners {
+    /// Remembers the groups of a configuration that is about to be replaced.
+    pub(super) fn remember(&mut self, topology: &Topology) {
+        self.former.extend(topology.configuration().groups.clone());
+    }
+
     /// Adds or renews a request, and returns the node's feed. `followed` are the groups whose changes this node sees.
     pub(super) fn add(
         &mut self,
@@ -25,16 +36,17 @@ impl RemoteListeners {
         (topology, now_us): (&Topology, u64),
     ) -> Feed {
         let new = || (Feed { since_us: now_us, ..Feed::default() }, 0);
-        let (feed, end) = self.0.entry(node).or_insert_with(new);
-        feed.groups = followed.filter(|group| relays(*group, node, topology)).collect();
+        let (feed, end) = self.feeds.entry(node).or_insert_with(new);
+        feed.groups =
+            followed.filter(|group| relays(*group, node, topology, &self.former)).collect();
         *end = now_us + LEASE_US;
         feed.clone()
     }
 
     /// Forgets the requests that were not repeated. Returns whether any remains.
     pub(super) fn expire(&mut self, now_us: u64) -> bool {
-        self.0.retain(|_, (_, end)| *end > now_us);
-        !self.0.is_empty()
+        self.feeds.retain(|_, (_, end)| *end > now_us);
+        !self.feeds.is_empty()
     }
 
     /// Returns the nodes to which this one relays the changes of a group, and counts that many messages to each.
@@ -45,8 +57,8 @@ impl RemoteListeners {
         topology: &Topology,
     ) -> Vec<NodeId> {
         let mut nodes = vec![];
-        for (node, (feed, _)) in &mut self.0 {
-            let is_relayed = relays(group, *node, topology);
+        for (node, (feed, _)) in &mut self.feeds {
+            let is_relayed = relays(group, *node, topology, &self.former);
             // If this node has promised the group and no longer relays it, the count shows the gap.
             if is_relayed || feed.groups.contains(&group) {
                 feed.messages += messages;
@@ -58,8 +70,8 @@ impl RemoteListeners {
 }
 
 /// Whether this node relays the changes of a group to another node.
-fn relays(group: GroupId, to: NodeId, topology: &Topology) -> bool {
-    topology.configuration().groups.get(&group).is_some_and(|nodes| {
+fn relays(group: GroupId, to: NodeId, topology: &Topology, former: &Groups) -> bool {
+    topology.configuration().groups.get(&group).or(former.get(&group)).is_some_and(|nodes| {
         let first = nodes.iter().find(|node| topology.is_alive(**node));
         first == Some(&topology.own().node) && !nodes.contains(&to)
     })
