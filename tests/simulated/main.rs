@@ -15,6 +15,7 @@ mod kvpaxos;
 mod kvraft;
 mod kvraft1;
 mod labs;
+mod large_keys;
 mod levels;
 mod members_sim;
 mod order;
