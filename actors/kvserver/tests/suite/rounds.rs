@@ -243,10 +243,10 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         }
         let is_settled = scene.is_served(OLD) && scene.groups.in_flight.is_empty();
         let before = replies(scene.groups.group(OLD).scopes.get(SHARD.0));
-        let may_restart = seed % 4 == 0 || !scene.is_served(OLD);
-        let restarts = may_restart && rng.random_ratio(1, 10);
-        let mut twin = restarts.then(|| restarted(scene.groups.group(OLD)));
-        if let Some(twin) = &mut twin {
+        let mut twin = rng.random_ratio(1, 10).then(|| restarted(scene.groups.group(OLD)));
+        // In the other runs, the transfer must never start over.
+        let may_restart = seed.is_multiple_of(4) || !scene.is_served(OLD);
+        if let Some(twin) = twin.as_mut().filter(|_| may_restart) {
             std::mem::swap(twin, scene.groups.group(OLD));
             has_restarted = true;
         }
@@ -272,7 +272,7 @@ fn move_under_writes(seed: u64) -> Result<u32, &'static str> {
         match scene.receive(&chunk) {
             true => {}
             // A restarted replica cannot supply the originals of edited collections.
-            false if has_restarted && seed % 4 == 0 => continue,
+            false if has_restarted && seed.is_multiple_of(4) => continue,
             false => return Err("the transfer starts over"),
         }
         assert!(scene.cursor().is_none() || !scene.receive(&chunk), "seed {seed}: twice");

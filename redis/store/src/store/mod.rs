@@ -7,6 +7,7 @@
 
 mod access;
 mod attempt;
+mod calling;
 mod changes;
 mod collection;
 mod copies;
@@ -14,6 +15,7 @@ mod deadline;
 mod deletions;
 mod dirty;
 mod due;
+mod edits;
 mod entry;
 mod eviction;
 mod expiry;

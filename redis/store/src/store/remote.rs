@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Entry, Need, Store};
-use crate::{Database, Key, RedisCall, Value};
+use super::Entry;
+use crate::{Database, Key, Value};
 
 /// A guess repeats the reply to one of this many latest calls.
 const RECENT_CALLS: usize = 8;
@@ -23,17 +23,8 @@ pub(super) struct RemoteCall {
 }
 
 impl RemoteCall {
-    pub(super) fn in_database(&self, database: Database) -> RedisCall {
-        let RemoteCall { args, unix_us } = self.clone();
-        RedisCall { args, database, unix_us, ..RedisCall::default() }
-    }
-
     pub(super) fn weight(&self) -> usize {
         16 + self.args.iter().map(|arg| 8 + arg.len()).sum::<usize>()
-    }
-
-    fn is_write(&self) -> bool {
-        crate::Row::of(&self.args).command(&self.args).is_some_and(|command| !command.is_read())
     }
 }
 
@@ -102,23 +93,14 @@ impl RemoteCalls {
     pub(super) fn with(&self, by_key: BTreeMap<Key, KeyCalls>) -> RemoteCalls {
         RemoteCalls { clock_ms: self.clock_ms.filter(|_| !by_key.is_empty()), by_key }
     }
-
-    /// Returns each key's calls through its last write.
-    pub(super) fn writes(&self) -> RemoteCalls {
-        let of = |(key, KeyCalls { database, calls, .. }): (&Key, &KeyCalls)| {
-            let calls = calls[..=calls.iter().rposition(RemoteCall::is_write)?].to_vec();
-            Some((key.clone(), KeyCalls { calls, ..KeyCalls::new(*database) }))
-        };
-        self.with(self.by_key.iter().filter_map(of).collect())
-    }
 }
 
 /// The remote calls of a running attempt.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Caller {
     /// The entries that stand in for omitted values.
-    stubs: BTreeMap<(Database, Key), Entry>,
-    tried: RemoteCalls,
+    pub(super) stubs: BTreeMap<(Database, Key), Entry>,
+    pub(super) tried: RemoteCalls,
     pub(super) made: RemoteCalls,
     /// The keys with a call that was not tried.
     guessed: BTreeSet<Key>,
@@ -143,9 +125,12 @@ impl Caller {
     }
 
     /// Records a call. Returns its reply, or a guess if there is one.
-    fn call(&mut self, key: &Key, call: &RedisCall) -> Option<Value> {
-        let database = call.database;
-        let call = RemoteCall { args: call.args.clone(), unix_us: call.unix_us };
+    pub(super) fn call(
+        &mut self,
+        database: Database,
+        key: &Key,
+        call: RemoteCall,
+    ) -> Option<Value> {
         let made = self.made.by_key.entry(key.clone()).or_insert_with(|| KeyCalls::new(database));
         let tried = self.tried.by_key.get(key).filter(|tried| tried.database == database);
         let at = made.calls.len();
@@ -160,68 +145,5 @@ impl Caller {
         };
         made.calls.push(call);
         reply
-    }
-}
-
-impl Store {
-    fn caller(&self) -> Option<&Caller> {
-        self.access.as_ref()?.caller.as_ref()
-    }
-
-    /// Whether an attempt is running that may make remote calls.
-    pub(crate) fn may_call_remotely(&self) -> bool {
-        self.caller().is_some()
-    }
-
-    /// Whether the running attempt has made a remote call on this key.
-    pub(crate) fn has_called(&self, key: &[u8]) -> bool {
-        self.caller().is_some_and(|caller| caller.has_called(key))
-    }
-
-    /// Records a command that accesses only `key`. Returns its reply, unless it must run on this store.
-    pub(crate) fn call_at_key(
-        &mut self,
-        call: &RedisCall,
-        key: &Key,
-        needs_value: bool,
-    ) -> Option<Value> {
-        let (address, caller) = (Address::new(call.database, key), self.caller()?);
-        let stub = caller.stubs.get(&(call.database, key.clone()));
-        let is_stub = stub.is_some_and(|stub| self.entry(address).is_some_and(|it| it.is(stub)));
-        let is_remote = match caller.made.by_key.get(key) {
-            Some(made) => made.database == call.database,
-            None => is_stub && needs_value,
-        };
-        if !is_remote {
-            self.record(key, if needs_value { Need::Small } else { Need::Version });
-            return None;
-        }
-        let access = self.access.as_mut()?;
-        access.note(key, Need::Small);
-        let reply = access.caller.as_mut()?.call(key, call);
-        if reply.is_none() && is_stub {
-            // STORE-4. The guess is the reply for an absent key.
-            self.remove(address);
-        }
-        reply
-    }
-
-    /// Returns the Unix time for a script, in milliseconds.
-    pub(crate) fn clock_ms(&mut self) -> i64 {
-        let now = self.unix.of_log(self.time_ms);
-        match self.access.as_mut().and_then(|access| access.caller.as_mut()) {
-            Some(caller) => {
-                *caller.made.clock_ms.get_or_insert(caller.tried.clock_ms.unwrap_or(now))
-            }
-            None => now,
-        }
-    }
-
-    /// Has the called keys copied instead, because remote calls cannot be rolled back.
-    pub(super) fn withdraw_remote_calls(&mut self) {
-        // After a guess, the next attempt may not need the rollback.
-        let caller = self.caller().filter(|caller| !caller.has_guessed());
-        let keys = caller.into_iter().flat_map(|caller| caller.made.by_key.keys().cloned());
-        keys.collect::<Vec<Key>>().iter().for_each(|key| self.record(key, Need::Whole));
     }
 }
