@@ -82,7 +82,11 @@ impl Collection {
                 return false;
             }
         }
-        !part.is_last || self.complete()
+        match self {
+            _ if part.is_last => self.complete(),
+            Collection::SortedSet(set) => set.index_early(),
+            _ => true,
+        }
     }
 
     /// Creates a collection from its first part.

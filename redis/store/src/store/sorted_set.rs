@@ -202,8 +202,16 @@ impl SortedSet {
         is_last
     }
 
+    /// Builds the index now if the set needs one. Later items then extend it, and no single step takes long.
+    pub(crate) fn index_early(&mut self) -> bool {
+        self.scores.is_some() || self.len() <= FEW || self.complete()
+    }
+
     /// Finishes a restore. Returns `false` if a member is duplicated.
     pub(crate) fn complete(&mut self) -> bool {
+        if let Some(scores) = &self.scores {
+            return scores.len() == self.len();
+        }
         let is_short = |(member, _): (&[u8], f64)| member.len() <= SHORT_BYTES;
         if self.len() > FEW || !self.iter().all(is_short) {
             self.index();
