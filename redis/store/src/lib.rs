@@ -57,8 +57,8 @@ pub use snapshot_layout::is_plain;
 pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
-    Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, Entry, EvictionPolicy,
-    Frozen, Function, FunctionLibraries, Journal, KeyEvent, Kind, LIBRARIES_BYTES_MAX, MemoryLimit,
-    Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, hash,
+    Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
+    EvictionPolicy, Frozen, Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX,
+    MemoryLimit, Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, hash,
 };
 pub use value::{Publication, Value};

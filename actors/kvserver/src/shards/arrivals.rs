@@ -6,7 +6,7 @@ use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Address, CORRECTIONS, Entry, Journal};
+use quorate_redis::{Address, CORRECTIONS, EditList, Entry};
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
 
@@ -21,7 +21,7 @@ use crate::{HashSlot, Pair, Reply, Store, loans::SharedState};
 const CLOCK_LAG_MS_MAX: i64 = 5_000;
 
 fn has_edits(pair: &Pair) -> bool {
-    pair.extras.part.is_some_and(|part| part.form == Journal::FORM)
+    pair.extras.part.is_some_and(|part| part.form == EditList::FORM)
 }
 
 impl Machine {

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
-use quorate_redis::{Address, Dirty, DirtySlot, Entry, Journal, Text, hash};
+use quorate_redis::{Address, Dirty, DirtySlot, EditList, Entry, Text, hash};
 use quorate_rsm::Sessions;
 use quorate_shardmaster::ShardId;
 
@@ -178,8 +178,8 @@ impl<'a> ChunkBuilder<'a> {
             match (dirty, if is_begun { rest } else { Some(0) }) {
                 (None, _) | (_, None) => true,
                 (Some(dirty), Some(from)) => match dirty.hashes() {
-                    Some(hashes) => hashes.range(from..).all(|hash| match dirty.journal(*hash) {
-                        Some(journal) => self.add_edits((slot, *hash), journal),
+                    Some(hashes) => hashes.range(from..).all(|hash| match dirty.edit_list(*hash) {
+                        Some(edit_list) => self.add_edits((slot, *hash), edit_list),
                         None => self.add_place((slot, *hash)),
                     }),
                     None => self.add_slot((slot, from), is_begun),
@@ -210,7 +210,7 @@ impl<'a> ChunkBuilder<'a> {
             && self.pass(place, PAIR_BYTES)
     }
 
-    fn add_edits(&mut self, place: (u16, u32), journal: &Journal) -> bool {
+    fn add_edits(&mut self, place: (u16, u32), edit_list: &EditList) -> bool {
         if self.is_full() {
             return false;
         }
@@ -218,7 +218,7 @@ impl<'a> ChunkBuilder<'a> {
             Cursor::Items { place: begun, from, .. } if *begun == place => *from as usize,
             _ => 0,
         };
-        let Some((pair, cost, next)) = journal.part(first, self.bytes_max - self.bytes) else {
+        let Some((pair, cost, next)) = edit_list.part(first, self.bytes_max - self.bytes) else {
             return self.pass(place, PAIR_BYTES);
         };
         let key = (pair.extras.database, pair.key.clone());

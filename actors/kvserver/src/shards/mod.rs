@@ -333,7 +333,7 @@ impl StateMachine for Machine {
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
         self.store.at(at.index, at.time_ms);
-        self.store.allow_journals(self.loans.is_one_store());
+        self.store.allow_edit_lists(self.loans.is_one_store());
         match command {
             Command::Op(op) => self.apply_op(caller, op, scopes),
             Command::Loan { from, message } => {

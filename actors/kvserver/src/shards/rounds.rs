@@ -5,7 +5,7 @@
 //! out the keys that have changed since it began, because the next one carries them. Every replica
 //! therefore supplies the same data, even if some have applied more of the log.
 //!
-//! A collection with a [`Journal`](quorate_redis::Journal) is an exception. A round carries it as it was when the round began, and
+//! A collection with an [`EditList`](quorate_redis::EditList) is an exception. A round carries it as it was when the round began, and
 //! the next one carries only its edits.
 //!
 //! The entry that gives the shard up begins the last round. If there was no earlier round, the
@@ -58,8 +58,8 @@ impl Round {
         let mut take = |bytes: u64| left.checked_sub(bytes).map(|rest| left = rest).is_some();
         let keys_fit = self.keys.iter().all(|(slot, dirty)| match dirty.hashes() {
             Some(hashes) => hashes.iter().all(|hash| {
-                let bytes = match dirty.journal(*hash) {
-                    Some(journal) => journal.cost() as u64,
+                let bytes = match dirty.edit_list(*hash) {
+                    Some(edit_list) => edit_list.cost() as u64,
                     None => store.entries_at((*slot, *hash)).map(Entry::weight).sum(),
                 };
                 take(bytes + KEY_COST as u64)
@@ -153,7 +153,7 @@ fn large_keys(store: &Store, keys: &Dirty) -> Vec<LargeKey> {
     let entries = slots.flat_map(|(slot, dirty)| -> Box<dyn Iterator<Item = &Entry>> {
         match dirty.hashes() {
             Some(hashes) => {
-                let whole = hashes.iter().filter(|hash| dirty.journal(**hash).is_none());
+                let whole = hashes.iter().filter(|hash| dirty.edit_list(**hash).is_none());
                 Box::new(whole.flat_map(|hash| store.entries_at((*slot, *hash))))
             }
             None => Box::new(store.entries_from(*slot..=*slot, (0, 0)).map(|(_, entry)| entry)),

@@ -155,7 +155,7 @@ impl Move {
 }
 
 /// Commands of every kind that changes keys. `K` is a key of the shard, `F` one of another group,
-/// and `N` a number. `Q` is one of a few collections that are large enough for a journal, and `L` a long item.
+/// and `N` a number. `Q` is one of a few collections that are large enough for an edit list, and `L` a long item.
 const WRITES: [&str; 41] = [
     "rpush Qlist L L L L",
     "lmove Qlist Qlist left right",

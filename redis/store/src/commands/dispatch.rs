@@ -17,7 +17,7 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
     {
         return reply;
     }
-    let may_edit = store.keeps_journals() && !is_old && !call.is_read;
+    let may_edit = store.keeps_edit_lists() && !is_old && !call.is_read;
     let only_key = may_edit.then(|| single_key::only_key(call)).flatten();
     if may_edit
         && only_key.is_none()

@@ -1,4 +1,4 @@
-//! Which commands access a single key, and how some others become such commands. Remote calls and journals hold only these.
+//! Which commands access a single key, and how some others become such commands. Remote calls and edit lists hold only these.
 
 use bytes::Bytes;
 

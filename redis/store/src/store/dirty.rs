@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Earliest, Entry, Journal, Store, hash};
+use super::{Earliest, EditList, Entry, Store, hash};
 use crate::{HASH_SLOT_COUNT, HashSlot};
 
 /// If a hash slot's dirty hashes outnumber its keys by more than this, the whole slot becomes
@@ -26,8 +26,8 @@ pub enum DirtySlot {
     Hashes(Arc<BTreeSet<u32>>),
     /// All keys count as changed.
     All,
-    /// Like `Hashes`, with the journals of some of those keys. Requires feature level 5.
-    Edited(Arc<BTreeSet<u32>>, Arc<BTreeMap<u32, Journal>>),
+    /// Like `Hashes`, with the edit lists of some of those keys. Requires feature level 5.
+    Edited(Arc<BTreeSet<u32>>, Arc<BTreeMap<u32, EditList>>),
 }
 
 impl DirtySlot {
@@ -39,21 +39,21 @@ impl DirtySlot {
         }
     }
 
-    /// The journal that holds all changes to the keys with this hash, if there is one.
-    pub fn journal(&self, hash: u32) -> Option<&Journal> {
+    /// The edit list that holds all changes to the keys with this hash, if there is one.
+    pub fn edit_list(&self, hash: u32) -> Option<&EditList> {
         match self {
-            DirtySlot::Edited(_, journals) => journals.get(&hash),
+            DirtySlot::Edited(_, edit_lists) => edit_lists.get(&hash),
             DirtySlot::Hashes(_) | DirtySlot::All => None,
         }
     }
 
-    pub(super) fn add_journal(&mut self, hash: u32, journal: Journal) {
+    pub(super) fn add_edit_list(&mut self, hash: u32, edit_list: EditList) {
         if let DirtySlot::Hashes(hashes) = self {
             *self = DirtySlot::Edited(std::mem::take(hashes), Arc::default());
         }
-        if let DirtySlot::Edited(hashes, journals) = self {
+        if let DirtySlot::Edited(hashes, edit_lists) = self {
             Arc::make_mut(hashes).insert(hash);
-            Arc::make_mut(journals).insert(hash, journal);
+            Arc::make_mut(edit_lists).insert(hash, edit_list);
         }
     }
 }
@@ -105,7 +105,7 @@ impl Store {
     /// Returns what the entry at a place was when tracking began, if this replica knows it.
     pub fn original<'a>(&'a self, place: (u16, u32), entry: &'a Entry) -> Option<&'a Entry> {
         match self.is_dirty(place) {
-            true => self.dirty[usize::from(place.0)].as_ref()?.journal(place.1)?.original(entry),
+            true => self.dirty[usize::from(place.0)].as_ref()?.edit_list(place.1)?.original(entry),
             false => Some(entry),
         }
     }
@@ -115,9 +115,9 @@ impl Store {
     pub(super) fn mark_key(&mut self, at: usize, key: &[u8]) {
         let hashes = match self.dirty.get_mut(at) {
             Some(Some(DirtySlot::Hashes(hashes))) => hashes,
-            Some(Some(DirtySlot::Edited(hashes, journals))) => {
-                if !self.is_editing && journals.contains_key(&hash(key)) {
-                    Arc::make_mut(journals).remove(&hash(key));
+            Some(Some(DirtySlot::Edited(hashes, edit_lists))) => {
+                if !self.is_editing && edit_lists.contains_key(&hash(key)) {
+                    Arc::make_mut(edit_lists).remove(&hash(key));
                 }
                 hashes
             }

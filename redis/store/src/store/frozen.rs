@@ -128,10 +128,10 @@ impl Store {
             scratch.note_changes(self.notes_changes());
             let (address, slot) = (Address::new(calls.database, key), HashSlot::of(key));
             let original = frozen.keys.get(key).and_then(|frozen| frozen.entry.as_ref());
-            // If the key's shard is moving, the calls go into its journal. A key that time has changed cannot have one.
+            // If the key's shard is moving, the calls go into its edit list. A key that time has changed cannot have one.
             let is_unchanged = self.stored(address).zip(original).is_some_and(|(a, b)| a.is(b));
-            let is_edit = self.keeps_journals() && is_unchanged;
-            scratch.allows_journals = is_edit;
+            let is_edit = self.keeps_edit_lists() && is_unchanged;
+            scratch.allows_edit_lists = is_edit;
             std::mem::swap(&mut self.dirty, &mut scratch.dirty);
             let after = frozen.run(scratch, key, calls, |_, _| true);
             std::mem::swap(&mut self.dirty, &mut scratch.dirty);

@@ -15,7 +15,8 @@ mod deadline;
 mod deletions;
 mod dirty;
 mod due;
-mod edits;
+mod edit_list;
+mod editing;
 mod entry;
 mod eviction;
 mod expiry;
@@ -24,7 +25,6 @@ mod frozen;
 mod functions;
 mod hash;
 mod items;
-mod journal;
 mod key_hash;
 mod limit;
 mod part;
@@ -58,10 +58,10 @@ pub use self::{
     deadline::Deadline,
     deletions::Deletions,
     dirty::{Dirty, DirtySlot},
+    edit_list::EditList,
     entry::{Address, Entry, Text},
     frozen::Frozen,
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
-    journal::Journal,
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
     part::CollectionPart,
@@ -125,8 +125,8 @@ pub struct Store {
     suspended: Vec<bool>,
     /// The keys that have changed in the hash slots that are being copied. Empty if none is.
     dirty: Vec<Option<DirtySlot>>,
-    allows_journals: bool,
-    /// Whether the running command is recorded in its key's journal.
+    allows_edit_lists: bool,
+    /// Whether the running command is recorded in its key's edit list.
     is_editing: bool,
     /// The log index being applied. `changed` holds the index of each unit's last change.
     index: Index,
@@ -167,7 +167,7 @@ struct Undo {
     /// The original contents of the hash slots that have changed.
     slots: BTreeMap<usize, Option<Arc<Slot>>>,
     events: usize,
-    /// The place of each edit that was added to a journal.
+    /// The place of each edit that was added to an edit list.
     edits: Vec<(u16, u32)>,
 }
 
@@ -195,7 +195,7 @@ impl Store {
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             dirty: vec![],
-            allows_journals: false,
+            allows_edit_lists: false,
             is_editing: false,
             index: Index(0),
             changed: vec![Index(0); UNITS],

@@ -1,6 +1,6 @@
 //! The edits of a collection while its shard is copied. The new owner repeats them, so the collection is copied only once.
 //!
-//! A journal begins with the first change of a round, and holds commands on that key alone. Any other change ends it, and the
+//! An edit list begins with the first change of a round, and holds commands on that key alone. Any other change ends it, and the
 //! next round then carries the whole key.
 
 use quorate_protocol::FeatureLevel;
@@ -34,7 +34,7 @@ impl Edit {
 
 /// The edits of one collection during one round. Requires feature level 5.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Journal {
+pub struct EditList {
     pub(super) database: Database,
     pub(super) key: Key,
     pub(super) edits: Vec<Edit>,
@@ -45,7 +45,7 @@ pub struct Journal {
     pub(super) original: Option<Entry>,
 }
 
-impl Journal {
+impl EditList {
     /// The form of a [`CollectionPart`] that holds edits.
     pub const FORM: u8 = u8::MAX;
 
@@ -65,7 +65,7 @@ impl Journal {
         };
         let edits: Vec<&Edit> = rest.iter().take_while(fits).collect();
         let (Edit { version, deadline, .. }, is_last) = (edits.last()?, edits.len() == rest.len());
-        let part = Some(CollectionPart { form: Journal::FORM, from: from as u64, is_last });
+        let part = Some(CollectionPart { form: EditList::FORM, from: from as u64, is_last });
         let extras = PairExtras { database: self.database, deadline: *deadline, part };
         let value = quorate_protocol::encode(&edits);
         let pair = Pair { key: self.key.clone(), value, version: *version, extras };
@@ -76,7 +76,7 @@ impl Journal {
         Address::new(self.database, &self.key)
     }
 
-    /// Returns what an entry at the journal's place was when the round began, if this replica knows it.
+    /// Returns what an entry at the edit list's place was when the round began, if this replica knows it.
     pub(super) fn original<'a>(&'a self, entry: &'a Entry) -> Option<&'a Entry> {
         if entry.address() == self.address() { self.original.as_ref() } else { Some(entry) }
     }

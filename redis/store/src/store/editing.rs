@@ -1,4 +1,4 @@
-//! Records the writes to a moving collection in its [`Journal`], and repeats them on its copy.
+//! Records the writes to a moving collection in its [`EditList`], and repeats them on its copy.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::log::Index;
 
 use super::{
-    Address, Deadline, DirtySlot, Earliest, Entry, Journal, Store, Unix, hash, journal::Edit,
+    Address, Deadline, DirtySlot, Earliest, EditList, Entry, Store, Unix, edit_list::Edit, hash,
     remote::RemoteCall,
 };
 use crate::{HashSlot, Key, RedisCall, Version, commands};
@@ -18,7 +18,7 @@ const GROUPS: [&str; 6] = ["geo", "hash", "list", "set", "sorted-set", "stream"]
 /// Commands that change only a key's deadline. They are not repeated, because each group has a clock of its own.
 const ON_DEADLINES: [&str; 5] = ["expire", "expireat", "persist", "pexpire", "pexpireat"];
 
-/// Returns the number of items of a collection that may have a journal.
+/// Returns the number of items of a collection that may have an edit list.
 fn items(entry: &Entry) -> Option<usize> {
     // Fields expire without a command, and at other moments in the two groups.
     let collection = entry.collection().filter(|collection| collection.due() == Earliest::NEVER)?;
@@ -31,17 +31,17 @@ fn place_of(key: &[u8]) -> (u16, u32) {
 
 impl Store {
     /// Sets whether all groups can repeat edits.
-    pub fn allow_journals(&mut self, allows_journals: bool) {
-        self.allows_journals = allows_journals;
+    pub fn allow_edit_lists(&mut self, allows_edit_lists: bool) {
+        self.allows_edit_lists = allows_edit_lists;
     }
 
-    /// Whether some keys may have journals.
+    /// Whether some keys may have edit lists.
     #[inline]
-    pub(crate) fn keeps_journals(&self) -> bool {
-        self.allows_journals && !self.dirty.is_empty()
+    pub(crate) fn keeps_edit_lists(&self) -> bool {
+        self.allows_edit_lists && !self.dirty.is_empty()
     }
 
-    /// Runs a write that accesses only `key`, and adds it to that key's journal if it can.
+    /// Runs a write that accesses only `key`, and adds it to that key's edit list if it can.
     pub(crate) fn edit<T>(
         &mut self,
         call: &RedisCall,
@@ -56,10 +56,12 @@ impl Store {
         let place = place_of(key);
         let after = self.entry(address).filter(|entry| items(entry).is_some());
         let after = after.map(|entry| (entry.version(), entry.deadline(), entry.weight()));
-        match (self.journal_mut(place), after) {
-            (Some(journal), Some((version, deadline, bytes))) if (journal.cost as u64) < bytes => {
-                journal.cost += edit.cost();
-                journal.edits.push(Edit { version, deadline, ..edit });
+        match (self.edit_list_mut(place), after) {
+            (Some(edit_list), Some((version, deadline, bytes)))
+                if (edit_list.cost as u64) < bytes =>
+            {
+                edit_list.cost += edit.cost();
+                edit_list.edits.push(Edit { version, deadline, ..edit });
                 self.undo.last_mut().into_iter().for_each(|undo| undo.edits.push(place));
             }
             _ => self.mark_key(place.0.into(), key),
@@ -67,7 +69,7 @@ impl Store {
         answer
     }
 
-    /// Makes sure that the key has a journal. Returns `None` if the write cannot be an edit.
+    /// Makes sure that the key has an edit list. Returns `None` if the write cannot be an edit.
     fn begin_edit(&mut self, call: &RedisCall, address: Address<'_>) -> Option<Edit> {
         let (command, place) = (call.command()?, place_of(address.key));
         let (dirty, entry) =
@@ -75,14 +77,14 @@ impl Store {
         let is_repeated = GROUPS.contains(&command.group);
         let items = items(entry).filter(|_| is_repeated || ON_DEADLINES.contains(&command.name))?;
         let (version, deadline) = (entry.version(), entry.deadline());
-        match dirty.journal(place.1) {
-            Some(journal) if journal.address() == address => {}
+        match dirty.edit_list(place.1) {
+            Some(edit_list) if edit_list.address() == address => {}
             _ if self.is_dirty(place) => return None,
             _ => {
                 let (database, key) = (address.database, Key::copy_from_slice(address.key));
                 let original = Some(entry.clone());
-                let journal = Journal { database, key, edits: vec![], cost: 0, original };
-                self.dirty[usize::from(place.0)].as_mut()?.add_journal(place.1, journal);
+                let edit_list = EditList { database, key, edits: vec![], cost: 0, original };
+                self.dirty[usize::from(place.0)].as_mut()?.add_edit_list(place.1, edit_list);
             }
         }
         // STORE-3.
@@ -92,21 +94,21 @@ impl Store {
         Some(Edit { call, time_ms, unix_origin_ms, level, items, version, deadline })
     }
 
-    fn journal_mut(&mut self, (slot, hash): (u16, u32)) -> Option<&mut Journal> {
+    fn edit_list_mut(&mut self, (slot, hash): (u16, u32)) -> Option<&mut EditList> {
         match self.dirty.get_mut(usize::from(slot))? {
-            Some(DirtySlot::Edited(_, journals)) => Arc::make_mut(journals).get_mut(&hash),
+            Some(DirtySlot::Edited(_, edit_lists)) => Arc::make_mut(edit_lists).get_mut(&hash),
             _ => None,
         }
     }
 
     /// Takes back the last edit at a place, because its command was rolled back.
     pub(super) fn undo_edit(&mut self, place: (u16, u32)) {
-        if let Some(journal) = self.journal_mut(place) {
-            journal.cost -= journal.edits.pop().map_or(0, |edit| edit.cost());
+        if let Some(edit_list) = self.edit_list_mut(place) {
+            edit_list.cost -= edit_list.edits.pop().map_or(0, |edit| edit.cost());
         }
     }
 
-    /// Repeats the edits of a [`Journal::part`] on the copy of their collection, which then has this version and deadline.
+    /// Repeats the edits of an [`EditList::part`] on the copy of their collection, which then has this version and deadline.
     /// `scratch` must be empty. Returns false if the copy does not fit the edits.
     pub fn repeat_edits(
         &mut self,
