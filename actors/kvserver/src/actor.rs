@@ -114,6 +114,14 @@ impl KvServer {
         KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }
     }
 
+    /// Sends loan messages only to nodes for which `reaches` is true, if a group has any. Call it after [`KvServer::relaying`].
+    pub fn reaching(mut self, reaches: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
+        if let Some(Relaying { relay, .. }) = &mut self.relaying {
+            relay.reaches = Box::new(reaches);
+        }
+        self
+    }
+
     /// Runs `step` on the relay, and sends the messages that it returns.
     fn relay(
         &mut self,

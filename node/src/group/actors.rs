@@ -202,6 +202,15 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
+    kv_group_reaching(services, config, |_| true)
+}
+
+/// Like [`kv_group`], on a node that knows which other nodes it reaches.
+pub(crate) fn kv_group_reaching(
+    services: &Services,
+    config: &GroupConfig,
+    reaches: impl Fn(NodeId) -> bool + Clone + Send + Sync + 'static,
+) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
     let migrator_actor = has_shardmaster
@@ -238,7 +247,7 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
     let make = move |ctx: &mut _| {
         let server = KvServer::new(rsm.clone(), clerks.clone(), ctx);
         match relay.clone() {
-            Some(relay) => server.relaying(relay, servers.clone(), ctx),
+            Some(relay) => server.relaying(relay, servers.clone(), ctx).reaching(reaches.clone()),
             None => server,
         }
     };

@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use crate::{
     error::HostingError,
     group::{
-        actors::{Directories, Services, kv_group, master_group},
+        actors::{Directories, Services, kv_group_reaching, master_group},
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
@@ -98,8 +98,14 @@ impl Runner {
             self.set.update(|set| set.master = Some(Arc::new(master)));
             return Ok(started);
         }
-        let services = services.clone();
-        let store = self.on_thread_of(group, move || kv_group(&services, &config))?;
+        let (services, reachable) = (services.clone(), self.reachable.clone());
+        // Without any link, as in the simulator, nothing is known about the others.
+        let reaches = move |node| {
+            let nodes = reachable.get();
+            nodes.is_empty() || nodes.contains(&node)
+        };
+        let start = move || kv_group_reaching(&services, &config, reaches);
+        let store = self.on_thread_of(group, start)?;
         let started = (store.group.inboxes.clone(), store.group.replica.clone());
         if let Some(listener) = Option::clone(&self.listener.get()) {
             let rsm = &store.group.rsm;

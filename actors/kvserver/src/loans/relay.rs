@@ -62,6 +62,8 @@ pub(crate) struct Relay {
     /// For each group that did not answer: the index of the node to ask, and when that index last
     /// changed.
     turns: BTreeMap<GroupId, (usize, Duration)>,
+    /// Whether the link to another node is up.
+    pub(crate) reaches: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     /// Messages that end a pause. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
     /// The session in which the relay submits the messages that it receives.
@@ -77,6 +79,7 @@ impl Relay {
     /// Creates a relay. `client_id` must be random.
     pub(crate) fn new(config: RelayConfig, client_id: u64) -> Relay {
         Relay {
+            reaches: Box::new(|_| true),
             config,
             is_leader: false,
             has_taken_over: false,
@@ -198,10 +201,14 @@ impl Relay {
         Request { client_id: self.client_id, serial, acked_below: serial, after: 0, command }
     }
 
-    /// Chooses a node for each message. A repetition goes to the group's next node.
+    /// Chooses a node for each message. A repetition goes to the group's next reachable node.
     fn route(&mut self, envelopes: Vec<Envelope>, now: Duration) -> Deliveries {
         let (me, mut turned, mut deliveries) = (self.config.me, BTreeSet::new(), Deliveries::new());
-        for Envelope { to: Peer { group, nodes }, message, is_repeated, .. } in envelopes {
+        for Envelope { to: Peer { group, mut nodes }, message, is_repeated, .. } in envelopes {
+            let is_reachable = |node: &NodeId| *node == me || (self.reaches)(*node);
+            if nodes.iter().any(is_reachable) {
+                nodes.retain(is_reachable);
+            }
             let own = nodes.iter().position(|node| *node == me);
             if is_repeated && turned.insert(group) {
                 let turn = self.turns.entry(group).or_insert((own.unwrap_or_default(), now));
@@ -225,6 +232,21 @@ impl Relay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each repetition makes both groups turn to their next node, so a dead one would keep getting its turn.
+    #[test]
+    fn loan_messages_skip_a_node_whose_link_is_down() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let own = Peer { group: GroupId(1), nodes: vec![me] };
+        let lender = Peer { group: GroupId(2), nodes: [2, 3, 4].map(NodeId).into() };
+        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        relay.reaches = Box::new(|node| node != NodeId(2));
+        let receivers = [false, true, true, true].into_iter().flat_map(|is_repeated| {
+            let message = Envelope::new(&lender, Step::Returned { loan: 1 });
+            relay.route(vec![Envelope { is_repeated, ..message }], Duration::ZERO).into_keys()
+        });
+        assert_eq!(receivers.map(|(_, node)| node.0).collect::<Vec<_>>(), [3, 4, 3, 4]);
+    }
 
     #[test]
     fn new_leader_resends_unanswered_loan_messages_and_aborts_nothing() {
