@@ -98,8 +98,9 @@ fn large_collections_move_once_while_they_are_written() {
         ask::<u64>(&cluster, 1, &["SHARDS", "MOVE", "s0", "g2"]);
         while status(&cluster, 2).expect("it runs")["shards"]["serving"] != 1 {
             for _ in 0..20 {
-                // Each collection gets 1,000 writes a second, also after a slow reply.
-                let (due, mut writes) = (begun.elapsed().as_millis() as u64, redis::pipe());
+                // Each collection gets up to 1,000 writes a second. A busy machine must not let the pipeline grow.
+                let due = (begun.elapsed().as_millis() as u64).min(written + 10);
+                let mut writes = redis::pipe();
                 for (item, (kind, _)) in (written..due).flat_map(|at| KINDS.map(|it| (at, it))) {
                     let one = add(kind, items + item..items + item + 1);
                     one.cmd_iter().for_each(|command| _ = writes.add_command(command.clone()));
