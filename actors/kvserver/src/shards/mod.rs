@@ -308,12 +308,12 @@ impl StateMachine for Machine {
     }
 
     fn prefetch<'a>(&self, commands: impl ExactSizeIterator<Item = &'a Command>) {
-        if commands.len() > 1 {
-            self.store.prefetch(commands.filter_map(|command| match command {
-                Command::Op(op) => op.key(),
-                _ => None,
-            }));
-        }
+        let is_alone = commands.len() == 1;
+        let ops = commands.filter_map(|command| match command {
+            Command::Op(op) if !is_alone || op.call().is_none() => Some(op),
+            _ => None,
+        });
+        self.store.prefetch(ops.flat_map(Op::calls).filter_map(RedisCall::only_key));
     }
 
     fn apply(&mut self, at: At, command: Command) -> Reply {

@@ -99,6 +99,8 @@ const SMALL_BYTES_MAX: u64 = 16 * 1024;
 
 /// How much of an entry is prefetched. The hardware prefetcher handles the rest.
 const PREFETCH_BYTES: usize = 512;
+/// Further entries would push the first ones out of the processor's cache.
+const PREFETCH_KEYS_MAX: usize = 4096;
 
 /// The first feature level at which versions are never reused and keys may have deadlines.
 pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
@@ -390,7 +392,8 @@ impl Store {
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
         let slot_of =
             |key: &Key| Some((self.slots[HashSlot::of(key).index()].as_ref()?, hash(key)));
-        let slots: Vec<(&Arc<Slot>, u32)> = keys.filter_map(slot_of).collect();
+        let slots: Vec<(&Arc<Slot>, u32)> =
+            keys.take(PREFETCH_KEYS_MAX).filter_map(slot_of).collect();
         slots.iter().for_each(|(slot, _)| Slot::touch(slot));
         slots.iter().for_each(|(slot, hash)| slot.touch_rows(*hash));
         let entries: Vec<&Entry> =
