@@ -34,7 +34,7 @@ fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
 /// Interval between sweeps for sessionless operations that will never get a reply.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// How long an operation pauses while one of its shards is migrating.
+/// How long an operation pauses while one of its shards is migrating, and a confirmation waits.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The kvserver's timers.
@@ -44,7 +44,7 @@ pub enum Timer {
     Sweep,
     /// Ask the replica for the loan messages that have no answer.
     Poll,
-    /// Resume the operations that have paused.
+    /// Resume the operations that have paused, and send the waiting confirmations.
     Pause,
 }
 

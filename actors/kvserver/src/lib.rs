@@ -51,6 +51,7 @@
 
 mod actor;
 pub mod backup;
+mod bundle;
 mod deprecated;
 mod encoding;
 mod loans;

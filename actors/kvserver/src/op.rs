@@ -22,7 +22,7 @@ pub enum Op {
     Atomic {
         /// Keys that must be unchanged.
         conditions: Vec<Watched>,
-        /// The operations, in order. They must not be `Atomic` themselves.
+        /// The operations, in order. They must not be `Atomic` themselves, except in [`Op::bundle`].
         ops: Vec<Op>,
     },
     /// Executes an operation once, even if the client retries through another node. Requires

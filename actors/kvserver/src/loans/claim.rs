@@ -105,8 +105,8 @@ impl Claim {
     /// The keys that an operation names.
     pub(super) fn of(op: &Op, span: Span) -> Claim {
         let unix_us = op.calls().map(|call| call.unix_us).max().unwrap_or_default();
-        let mut claim = Claim { span, unix_us, ..Claim::default() };
-        op.keys().for_each(|key| claim.add(key, Need::Version));
+        let keys = op.keys().map(|key| (key.clone(), Need::Version)).collect();
+        let mut claim = Claim { keys, span, unix_us, ..Claim::default() };
         for call in op.calls() {
             let read = call.key_uses().into_iter().filter(|(_, needs_value)| *needs_value);
             read.for_each(|(key, _)| claim.add(key, Need::Small));

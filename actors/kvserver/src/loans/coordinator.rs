@@ -162,11 +162,24 @@ impl Coordinator {
         let Some(number) = self.user_of(lender, loan) else { return };
         self.with(number, turn, |coordinator, operation, turn| {
             let loan = operation.loans.get_mut(&lender).filter(|loan| loan.round == round)?;
+            let is_plain =
+                matches!((&loan.state, &state), (LoanState::Requested, LoanState::Held(_)));
             match (&loan.state, &state) {
                 (LoanState::Requested, _) | (LoanState::Queued, LoanState::Held(_)) => {
                     loan.state = state
                 }
                 _ => return None,
+            }
+            // Planning reads all keys, so it waits for the last of the lenders that were asked together.
+            let is_asked = |loan: &Loan| matches!(loan.state, LoanState::Requested);
+            let is_remote = lender != turn.table.group;
+            if turn.sharing.is_enabled
+                && is_plain
+                && is_remote
+                && operation.loans.values().any(is_asked)
+                && !is_planted(Bug::CommitWithoutLender)
+            {
+                return None;
             }
             coordinator.advance(number, operation, turn)
         });
@@ -318,7 +331,7 @@ impl Coordinator {
         if !matches!(operation.phase, Phase::Borrowing) {
             return None;
         }
-        let Some(mut plan) = operation.plan(turn.table) else {
+        let Some(mut plan) = operation.plan(turn.table, turn.sharing.is_enabled) else {
             self.give_back_if(operation, |_| true, turn);
             operation.redirect(vec![], turn.table);
             return Coordinator::pause(number, operation, turn);

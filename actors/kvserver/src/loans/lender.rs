@@ -242,6 +242,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     let fits =
         !is_listed || slots().map(|slots| store.load(slots).0).sum::<u64>() <= LISTED_KEYS_MAX;
     if !is_listed {
+        store.prefetch(claim.keys.keys());
         let served = claim.keys.iter().filter(|(key, _)| table.serves_key(key));
         served.for_each(|(key, need)| copier.add(key, None, *need));
     } else if fits {
@@ -303,9 +304,13 @@ fn execute(
         has_all && !access.lacks_values() && access.not_borrowed().all(is_in_reach)
     };
     let shared_bytes = before.as_ref().map_or(0, |before| before.weight() + op.weight());
+    // The reply to a single command is bounded. That of a transaction must still reach its clerk.
+    let is_reply_bounded =
+        !turn.sharing.is_enabled || op.call().is_some() || order.copies.is_empty();
     let fits = |Attempt { reply, changes, .. }: &Attempt| {
         let others = shared_bytes + if is_remote { reply.weight() } else { 0 };
         changes.as_ref().is_some_and(|changes| changes.weight() + others <= OPERATION_BYTES_MAX)
+            && (is_reply_bounded || reply.weight() <= OPERATION_BYTES_MAX)
     };
     turn.store.serve_nothing();
     let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));

@@ -86,14 +86,19 @@ impl Loan {
 
     /// Whether `wanted` was already requested from the lender, or was received anyway.
     pub(super) fn covers(&self, wanted: &Claim) -> bool {
-        let sizes = self.copies().into_iter().flat_map(|copies| copies.sizes());
-        let omitted: BTreeSet<&Key> = sizes.filter(|size| size.2).map(|(key, ..)| key).collect();
-        let is_sent = |key| self.copies().is_some() && !omitted.contains(key);
-        let has =
-            |(key, need)| self.claim.keys.get(key).is_some_and(|own| own >= need || is_sent(key));
+        let has_each = || {
+            let sizes = self.copies().into_iter().flat_map(|copies| copies.sizes());
+            let omitted: BTreeSet<&Key> =
+                sizes.filter(|size| size.2).map(|(key, ..)| key).collect();
+            let is_sent = |key| self.copies().is_some() && !omitted.contains(key);
+            let has = |(key, need)| {
+                self.claim.keys.get(key).is_some_and(|own| own >= need || is_sent(key))
+            };
+            wanted.keys.iter().all(has)
+        };
         !matches!(self.state, LoanState::Outdated)
             && self.claim.span >= wanted.span
-            && wanted.keys.iter().all(has)
+            && (self.claim.keys == wanted.keys || has_each())
             && self.claim.calls.cover(&wanted.calls)
     }
 }
@@ -137,17 +142,26 @@ impl Operation {
     }
 
     /// What to borrow from each group, the coordinator included. `None` if a shard has no known group.
-    pub(super) fn plan(&mut self, table: &Table) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
+    /// `is_one_store` says that all groups have feature level 5.
+    pub(super) fn plan(
+        &mut self,
+        table: &Table,
+        is_one_store: bool,
+    ) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
         let empty = Claim { unix_us: self.claim.unix_us, ..Claim::default() };
         let own = Claim { span: self.claim.span, ..empty.clone() };
         let mut plan = BTreeMap::from([(table.group, (table.own(), own))]);
         if self.claim.span >= Span::Store {
             let asked = self.loans.values().map(|loan| loan.lender.clone());
             let all = table.owners().chain(self.others.values().cloned()).chain(asked);
-            plan.extend(
-                all.chain([table.own()]).map(|peer| (peer.group, (peer, self.claim.clone()))),
-            );
+            let all = all.chain([table.own()]).map(|peer| (peer.group, peer));
+            for (group, peer) in all.collect::<BTreeMap<GroupId, Peer>>() {
+                let narrowed = is_one_store.then(|| self.claim_at(group, table)).flatten();
+                plan.insert(group, (peer, narrowed.unwrap_or_else(|| self.claim.clone())));
+            }
         } else {
+            // A map is built from sorted keys in linear time.
+            let mut keys: BTreeMap<GroupId, Vec<(Key, Need)>> = BTreeMap::new();
             for (key, need) in &self.claim.keys {
                 let shard = table.shard_of(key);
                 let peer = self.routes.entry(shard).or_insert_with(|| table.server_of(shard));
@@ -155,9 +169,11 @@ impl Operation {
                     self.routes.remove(&shard);
                     return None;
                 }
-                let (_, claim) =
-                    plan.entry(peer.group).or_insert_with(|| (peer.clone(), empty.clone()));
-                claim.keys.insert(key.clone(), *need);
+                plan.entry(peer.group).or_insert_with(|| (peer.clone(), empty.clone()));
+                keys.entry(peer.group).or_default().push((key.clone(), *need));
+            }
+            for (group, (_, claim)) in &mut plan {
+                claim.keys = keys.remove(group).into_iter().flatten().collect();
             }
             for (_, (_, claim)) in plan.iter_mut().filter(|(group, _)| **group != self.executor) {
                 claim.calls = self.claim.calls.on_keys(|key| claim.keys.contains_key(key));
@@ -169,6 +185,16 @@ impl Operation {
             claim.span = claim.span.min(Span::Store);
         }
         Some(plan)
+    }
+
+    /// A claim on the whole store with only the keys of one lender. `None` until that lender has named its shards.
+    fn claim_at(&self, group: GroupId, table: &Table) -> Option<Claim> {
+        let loan = self.loans.get(&group).filter(|loan| loan.claim.span >= Span::Store)?;
+        let grant = loan.grant().filter(|grant| grant.splits == table.configuration.splits)?;
+        let has =
+            |(key, _): &(&Key, &Need)| grant.shards.binary_search(&table.shard_of(key)).is_ok();
+        let keys = self.claim.keys.iter().filter(has).map(|(key, need)| (key.clone(), *need));
+        Some(Claim { keys: keys.collect(), calls: self.claim.calls.clone(), ..self.claim })
     }
 
     /// Whether it locks a range of hash slots, which the coordinator must serve.
@@ -222,8 +248,16 @@ impl Operation {
         shards.map(|(shard, _)| shard.slots(table.shards()).into_inner()).collect()
     }
 
-    /// The execution request for the executor. `None` if it exceeds one message.
+    /// The execution request for the executor. `None` if it exceeds one message, or is too heavy for a bundle.
     pub(super) fn order(&self, coordinator: GroupId) -> Option<Order> {
+        let sizes = self.loans.values().filter_map(Loan::copies).flat_map(|copies| copies.sizes());
+        if self
+            .job
+            .op()
+            .is_some_and(|op| op.is_heavy_bundle(sizes.map(|(key, bytes, _)| (key, bytes))))
+        {
+            return None;
+        }
         let lent = self
             .loans
             .iter()

@@ -64,7 +64,7 @@ pub(crate) struct Relay {
     turns: BTreeMap<GroupId, (usize, Duration)>,
     /// Whether the link to another node is up.
     pub(crate) reaches: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
-    /// Messages that end a pause. They are sent when the next timer fires.
+    /// Messages that end a pause, and confirmations. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
     /// The session in which the relay submits the messages that it receives.
     client_id: u64,
@@ -124,13 +124,20 @@ impl Relay {
         if !is_leader {
             return Deliveries::new();
         }
-        let ends_pause =
-            |envelope: &mut Envelope| matches!(envelope.message.0, Step::Resume { .. });
-        self.delayed.extend(envelopes.extract_if(.., ends_pause));
+        let is_confirmation = |one: &Envelope| matches!(one.message.0, Step::Returned { .. });
+        let can_wait = |one: &mut Envelope| {
+            is_confirmation(one) || matches!(one.message.0, Step::Resume { .. })
+        };
+        self.delayed.extend(envelopes.extract_if(.., can_wait));
+        // No client waits for a confirmation, so it shares the log entry of the next message to its group.
+        let receivers: BTreeSet<GroupId> = envelopes.iter().map(|one| one.to.group).collect();
+        let goes_along =
+            |one: &mut Envelope| is_confirmation(one) && receivers.contains(&one.to.group);
+        envelopes.extend(self.delayed.extract_if(.., goes_along));
         self.route(envelopes, now)
     }
 
-    /// Sends the messages that end a pause.
+    /// Sends the delayed messages.
     pub(crate) fn on_pause_over(&mut self, now: Duration) -> Deliveries {
         let delayed = std::mem::take(&mut self.delayed);
         self.route(delayed, now)
@@ -246,6 +253,21 @@ mod tests {
             relay.route(vec![Envelope { is_repeated, ..message }], Duration::ZERO).into_keys()
         });
         assert_eq!(receivers.map(|(_, node)| node.0).collect::<Vec<_>>(), [3, 4, 3, 4]);
+    }
+
+    #[test]
+    fn confirmation_waits_for_another_message_to_its_group_or_for_the_timer() {
+        let (me, second, now) = (NodeId(1), Duration::from_secs(1), Duration::ZERO);
+        let [own, busy, quiet] =
+            [1, 2, 3].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
+        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        let counts =
+            |all: Deliveries| Vec::from_iter(all.iter().map(|(to, sent)| (to.0, sent.len())));
+        let confirmations = [&busy, &quiet].map(|to| Envelope::new(to, Step::Returned { loan: 1 }));
+        assert_eq!(counts(relay.on_outbox(confirmations.into(), true, now)), []);
+        let report = Envelope::new(&busy, Step::Queued { loan: 2, round: 0 });
+        assert_eq!(counts(relay.on_outbox(vec![report], true, now)), [(busy.group, 2)]);
+        assert_eq!(counts(relay.on_pause_over(now)), [(quiet.group, 1)]);
     }
 
     #[test]

@@ -221,6 +221,54 @@ fn session_command_sent_through_two_nodes_runs_once() {
     assert_eq!(store.ask("llen b:to"), Value::Integer(1));
 }
 
+/// No link could carry the reply, so the client would never learn the outcome.
+#[test]
+fn cross_group_transaction_with_an_oversized_reply_is_refused_without_effect() {
+    let mut store = Store::new();
+    store.ask("setrange a:large 16000000 x");
+    let with_reads = |count| atomic(&[vec!["get a:large"; count], vec!["incr b:count"]].concat());
+    assert_eq!(store.run(with_reads(5)), Reply::Error(KvError::TooMuchToBorrow));
+    assert!(matches!(store.run(with_reads(4)), Reply::Each(_)));
+    assert_eq!(store.ask("get b:count"), Value::bulk("1"));
+}
+
+#[test]
+fn key_that_another_group_writes_counts_as_used() {
+    let mut store = Store::new();
+    store.ask("config set maxmemory 1000000 maxmemory-policy allkeys-lfu");
+    store.ask("mset a:own 1 b:lent 1");
+    assert_eq!(store.ask("object freq b:lent"), store.ask("object freq a:own"));
+}
+
+#[test]
+fn script_on_all_keys_asks_each_group_only_for_its_own() {
+    let (mut store, name) = (Store::new(), "x".repeat(1000));
+    (0..100).for_each(|number| _ = store.ask(&format!("set b:{name}{number} 1")));
+    let script = "eval return~#redis.call('mget',unpack(redis.call('keys','*'))) 0";
+    assert_eq!(store.begin(2, op(script)), Reply::Deferred);
+    while let Some((group, command)) = store.groups.in_flight.front() {
+        assert!(*group != 3 || Machine::weight(command) < name.len(), "group 3 has no key");
+        store.groups.deliver();
+    }
+    assert_eq!(store.groups.completed[&(2, 1)], Reply::Redis(Value::Integer(100)));
+}
+
+#[test]
+fn bundle_is_refused_before_it_moves_large_values() {
+    let mut store = Store::new();
+    let bundle = |lines: &[&str]| Op::bundle(lines.iter().map(|line| op(line)).collect());
+    store.fill("b:queue", 2);
+    for key in ["a:page", "b:page", "c:page"] {
+        store.ask(&format!("setrange {key} 500000 x"));
+    }
+    let reads = bundle(&["incr a:count", "get a:page", "get b:page", "getdel c:page"]);
+    assert_eq!(store.run(reads), Reply::Error(KvError::TooMuchToBorrow));
+    let writes = bundle(&["incr a:count", "rpush b:queue job", "expire c:page 100"]);
+    assert!(matches!(store.run(writes), Reply::Each(_)));
+    assert!(store.groups.bytes < 64 * 1024, "{} bytes have moved", store.groups.bytes);
+    assert_eq!(store.ask("get a:count"), Value::bulk("1"));
+}
+
 #[test]
 fn script_on_keys_of_one_group_sends_no_loan_message() {
     let mut store = Store::new();

@@ -343,5 +343,9 @@ impl Store {
         self.filled += u64::from(entry.collection().is_some());
         self.change_key(HashSlot::of(address.key).index(), address.key, |slot| slot.insert(entry));
         self.note_stored(address);
+        if self.counts_uses() {
+            // Record the access, or eviction would take the key for the least used one.
+            let _ = self.entry(address);
+        }
     }
 }
