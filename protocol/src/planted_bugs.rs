@@ -313,6 +313,8 @@ bugs! {
     ReadsOvertakeEachOther = "reads-overtake-each-other",
     /// The clerk acknowledges the serials of each shard separately.
     AcknowledgedByShard = "acknowledged-by-shard",
+    /// The clerk repeats operations behind the later ones of their stream.
+    RepeatsGoLast = "repeats-go-last",
 
     // Remote calls.
 

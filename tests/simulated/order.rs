@@ -1,4 +1,4 @@
-//! The operations of one pipeline keep their order within a group, whatever their shards.
+//! The operations of one pipeline keep their order, whatever their shards and groups.
 
 use std::{
     cell::{Cell, RefCell},
@@ -6,7 +6,7 @@ use std::{
     rc::Rc,
 };
 
-use quorate_clerk::Outcome;
+use quorate_clerk::{MAY_BUNDLE, Outcome};
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_node::config::Engine;
 use quorate_protocol::{
@@ -31,8 +31,8 @@ fn number(outcome: &Outcome) -> i64 {
 
 /// One client appends to some keys in turn, and another reads their lengths in reverse order. So no
 /// length may be smaller than the previous one. Meanwhile another group keeps borrowing one of the
-/// keys. Returns the lengths that break this rule.
-fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
+/// keys. With `is_spread`, the keys alternate between both groups. Returns the lengths that break the rule.
+fn disorder(engine: Engine, seed: u64, is_spread: bool) -> Option<Vec<i64>> {
     run(seed, Options { engine, ..Options::sharded(Sharding::LABS) }, async |world| {
         world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
         world.start_all(false);
@@ -48,7 +48,10 @@ fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
         let keys_of = |group| -> Vec<String> {
             configuration.shards_of(GroupId(group)).map(|shard| key(shard.0, "")).collect()
         };
-        let (keys, foreign) = (keys_of(101), keys_of(100));
+        let (mut keys, foreign) = (keys_of(101), keys_of(100));
+        for at in [1, 3].into_iter().filter(|_| is_spread) {
+            keys[at].clone_from(&foreign[at]);
+        }
         let borrowing = command(&["msetnx", &foreign[0], "x", &keys[2], "x"]);
         writer.run(command(&["set", &foreign[0], "x"])).await;
         while !matches!(writer.run(borrowing.clone()).await, Outcome::Done(Reply::Redis(_))) {
@@ -59,7 +62,7 @@ fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
         let is_over = Rc::new(Cell::new(false));
         let keep = async |client: &Client, ops: Vec<Op>| {
             while !is_over.get() {
-                client.pipeline(ops.clone()).await;
+                client.pipeline_in(1 | MAY_BUNDLE, ops.clone()).await;
                 world.sleep_ms(world.below(3)).await;
             }
         };
@@ -68,7 +71,10 @@ fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
             let lengths: Vec<Op> = keys.iter().rev().map(|key| command(&["strlen", key])).collect();
             let mut found = None;
             for _ in 0..100 {
-                let outcomes = reader.pipeline(lengths.clone()).await.expect("no clerk crashes");
+                let outcomes = reader
+                    .pipeline_in(1 | MAY_BUNDLE, lengths.clone())
+                    .await
+                    .expect("no clerk crashes");
                 let lengths: Vec<i64> = outcomes.iter().map(number).collect();
                 found = found.or((!lengths.is_sorted()).then_some(lengths));
             }
@@ -83,12 +89,13 @@ fn disorder(engine: Engine, seed: u64) -> Option<Vec<i64>> {
 fn a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent() {
     for_each_seed("order", 2, |seed| {
         for engine in ENGINES {
-            assert_eq!(disorder(engine, seed), None, "{engine}");
+            assert_eq!(disorder(engine, seed, false), None, "{engine}");
+            assert_eq!(disorder(engine, seed, true), None, "{engine}, on two groups");
         }
     });
     for bug in [Bug::ShardsOvertakeEachOther, Bug::ReadsOvertakeEachOther] {
         plant(Some(bug));
-        let is_found = (1..=10).any(|seed| disorder(Engine::Raft, seed).is_some());
+        let is_found = (1..=10).any(|seed| disorder(Engine::Raft, seed, false).is_some());
         plant(None);
         assert!(is_found, "{bug} was not found");
     }
@@ -109,7 +116,10 @@ fn pipeline_keeps_per_key_order_despite_shard_moves_and_message_loss() {
                 let shards: Vec<u16> =
                     (0..200).map(|_| lab.world.below(SHARDS.into()) as u16).collect();
                 let ops = shards.iter().map(|shard| command(&["incr", &key(*shard, "")]));
-                let outcomes = writer.pipeline(ops.collect()).await.expect("no clerk crashes");
+                let outcomes = writer
+                    .pipeline_in(1 | MAY_BUNDLE, ops.collect())
+                    .await
+                    .expect("no clerk crashes");
                 for (shard, outcome) in shards.into_iter().zip(&outcomes) {
                     lengths[usize::from(shard)] += 1;
                     assert_eq!(number(outcome), lengths[usize::from(shard)], "shard {shard}");

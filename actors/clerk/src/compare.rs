@@ -11,11 +11,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::{Copies, HashSlot, Key, Need, Op, RedisCall, Reply, Store};
+use quorate_kvserver::{Copies, HashSlot, Need, Op, RedisCall, Reply, Store};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_shardmaster::ShardId;
 
-use crate::messages::{Outcome, Refusal};
+use crate::{
+    bundle,
+    messages::{Outcome, Refusal},
+    routes::Routes,
+};
 
 /// The next step after a round of fetches.
 pub(crate) enum Step {
@@ -28,7 +32,7 @@ pub(crate) enum Step {
 
 /// A read whose fetches are under way.
 pub(crate) struct Comparison {
-    /// For each shard, a read that names its keys.
+    /// For each group and database, a read that names its keys, and the first key's shard.
     reads: Vec<(ShardId, RedisCall)>,
     /// The copies of this round, in the same order.
     copies: Vec<Option<Arc<Copies>>>,
@@ -39,26 +43,33 @@ pub(crate) struct Comparison {
 }
 
 impl Comparison {
-    pub(crate) fn new(call: &RedisCall, shards: u16) -> Comparison {
-        let mut keys: BTreeMap<ShardId, BTreeSet<&Key>> = BTreeMap::new();
-        for key in call.keys() {
-            keys.entry(ShardId::of_slot(HashSlot::of(key).number(), shards))
-                .or_default()
-                .insert(key);
+    /// `read` is a command or a bundle.
+    pub(crate) fn new(read: &Op, routes: &Routes, shards: u16) -> Comparison {
+        let (mut reads, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        let unix_us = bundle::calls(read).map(|call| call.unix_us).max().unwrap_or_default();
+        for call @ &RedisCall { database, .. } in bundle::calls(read) {
+            for key in call.keys().filter(|key| seen.insert((database, *key))) {
+                let shard = ShardId::of_slot(HashSlot::of(key).number(), shards);
+                let (_, fetch) =
+                    reads.entry((routes.group(shard), database)).or_insert_with(|| {
+                        let exists = RedisCall::new(vec![Bytes::from_static(b"exists")]);
+                        (shard, RedisCall { database, unix_us, ..exists })
+                    });
+                fetch.args.push(key.clone());
+            }
         }
-        let read = |(shard, keys): (ShardId, BTreeSet<&Key>)| {
-            let args =
-                std::iter::once(Bytes::from_static(b"exists")).chain(keys.into_iter().cloned());
-            let (database, unix_us) = (call.database, call.unix_us);
-            (shard, RedisCall { database, unix_us, ..RedisCall::new(args.collect()) })
-        };
-        let reads = keys.into_iter().map(read).collect();
+        let reads = reads.into_values().collect();
         Comparison { reads, copies: vec![], open: 0, refusal: None, first: None }
     }
 
     /// Begins a round, and returns the fetch operations to send.
     pub(crate) fn fetches(&mut self, read: &Op) -> Vec<(ShardId, Op)> {
-        let need = if self.first.is_some() { Need::Version } else { read.need() };
+        let need = match (&self.first, read.call()) {
+            (Some(_), _) => Need::Version,
+            (None, Some(_)) => read.need(),
+            // A bundle's commands may need only a small part of a large string.
+            (None, None) => Need::Small,
+        };
         (self.copies, self.open) = (vec![None; self.reads.len()], self.reads.len());
         self.reads
             .iter()

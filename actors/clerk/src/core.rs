@@ -14,13 +14,17 @@ use crate::{
     calls::Calls,
     config::Config,
     masters::Masters,
-    messages::{Inbound, Outbound, Outcome, Refusal, Stream},
-    operations::{Operations, Submission, too_long},
+    messages::{Inbound, MAY_BUNDLE, Outbound, Outcome, Refusal, Stream},
+    operations::{Operations, too_long},
     routes::Routes,
+    streams::{Conditions, Streams},
+    submission::{Completion, Header, Submission, UNORDERED},
     waits::Waits,
 };
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// The streams may hold this many times as many operations as may be under way.
+const HELD_FACTOR: usize = 32;
 
 /// The timers of a clerk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +49,7 @@ pub struct ClerkCore<U, A> {
     config: Config,
     routes: Routes,
     masters: Masters,
+    streams: Streams<U>,
     operations: Operations<U>,
     /// Operations that wait for the first configuration or for room, oldest first.
     unplaced: Vec<Submission<U>>,
@@ -74,6 +79,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             routes,
             masters: Masters::new(me, masters),
             operations: Operations::new(config, client_ids[0]),
+            streams: Streams::new(),
             unplaced: vec![],
             calls: Calls::new(client_ids[1]),
             waits: Waits::new(!client_ids[0], config.retry),
@@ -104,13 +110,23 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.routes.expire_hints(out.now);
         let mut refusals = vec![];
         for (token, stream, op) in ops {
-            match self.refusal(&op) {
-                Some(refusal) => refusals.push((token, Outcome::Refused(refusal))),
-                None => {
-                    self.place(Submission { op, token, stream, user: user.clone(), since: out.now })
-                }
+            if let Some(refusal) = self.refusal(&op) {
+                refusals.push((token, Outcome::Refused(refusal)));
+                continue;
+            }
+            let may_bundle = stream & MAY_BUNDLE != 0 && self.config.sessions;
+            let stream = match is_planted(Bug::ShardsOvertakeEachOther) {
+                true => UNORDERED,
+                false => stream & !MAY_BUNDLE,
+            };
+            let (user, since) = (user.clone(), out.now);
+            let header = Header { token, user, stream, position: 0, since, may_bundle };
+            match stream {
+                UNORDERED => self.place(Submission { op, header }),
+                _ => self.streams.push(Submission { op, header }),
             }
         }
+        self.advance_streams(out);
         if !refusals.is_empty() {
             out.send(Outbound::Outcomes(user, refusals));
         }
@@ -121,6 +137,43 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.watch(out);
     }
 
+    /// Reports the new outcomes, and starts the operations that have waited for them.
+    fn advance_streams(&mut self, out: &mut Out<Self>) {
+        for completion in self.operations.take_completed() {
+            self.streams.complete(completion, out.now, &mut out.sends);
+        }
+        if !self.streams.has_changed() {
+            return;
+        }
+        let limit = match self.is_stopped {
+            true => (Duration::ZERO, Refusal::NotReady),
+            false => (self.operations.limit(), Refusal::NoQuorum),
+        };
+        self.routes.expire_hints(out.now);
+        while self.streams.has_changed() {
+            let (routes, may_span) = (&self.routes, self.operations.may_span());
+            let conditions = Conditions { routes, may_span, now: out.now, limit };
+            for submission in self.streams.start(&conditions, &mut out.sends) {
+                match self.is_full() {
+                    true => self.refuse(submission, Refusal::Busy, out),
+                    false => self.place(submission),
+                }
+            }
+        }
+        self.want_fresh_sent(out);
+        self.watch(out);
+    }
+
+    fn is_full(&self) -> bool {
+        self.operations.len() + self.unplaced.len() >= self.config.under_way_max
+    }
+
+    /// Ends an operation that has left its stream's queue, but was never sent.
+    fn refuse(&mut self, submission: Submission<U>, reason: Refusal, out: &mut Out<Self>) {
+        let completion = Completion { submission, outcome: Outcome::Refused(reason), server: None };
+        self.streams.complete(completion, out.now, &mut out.sends);
+    }
+
     fn refusal(&self, op: &Op) -> Option<Refusal> {
         if self.is_stopped {
             Some(Refusal::NotReady)
@@ -128,7 +181,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             Some(Refusal::TooLong)
         } else if !self.config.sessions && !op.is_sessionless() {
             Some(Refusal::NeedsSession)
-        } else if self.operations.len() + self.unplaced.len() >= self.config.under_way_max {
+        } else if self.is_full() || self.streams.held() / HELD_FACTOR >= self.config.under_way_max {
             Some(Refusal::Busy)
         } else {
             None
@@ -159,7 +212,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
         if self.is_stopped || !op.is_read() || is_planted(Bug::WaitIsAnOperation) {
-            return self.on_submit([(token, 0, op)], user, out);
+            return self.on_submit([(token, UNORDERED, op)], user, out);
         }
         self.routes.expire_hints(out.now);
         self.waits.add(token, op, user, &self.routes, out.now);
@@ -183,7 +236,8 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn on_served(&mut self, served: Served, out: &mut Out<Self>) {
         let (routes, sends) = (&mut self.routes, &mut out.sends);
         if served.client_id == self.operations.client_id() {
-            let next = self.operations.on_answers(served.answers, routes, out.now, sends);
+            let next = self.operations.on_answers(served.answers, routes, out.now);
+            self.advance_streams(out);
             if next.needs_configuration {
                 self.ask_master(out);
             }
@@ -253,11 +307,14 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn give_up(&mut self, time: Duration, reason: Refusal, out: &mut Out<Self>) {
         let limit = self.operations.limit();
         let is_over = |since| since + limit <= time;
-        self.operations.give_up(time, reason, &self.routes, &mut out.sends);
+        self.operations.give_up(time, reason);
         self.want_fresh_sent(out);
-        for Submission { user, token, .. } in self.unplaced.extract_if(.., |op| is_over(op.since)) {
-            out.send(Outbound::Outcomes(user, vec![(token, Outcome::Refused(reason))]));
+        for submission in
+            Vec::from_iter(self.unplaced.extract_if(.., |op| is_over(op.header.since)))
+        {
+            self.refuse(submission, reason, out);
         }
+        self.advance_streams(out);
         for (caller, outcomes) in self.calls.give_up(is_over, reason) {
             out.send(Outbound::CallOutcomes(caller, outcomes));
         }
@@ -307,7 +364,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         if is_idle || self.wakes_at.is_some() {
             return;
         }
-        let unplaced = self.unplaced.first().map(|op| op.since + self.operations.limit());
+        let unplaced = self.unplaced.first().map(|op| op.header.since + self.operations.limit());
         let deadline = self.operations.next_deadline().into_iter().chain(unplaced).min();
         let pause = deadline.map_or(Duration::MAX, |at| at.saturating_sub(out.now).max(PAUSE_MIN));
         self.wake_within(pause.min(self.config.retry / 2), out);
@@ -329,9 +386,11 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
 
     fn on_message(&mut self, _: Name, message: Inbound<U, A>, out: &mut Out<Self>) {
         match message {
-            Inbound::Submit { ops, reply } => {
-                self.on_submit(ops.into_iter().map(|(token, op)| (token, 0, op)), reply, out)
-            }
+            Inbound::Submit { ops, reply } => self.on_submit(
+                ops.into_iter().map(|(token, op)| (token, UNORDERED, op)),
+                reply,
+                out,
+            ),
             Inbound::SubmitInStreams { ops, reply } => self.on_submit(ops, reply, out),
             Inbound::Wait { token, op, reply } => self.on_wait(token, op, reply, out),
             Inbound::Administer { calls, reply } => self.on_administer(calls, reply, out),
@@ -373,7 +432,7 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
-        let fresh = self.operations.take_fresh(out.now);
+        let fresh = self.operations.take_fresh(&self.routes, out.now);
         self.send(&fresh, out);
         if std::mem::take(&mut self.waits_changed) {
             self.send_waits(out);

@@ -22,13 +22,13 @@
 //!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
 //! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
 //!     the clerk's process was paused meanwhile.
-//! CLERK-7. A write names the preceding pending write of its stream and group, and is applied after
-//! it. These writes therefore take effect in submission order, despite retries. Writes to one shard
-//! keep their order even while it migrates.
+//! CLERK-7. The operations of a [`Stream`] take effect in submission order, despite retries and moving shards. An
+//!     operation starts after the earlier ones have ended, or is a write that names the pending write before it, or is a
+//!     read behind reads.
 //! CLERK-8. A blocking read ([`Inbound::Wait`]) does not affect the server choice, timeouts or
 //! limits of other operations.
-//! CLERK-9. If a read overtakes an earlier read of its stream and group, it is repeated after that
-//! read completes.
+//! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep the
+//!     order of one server's answers.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
@@ -36,7 +36,7 @@
 //! compares versions (`compare.rs`). A group that lacks the shard names another group. The operation goes there
 //! under the same serial, since sessions move with the shard. A shardmaster on the clerk's node reports every
 //! configuration. The clerk asks other shardmasters when a group is silent or reports a newer configuration. An
-//! unreachable group delays only its own operations.
+//! unreachable group delays only its own operations, and those behind them in their streams.
 //!
 //! # Without a session
 //! The clerk of 6.5840 2026 keeps no state on the servers. It may only read and do versioned Puts.
@@ -54,6 +54,7 @@
 
 #[cfg(feature = "actor")]
 mod actor;
+mod bundle;
 mod calls;
 mod compare;
 mod config;
@@ -67,6 +68,8 @@ mod retry_time;
 mod routes;
 mod session;
 mod spanning;
+mod streams;
+mod submission;
 mod waits;
 
 pub use crate::core::Timer;

@@ -65,8 +65,13 @@ pub enum Inbound<U, A> {
     },
 }
 
-/// Identifies a sequence of operations, such as those of one connection. [`Inbound::Submit`] uses stream 0.
+/// Identifies a sequence of operations that take effect in order, such as those of one connection.
+/// [`Inbound::Submit`] uses stream 0, which orders only the writes of each shard.
 pub type Stream = u64;
+
+/// A flag in a [`Stream`], which is no part of its identity. It lets the clerk run the operation in one transaction with
+/// its neighbours. Set it only when all groups have feature level 5.
+pub const MAY_BUNDLE: Stream = 1 << 63;
 
 impl<U, A> From<Notice> for Inbound<U, A> {
     fn from(notice: Notice) -> Self {

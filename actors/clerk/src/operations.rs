@@ -19,15 +19,15 @@ use quorate_protocol::{
 use quorate_rsm::{Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
-use self::ordering::chain_of;
 use crate::{
     config::Config,
     messages::{Outbound, Outcome, Refusal, Stream},
-    order::{Order, Place, Predecessor},
+    order::{Order, Predecessor},
     retry_time::RetryTime,
     routes::{Lane, Routes},
     session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
     spanning::{self, Next, Spanning},
+    submission::{Completion, Header, Server, Submission, UNORDERED},
 };
 
 /// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
@@ -39,33 +39,22 @@ const ITEM_COST: usize = 64;
 /// boundaries.
 const SPLIT_NOTICE: Duration = Duration::from_millis(500);
 
-/// An operation as its user submitted it.
-pub(crate) struct Submission<U> {
-    pub(crate) op: Op,
-    pub(crate) token: u64,
-    pub(crate) stream: Stream,
-    pub(crate) user: U,
-    pub(crate) since: Duration,
-}
-
 /// An operation on one shard that has no outcome yet.
 struct Pending<U> {
     op: Op,
     shard: ShardId,
     /// The shard under which the session tracks the operation.
     scope: ShardId,
-    token: u64,
+    header: Header<U>,
+    /// The stream in which it is ordered. The parts of an operation need no order among themselves.
     stream: Stream,
-    place: Place,
-    user: U,
     /// For a part of an operation on several shards: the serial of the first part.
     first_part: Option<u64>,
-    since: Duration,
     /// Its time limit, which includes the work that was pending before it.
     limit: Duration,
     retry_at: Duration,
     /// The receiver of the last attempt.
-    server: Option<(GroupId, NodeId)>,
+    server: Option<Server>,
     attempts: Attempts,
     timeout: AdaptiveTimeout,
 }
@@ -110,6 +99,8 @@ pub(crate) struct Operations<U> {
     parts: usize,
     /// The serials that were added in this turn. They are sent together.
     fresh: Vec<u64>,
+    /// The operations that have ended in this turn.
+    completed: Vec<Completion<U>>,
     spanning: Spanning,
     /// The number of shards after the last split, and the end of its [`SPLIT_NOTICE`].
     split: Option<(u16, Duration)>,
@@ -129,6 +120,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             cost: 0,
             parts: 0,
             fresh: vec![],
+            completed: vec![],
             spanning: Spanning::default(),
             split: None,
             load: vec![],
@@ -159,19 +151,33 @@ impl<U: Clone + PartialEq> Operations<U> {
             Some(ShardId(0))
         } else {
             let (slot, shard) = spanning::only_shard(&submission.op, shards);
-            if self.load.is_empty() {
-                self.load = vec![0; HASH_SLOT_COUNT.into()];
-            }
-            if let Some(count) = self.load.get_mut(usize::from(slot)) {
+            self.load.resize(HASH_SLOT_COUNT.into(), 0);
+            let mut count = |slot: u16| {
+                let count = &mut self.load[usize::from(slot)];
                 *count = count.wrapping_add(1);
+            };
+            match submission.op.bundled().is_some() {
+                true => submission.op.hash_slots().for_each(|slot| count(slot.number())),
+                false => count(slot),
             }
             shard
         };
+        let stream = submission.header.stream;
         if let Some(shard) = only {
-            return self.add_part(submission, shard, None, routes);
+            return self.add_part(submission, stream, shard, None);
         }
-        let Submission { op, token, stream, user, since } = submission;
-        self.follow(self.spanning.begin(op, routes, shards), (token, stream), &user, since, routes);
+        let Submission { op, header } = submission;
+        self.follow(self.spanning.begin(op, routes, shards), header, None);
+    }
+
+    /// Whether the groups are known to take operations on several shards as a whole.
+    pub(crate) fn may_span(&self) -> bool {
+        self.spanning.is_supported()
+    }
+
+    /// Takes the operations that have ended.
+    pub(crate) fn take_completed(&mut self) -> impl Iterator<Item = Completion<U>> {
+        self.completed.drain(..)
     }
 
     pub(crate) fn load(&self) -> &[u32] {
@@ -188,50 +194,39 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Adds the parts of a round, or returns the outcome of an operation on several shards.
-    fn follow(
-        &mut self,
-        next: Next,
-        (token, stream): (u64, Stream),
-        user: &U,
-        since: Duration,
-        routes: &Routes,
-    ) -> Option<Outcome> {
+    /// Adds the parts of a round, or completes an operation on several shards.
+    fn follow(&mut self, next: Next, header: Header<U>, server: Option<Server>) {
         let (round, parts) = match next {
             Next::Send(round, parts) => (round, parts),
-            Next::Finish(outcome) => return Some(outcome),
+            Next::Finish(op, outcome) => {
+                let submission = Submission { op, header };
+                return self.completed.push(Completion { submission, outcome, server });
+            }
         };
+        let stream = if parts.len() == 1 { header.stream } else { UNORDERED };
         let first = self.session.next_serial();
         let split = self.split.map(|(shards, _)| shards).filter(|shards| *shards != round.shards());
         self.spanning.insert(first, round);
         for (shard, op) in parts {
             let shard = split.map_or(shard, |shards| spanning::first_shard(&op, shards));
-            self.add_part(
-                Submission { op, token, stream, user: user.clone(), since },
-                shard,
-                Some(first),
-                routes,
-            );
+            self.add_part(Submission { op, header: header.clone() }, stream, shard, Some(first));
         }
-        None
     }
 
     fn add_part(
         &mut self,
-        submission: Submission<U>,
+        Submission { op, header }: Submission<U>,
+        stream: Stream,
         shard: ShardId,
         first_part: Option<u64>,
-        routes: &Routes,
     ) {
-        let Submission { op, token, stream, user, since } = submission;
+        let since = header.since;
         // A later round of an old operation gets its serial after newer operations, so it must not
         // be ordered before them.
         let is_before_split =
             self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
         let scope = if is_before_split { BEFORE_SPLIT } else { shard };
         let serial = self.session.open_in(stream, scope, !op.is_read());
-        let group = chain_of(&op, shard, routes).filter(|_| op.is_read() || !is_before_split);
-        let place = self.order.open((stream, serial), group, op.is_read());
         if !op.is_read() {
             self.order.on_write(shard, serial);
         }
@@ -239,12 +234,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             op,
             shard,
             scope,
-            token,
+            header,
             stream,
-            place,
-            user,
             first_part,
-            since,
             limit: Duration::ZERO,
             retry_at: since,
             server: None,
@@ -264,13 +256,13 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Takes the serials of the unparked and the unsent operations.
-    pub(crate) fn take_fresh(&mut self, now: Duration) -> Vec<u64> {
+    pub(crate) fn take_fresh(&mut self, routes: &Routes, now: Duration) -> Vec<u64> {
         let mut fresh = std::mem::take(&mut self.fresh);
         // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
         fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
         if self.order.has_advances() {
-            fresh.splice(..0, self.release(now));
+            fresh.splice(..0, self.release(routes, now));
         }
         fresh
     }
@@ -284,20 +276,15 @@ impl<U: Clone + PartialEq> Operations<U> {
         sends: &mut Vec<Outbound<U, A>>,
     ) {
         // Usually there is only one server.
-        let mut by_server: Vec<((GroupId, NodeId), Vec<Attempt>)> = vec![];
+        let mut by_server: Vec<(Server, Vec<Attempt>)> = vec![];
         let (retry, cost) = (self.retry.get(), self.cost as u64);
-        let draining = self.follow_moves(serials, routes);
         for &serial in serials {
-            let Some(&Pending { stream, shard, place, .. }) =
-                self.pending.get(&serial).map(Box::as_ref)
+            let Some(&Pending { stream, shard, .. }) = self.pending.get(&serial).map(Box::as_ref)
             else {
                 continue;
             };
-            let predecessor = self.predecessor(serial);
-            let is_held = draining.contains(&stream)
-                && matches!((place, predecessor), (Place::Write(_), Predecessor::One(_)))
-                && !self.pending[&serial].attempts.is_in_doubt();
-            if is_held || self.must_wait(stream, predecessor) {
+            let predecessor = self.predecessor(serial, routes);
+            if self.must_wait(stream, predecessor) {
                 self.park(serial);
                 continue;
             }
@@ -310,10 +297,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 pending.timeout.grow();
             }
             pending.attempts.on_send();
-            let after = match (place, predecessor) {
-                (Place::Write(_) | Place::Unchained, Predecessor::One(after)) => after,
-                _ => 0,
-            };
+            let after = if let Predecessor::One(after) = predecessor { after } else { 0 };
             let attempt = Attempt { serial, after, weight: pending.op.weight() };
             match by_server.iter_mut().find(|(other, _)| *other == server) {
                 Some((_, attempts)) => attempts.push(attempt),
@@ -347,19 +331,18 @@ impl<U: Clone + PartialEq> Operations<U> {
         ToServer::Serve { number: self.messages_sent, requests }
     }
 
-    /// Reports the outcomes that a server's answers prove, and schedules retries for the rest.
-    pub(crate) fn on_answers<A>(
+    /// Records the outcomes that a server's answers prove, and schedules retries for the rest.
+    pub(crate) fn on_answers(
         &mut self,
         answers: Answers<Reply>,
         routes: &mut Routes,
         now: Duration,
-        sends: &mut Vec<Outbound<U, A>>,
     ) -> FollowUp {
         let mut next = FollowUp::default();
         for (token, answer) in answers {
             let serial = serial_of(token);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
-            let (op, age) = (&pending.op, now - pending.since);
+            let (op, age) = (&pending.op, now - pending.header.since);
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
             // A new cluster enables cross-group operations after a short delay. A cluster that has
             // refused them before runs an older version.
@@ -375,16 +358,10 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
             };
-            let (is_early, is_read) =
-                (matches!(answer, Answer::Early), matches!(pending.place, Place::Read(..)));
+            let is_early = matches!(answer, Answer::Early);
             let decision = pending.attempts.on_answer(token, answer, case);
-            let has_overtaken = match decision {
-                Decision::Retry(_) => is_early,
-                Decision::Finish(Outcome::Done(_)) => is_read,
-                _ => false,
-            };
-            if has_overtaken && self.predecessor(serial) != Predecessor::None {
-                self.pending.entry(serial).and_modify(|pending| pending.attempts.dismiss_last());
+            let has_overtaken = is_early && matches!(decision, Decision::Retry(_));
+            if has_overtaken && self.predecessor(serial, routes) != Predecessor::None {
                 self.park(serial);
                 continue;
             }
@@ -402,7 +379,8 @@ impl<U: Clone + PartialEq> Operations<U> {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
                         routes.confirm_hint(pending.shard, pending.server, now);
                     }
-                    self.finish(serial, outcome, routes, sends);
+                    let server = pending.server.filter(|_| pending.attempts.is_sole(token));
+                    self.finish(serial, outcome, server);
                     continue;
                 }
             };
@@ -416,35 +394,16 @@ impl<U: Clone + PartialEq> Operations<U> {
         next
     }
 
-    /// Reports an outcome. Consecutive outcomes for one user share a message.
-    fn finish<A>(
-        &mut self,
-        serial: u64,
-        outcome: Outcome,
-        routes: &Routes,
-        sends: &mut Vec<Outbound<U, A>>,
-    ) {
+    fn finish(&mut self, serial: u64, outcome: Outcome, server: Option<Server>) {
         let Some(pending) = self.remove(serial) else { return };
-        self.order.on_ended(pending.stream, matches!(outcome, Outcome::Done(_)));
-        let outcome = match pending.first_part {
-            None => outcome,
-            Some(first) => {
-                let Some(next) = self.spanning.take(first, (serial - first) as usize, outcome)
-                else {
-                    return;
-                };
-                let Pending { token, stream, ref user, since, .. } = *pending;
-                let Some(outcome) = self.follow(next, (token, stream), user, since, routes) else {
-                    return;
-                };
-                outcome
-            }
+        let Pending { op, header, stream, first_part, .. } = *pending;
+        self.order.on_ended(stream, matches!(outcome, Outcome::Done(_)));
+        let Some(first) = first_part else {
+            return self.follow(Next::Finish(op, outcome), header, server);
         };
-        match sends.last_mut() {
-            Some(Outbound::Outcomes(user, list)) if *user == pending.user => {
-                list.push((pending.token, outcome))
-            }
-            _ => sends.push(Outbound::Outcomes(pending.user, vec![(pending.token, outcome)])),
+        let server = server.filter(|_| self.spanning.is_whole(first));
+        if let Some(next) = self.spanning.take(first, (serial - first) as usize, outcome) {
+            self.follow(next, header, server);
         }
     }
 
@@ -453,23 +412,18 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.cost -= pending.cost();
         self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
-        self.order.close((pending.stream, serial), pending.place);
         self.order.unpark((pending.stream, serial));
         Some(pending)
     }
 
     /// Gives up the operations whose deadline is at or before `time`.
-    pub(crate) fn give_up<A>(
-        &mut self,
-        time: Duration,
-        reason: Refusal,
-        routes: &Routes,
-        sends: &mut Vec<Outbound<U, A>>,
-    ) {
+    pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
         let limit = self.limit();
-        for serial in self.serials(|pending| pending.since + pending.limit.max(limit) <= time) {
+        for serial in
+            self.serials(|pending| pending.header.since + pending.limit.max(limit) <= time)
+        {
             let pending = &self.pending[&serial];
-            self.finish(serial, pending.attempts.give_up(&pending.op, reason), routes, sends);
+            self.finish(serial, pending.attempts.give_up(&pending.op, reason), None);
         }
     }
 
@@ -482,7 +436,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 if self.pending[serial].first_part.is_none()
                     && let Some(mut pending) = self.remove(*serial)
                 {
-                    pending.place = Place::Unchained;
+                    pending.stream = UNORDERED;
                     *serial = self.session.open(pending.scope, !pending.op.is_read());
                     self.cost += pending.cost();
                     self.pending.insert(*serial, pending);
@@ -528,7 +482,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
         let limit = self.limit();
-        self.pending.values().map(|pending| pending.since + pending.limit.max(limit)).min()
+        self.pending.values().map(|pending| pending.header.since + pending.limit.max(limit)).min()
     }
 
     /// The time limit of a new operation. It grows with the pending work.

@@ -112,6 +112,10 @@ impl Routes {
         self.configuration.as_ref().map_or(0, |configuration| configuration.number)
     }
 
+    pub(crate) fn is_unsharded(&self) -> bool {
+        self.whole.is_some()
+    }
+
     /// Whether there are shards, and how many; `None` while that is not known.
     pub(crate) fn shards(&self) -> Option<u16> {
         match (&self.whole, &self.configuration) {

@@ -15,7 +15,10 @@ use quorate_protocol::{
 use quorate_rsm::{Outcome as Answer, Request};
 use quorate_shardmaster::ShardId;
 
-use crate::messages::{Outcome, Refusal, Stream};
+use crate::{
+    messages::{Outcome, Refusal, Stream},
+    submission::UNORDERED,
+};
 
 /// The pause before a retry when a server cannot serve.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -35,6 +38,11 @@ const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
 /// A pseudo-shard for operations that were opened before a split. They may belong to any of the new
 /// shards.
 pub(crate) const BEFORE_SPLIT: ShardId = ShardId(u16::MAX);
+
+/// The shard within which a write is ordered. An ordered stream has one chain for all shards.
+fn chain(stream: Stream, shard: ShardId) -> ShardId {
+    if stream == UNORDERED { shard } else { BEFORE_SPLIT }
+}
 
 /// The serials of one client (CLERK-1).
 #[derive(Clone, Debug)]
@@ -66,7 +74,7 @@ impl Session {
 
     /// Gives an operation its serial.
     pub fn open(&mut self, shard: ShardId, is_write: bool) -> u64 {
-        self.open_in(0, shard, is_write)
+        self.open_in(UNORDERED, shard, is_write)
     }
 
     /// Like [`Session::open`], in any stream.
@@ -75,7 +83,7 @@ impl Session {
         self.open.insert(self.last_serial, (shard, is_write.then_some(stream)));
         self.has_shards |= shard != BEFORE_SPLIT;
         if is_write {
-            self.writes.insert((stream, shard, self.last_serial));
+            self.writes.insert((stream, chain(stream, shard), self.last_serial));
         }
         self.last_serial
     }
@@ -97,7 +105,7 @@ impl Session {
     /// Notes that an operation has an outcome.
     pub fn close(&mut self, shard: ShardId, serial: u64) {
         if let Some((_, Some(stream))) = self.open.remove(&serial) {
-            self.writes.remove(&(stream, shard, serial));
+            self.writes.remove(&(stream, chain(stream, shard), serial));
         }
     }
 
@@ -125,12 +133,22 @@ impl Session {
         Request { client_id: self.client_id, serial, acked_below, after, command }
     }
 
-    /// The last open write before a write, in its stream and shard.
+    /// The open writes of a stream.
+    pub(crate) fn writes(&self, stream: Stream) -> impl Iterator<Item = u64> {
+        let all = (stream, ShardId(0), 0)..=(stream, BEFORE_SPLIT, u64::MAX);
+        self.writes.range(all).map(|(.., serial)| *serial)
+    }
+
+    /// The last open write before a write, in its chain.
     pub(crate) fn predecessor(&self, shard: ShardId, serial: u64) -> Option<u64> {
         let stream = self.open.get(&serial)?.1?;
         let last_in =
             |shard| self.writes.range((stream, shard, 0)..(stream, shard, serial)).next_back();
-        last_in(shard).or_else(|| last_in(BEFORE_SPLIT)).map(|(.., serial)| *serial)
+        (stream == UNORDERED)
+            .then(|| last_in(shard))
+            .flatten()
+            .or_else(|| last_in(BEFORE_SPLIT))
+            .map(|(.., serial)| *serial)
     }
 }
 
@@ -193,24 +211,9 @@ impl Attempts {
         self.is_last_in_doubt
     }
 
-    /// Whether an attempt before the last one may have taken effect, or still may.
-    pub(crate) fn is_earlier_in_doubt(&self) -> bool {
-        self.is_earlier_in_doubt
-    }
-
     /// Whether any attempt may have taken effect, or still may.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.is_last_in_doubt || self.is_earlier_in_doubt
-    }
-
-    /// Whether a group has answered that it lacks the shard.
-    pub(crate) fn has_detours(&self) -> bool {
-        self.detours > 0
-    }
-
-    /// Notes that the last attempt had no effect, and will have none.
-    pub(crate) fn dismiss_last(&mut self) {
-        self.is_last_in_doubt = false;
     }
 
     /// Whether the clerk may be sending to the wrong group.
@@ -240,6 +243,11 @@ impl Attempts {
     /// Whether a token certainly names the last attempt.
     pub(crate) fn is_last(&self, token: u64) -> bool {
         token & ATTEMPTS_MAX == self.count && self.count < ATTEMPTS_MAX
+    }
+
+    /// Whether a token names the only attempt that may have been executed.
+    pub(crate) fn is_sole(&self, token: u64) -> bool {
+        self.is_last(token) && !self.is_earlier_in_doubt
     }
 
     /// Decides what the answer to an attempt proves (CLERK-2 and CLERK-5).
@@ -325,7 +333,7 @@ impl Attempts {
 
     /// The last attempt had no effect, and will have none.
     fn on_refusal(&mut self, pause: Duration) -> Decision {
-        self.dismiss_last();
+        self.is_last_in_doubt = false;
         Decision::Retry(pause)
     }
 

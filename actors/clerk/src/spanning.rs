@@ -6,6 +6,7 @@ use quorate_kvserver::{HashSlot, KvError, Op, Reply, Store};
 use quorate_shardmaster::ShardId;
 
 use crate::{
+    bundle,
     compare::{Comparison, Step},
     gather::{self, Gather},
     messages::Outcome,
@@ -46,10 +47,11 @@ impl Round {
 }
 
 /// What the clerk does next for an operation.
+#[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(crate) enum Next {
     /// Send these parts, and pass their outcomes to the round.
     Send(Box<Round>, Vec<(ShardId, Op)>),
-    Finish(Outcome),
+    Finish(Op, Outcome),
 }
 
 /// The operations on several shards.
@@ -102,6 +104,10 @@ fn fetch(op: Op, shards: u16, mut comparison: Comparison) -> Next {
 impl Spanning {
     /// Chooses how an operation on several shards begins.
     pub(crate) fn begin(&self, op: Op, routes: &Routes, shards: u16) -> Next {
+        if bundle::only_reads(&op) {
+            let comparison = Comparison::new(&op, routes, shards);
+            return fetch(op, shards, comparison);
+        }
         let Some(call) = op.call() else { return whole(op, shards) };
         if !call.slots.is_empty() && !op.changes_all_keys() && !op.changes_shared_state() {
             return in_parts(op, shards);
@@ -109,7 +115,7 @@ impl Spanning {
         let mut groups = shards_of(&op, shards).map(|shard| routes.owner(shard));
         let first = groups.next().flatten();
         if op.is_read() && self.support == Support::Present && groups.any(|group| group != first) {
-            let comparison = Comparison::new(call, shards);
+            let comparison = Comparison::new(&op, routes, shards);
             drop(groups);
             return fetch(op, shards, comparison);
         }
@@ -126,6 +132,15 @@ impl Spanning {
     /// useless.
     pub(crate) fn expects_refusal(&self) -> bool {
         self.support == Support::Lacking
+    }
+
+    pub(crate) fn is_supported(&self) -> bool {
+        self.support == Support::Present
+    }
+
+    /// Whether the only part of a round is the whole operation.
+    pub(crate) fn is_whole(&self, first: u64) -> bool {
+        self.rounds.get(&first).is_some_and(|round| matches!(round.method, Method::Whole))
     }
 
     /// Records the outcome of a part. Returns the next step once its round is complete.
@@ -156,7 +171,7 @@ impl Spanning {
                 ) {
                     self.support = Support::Present;
                 }
-                Next::Finish(outcome)
+                Next::Finish(op, outcome)
             }
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison),
             (Step::Check | Step::Borrow, _) => whole(op, shards),

@@ -178,7 +178,7 @@ impl Connection {
                 Err(error) => self.on_error(error),
             }
         }
-        // While shards move, an operation keeps its order only within the shard of its first key.
+        // Joined reads of several groups would lock their keys.
         if !node.is_sharded() {
             self.replies.join_reads(&mut submissions);
         }
@@ -514,7 +514,7 @@ impl Connection {
                 self.may_wait = BlockingCall::of(&op, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
-                let (footprint, bytes) = (Footprint::of(&op, node.shards()), op.weight());
+                let (footprint, bytes) = (Footprint::of(&op), op.weight());
                 (Work::Operate(op), Responder::Clerk(shape), footprint, bytes)
             }
             Action::Watch(call) => {
@@ -523,7 +523,7 @@ impl Connection {
                     true => Op::Redis(call.clone()),
                     false => Op::Fetch { call: call.clone(), need: Need::Version },
                 };
-                let (footprint, bytes) = (Footprint::of(&op, node.shards()), op.weight());
+                let (footprint, bytes) = (Footprint::of(&op), op.weight());
                 (Work::Operate(op), Responder::Versions(Box::new(call)), footprint, bytes)
             }
             Action::Administer(call) => {

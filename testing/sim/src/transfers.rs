@@ -4,7 +4,7 @@
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use bytes::Bytes;
-use quorate_clerk::Outcome as ClerkOutcome;
+use quorate_clerk::{MAY_BUNDLE, Outcome as ClerkOutcome};
 use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
 use quorate_kvserver::{Database, KvError, Op, Reply, Value, Version, Watched};
 use tokio::time::timeout;
@@ -12,6 +12,9 @@ use tokio::time::timeout;
 use crate::{checkers::Violation, clients::Client, world::World};
 
 const ACCOUNTS: u64 = 5;
+/// The longest pipeline, and the first id of the transfers in pipelines.
+const PIPELINE_MAX: u64 = 10;
+const PIPELINED_IDS: u64 = 1 << 32;
 /// A client gives up after this long. Clerks without a deadline would wait while the groups run an old version.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -111,6 +114,7 @@ impl Tellers {
             8 | 9 => _ = self.read_all(client, self.is_enabled).await,
             10 => _ = self.read_all(client, false).await,
             11 => _ = self.read(client, &pair[..1], command(["get", &from]), false).await,
+            13 => self.post_in_order(client, number, chance).await,
             _ => self.transfer(id, &pair, None, client.attempt(atomic(both))).await,
         }
     }
@@ -178,6 +182,11 @@ impl Tellers {
         follows: Option<u64>,
         attempt: impl Future<Output = Option<ClerkOutcome>>,
     ) {
+        let transfer = self.begin(id, accounts, follows);
+        self.end(id, transfer, timeout(PATIENCE, attempt).await.ok().flatten());
+    }
+
+    fn begin(&self, id: u64, accounts: &[String], follows: Option<u64>) -> Transfer {
         let transfer = Transfer {
             accounts: accounts.into(),
             invoked: self.now(),
@@ -186,7 +195,11 @@ impl Tellers {
         };
         self.world.trace.note(format_args!("transfer {id} on {accounts:?}"));
         self.bank.borrow_mut().transfer(id, transfer.clone());
-        let outcome = match timeout(PATIENCE, attempt).await.ok().flatten() {
+        transfer
+    }
+
+    fn end(&self, id: u64, transfer: Transfer, outcome: Option<ClerkOutcome>) {
+        let outcome = match outcome {
             Some(ClerkOutcome::Done(reply)) => {
                 values(reply).map_or(Outcome::Refused, |_| Outcome::Done(self.now()))
             }
@@ -195,6 +208,22 @@ impl Tellers {
         };
         self.world.trace.note(format_args!("transfer {id}: {outcome:?}"));
         self.bank.borrow_mut().transfer(id, Transfer { outcome, ..transfer });
+    }
+
+    /// Pipelines empty postings to accounts of any groups. Each must follow the one before it.
+    async fn post_in_order(&self, client: &Client, number: u64, chance: u64) {
+        let first = PIPELINED_IDS + number * PIPELINE_MAX;
+        let post = |at: u64| {
+            let (id, key) = (first + at, account(chance >> (3 * at)));
+            let op = command(["append", &key, &posting(id, 0, 0)]);
+            (op, self.begin(id, &[key], (at > 0).then(|| id - 1)))
+        };
+        let (ops, transfers): (Vec<Op>, Vec<Transfer>) =
+            (0..2 + number % (PIPELINE_MAX - 1)).map(post).unzip();
+        let stream = if self.is_enabled { 1 | MAY_BUNDLE } else { 1 };
+        let outcomes = timeout(PATIENCE, client.pipeline_in(stream, ops)).await.ok().flatten();
+        let mut outcomes = outcomes.into_iter().flatten();
+        (first..).zip(transfers).for_each(|(id, transfer)| self.end(id, transfer, outcomes.next()));
     }
 
     /// Reads two accounts, and overwrites them under WATCH.

@@ -8,7 +8,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_clerk::{Clerk, Config, Layout, Message, Outcome, Outcomes, Refusal, Servers};
+use quorate_clerk::{
+    Clerk, Config, Layout, MAY_BUNDLE, Message, Outcome, Outcomes, Refusal, Servers,
+};
 use quorate_kvserver::{
     Form, HASH_SLOT_COUNT, HashSlot, KvError, Message as ToServer, Op, RedisCall, Reply, Served,
     Value,
@@ -20,8 +22,8 @@ use quorate_runtime::{
 };
 use quorate_shardmaster::{Configuration, Message as ToMaster, Notice, ShardId};
 
-const A: GroupId = GroupId(100);
-const B: GroupId = GroupId(101);
+pub(crate) const A: GroupId = GroupId(100);
+pub(crate) const B: GroupId = GroupId(101);
 const RETRY_MS: u64 = 100;
 /// The deadline of an operation.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -79,10 +81,15 @@ struct Scene {
 
 impl Scene {
     async fn submit(&self, ops: Vec<(u64, Op)>) {
+        self.submit_in(0, ops).await;
+    }
+
+    async fn submit_in(&self, stream: u64, ops: impl IntoIterator<Item = (u64, Op)>) {
+        let ops = ops.into_iter().map(|(token, op)| (token, stream, op)).collect();
         let outcomes = self.outcomes.clone();
         let reply =
             Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
-        self.clerk.send(self.clerk.name(), Message::Submit { ops, reply });
+        self.clerk.send(self.clerk.name(), Message::SubmitInStreams { ops, reply });
         self.after(1).await;
     }
 
@@ -187,7 +194,7 @@ fn scene(test: impl AsyncFnOnce(Scene)) {
 }
 
 /// A key of a shard.
-fn key(shard: u16) -> Bytes {
+pub(crate) fn key(shard: u16) -> Bytes {
     named(shard, "")
 }
 
@@ -559,7 +566,7 @@ fn pipelined_writes_to_a_shard_keep_their_order_across_retries() {
 #[test]
 fn write_gets_a_fresh_deadline_when_its_predecessor_completes() {
     scene(async |scene| {
-        scene.submit((0..).zip([put(0, "a"), put(1, "b"), put(0, "c")]).collect()).await;
+        scene.submit_in(1, (0..).zip([put(0, "a"), put(1, "b"), put(0, "c")])).await;
         let sent = scene.sent();
         assert_eq!([sent[1].request.after, sent[2].request.after], [1, 2]);
         scene.answer(&sent[1], Answer::Early).await;
@@ -578,7 +585,7 @@ fn write_gets_a_fresh_deadline_when_its_predecessor_completes() {
 
 /// The groups have different round-trip times, so the clerk always has an attempt in doubt.
 #[test]
-fn pipeline_takes_a_few_round_trips_when_one_of_its_shards_has_moved() {
+fn unordered_pipeline_takes_a_few_round_trips_when_one_of_its_shards_has_moved() {
     const WRITES: u64 = 200;
     scene(async |scene| {
         let ops = (0..WRITES).map(|token| (token, put(token as u16 % 2, "v")));
@@ -608,5 +615,120 @@ fn pipeline_takes_a_few_round_trips_when_one_of_its_shards_has_moved() {
         for group in [A, B] {
             assert!(applied.iter().filter(|(at, _)| *at == group).is_sorted(), "{applied:?}");
         }
+    });
+}
+
+#[test]
+fn stream_behind_a_silent_group_is_refused_and_other_streams_go_on() {
+    scene(async |scene| {
+        scene.submit_in(1, [(1, put(0, "data")), (2, put(2, "announcement"))]).await;
+        assert_eq!(scene.one().group, A);
+        scene.submit_in(2, [(3, put(2, "other"))]).await;
+        scene.answer(&scene.one(), Answer::Done(stored(1))).await;
+        assert_eq!(scene.reported(), [(3, Outcome::Done(stored(1)))]);
+        scene.after(DEADLINE.as_millis() as u64 + RETRY_MS).await;
+        assert_eq!(
+            scene.reported(),
+            [(1, Outcome::Unknown), (2, Outcome::Refused(Refusal::NoQuorum))]
+        );
+        assert!(scene.sent().iter().all(|sent| sent.group == A));
+    });
+}
+
+fn alternating() -> impl Iterator<Item = (u64, Op)> {
+    let transaction = Op::Atomic { conditions: vec![], ops: vec![put(3, "c"), get(3)] };
+    (0..).zip([put(0, "a"), get(2), put(1, "b"), transaction])
+}
+
+#[test]
+fn pipeline_on_alternating_groups_takes_one_request() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
+        scene.answer(&scene.one(), Answer::Done(Reply::Each((0..5).map(stored).collect()))).await;
+        let replies = [stored(0), stored(1), stored(2), Reply::Each(vec![stored(3), stored(4)])];
+        assert_eq!(scene.reported(), Vec::from_iter((0..).zip(replies.map(Outcome::Done))));
+    });
+}
+
+#[test]
+fn bundle_with_an_unknown_outcome_is_not_repeated() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
+        scene.answer(&scene.one(), Answer::Forgotten).await;
+        let read = Outcome::Refused(Refusal::NoQuorum);
+        let outcomes = [Outcome::Unknown, read, Outcome::Unknown, Outcome::Unknown];
+        assert_eq!(scene.reported(), Vec::from_iter((0..).zip(outcomes)));
+        assert!(scene.sent().is_empty());
+    });
+}
+
+#[test]
+fn slow_bundle_pauses_only_the_bundles_of_its_stream() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
+        scene.after(50).await;
+        scene.answer(&scene.one(), Answer::Done(Reply::Each((0..5).map(stored).collect()))).await;
+        for (stream, kind) in [(1, "set"), (2, "atomic")] {
+            scene.submit_in(stream | MAY_BUNDLE, alternating()).await;
+            assert_eq!(scene.one().request.command.kind(), kind);
+        }
+    });
+}
+
+#[test]
+fn bundle_takes_few_scripts_and_no_command_that_inflates_a_value() {
+    scene(async |scene| {
+        for (stream, line, length) in
+            [(1, "eval return 1 #", Some(16)), (2, "setbit # 8000000 1", None)]
+        {
+            let op = |at: u64| {
+                let word = |word: &'static str| {
+                    if word == "#" { key(at as u16 % 2 * 2) } else { word.into() }
+                };
+                (at, Op::command(line.split(' ').map(word)))
+            };
+            scene.submit_in(stream | MAY_BUNDLE, (0..30).map(op)).await;
+            assert_eq!(scene.one().request.command.bundled().map(<[Op]>::len), length, "{line}");
+        }
+    });
+}
+
+/// One by one, each read would wait for another of a writer's bundles.
+#[test]
+fn bundle_of_reads_borrows_the_keys_that_it_cannot_fetch() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, (0..).zip([0, 2, 1, 3].map(get))).await;
+        let fetches = scene.sent();
+        assert_eq!(Vec::from_iter(fetches.iter().map(|sent| sent.group)), [A, B]);
+        for fetch in &fetches {
+            scene.answer(fetch, Answer::Done(Reply::Error(KvError::TooMuchToBorrow))).await;
+        }
+        assert_eq!(scene.one().request.command.bundled().map(<[Op]>::len), Some(4));
+    });
+}
+
+#[test]
+fn many_long_pipelines_get_few_bundles_and_no_refusal() {
+    scene(async |scene| {
+        for stream in 1..=10 {
+            scene
+                .submit_in(
+                    stream | MAY_BUNDLE,
+                    (0..130).map(|at| (at, put(at as u16 % 2 * 2, "v"))),
+                )
+                .await;
+        }
+        let kinds = Vec::from_iter(scene.sent().iter().map(|sent| sent.request.command.kind()));
+        assert_eq!(kinds, [&["atomic"; 2][..], &["set"; 8]].concat());
+        assert_eq!(scene.reported(), []);
+    });
+}
+
+#[test]
+fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
+    scene(async |scene| {
+        scene.submit_in(1, (0..65).map(|at| (at, put(0, "v")))).await;
+        assert_eq!(scene.sent().len(), 64);
+        assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
     });
 }

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal, Stream};
+use quorate_clerk::{MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream};
 use quorate_kvserver::{KvError, Op, Reply};
 use quorate_runtime::{Actor, Context, Sender};
 
@@ -43,10 +43,11 @@ impl Requests {
         ctx: &mut Context<impl Actor<Message = Message>>,
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
         let (mut own_calls, mut calls, mut has_refused) = (vec![], vec![], false);
+        let stream = if node.replicas.are_one_store() { id.0 | MAY_BUNDLE } else { id.0 };
         for Submission { seq, work } in client.connection.advance(node) {
             match work {
                 Work::Operate(op) => match refusal(&op, node) {
-                    None => self.push(id, seq, op, ctx),
+                    None => self.push_in(stream, (id, seq), op, ctx),
                     Some(outcome) => {
                         has_refused = true;
                         client.connection.complete(seq, outcome);
@@ -80,9 +81,19 @@ impl Requests {
         op: Op,
         ctx: &mut Context<impl Actor>,
     ) {
+        self.push_in(id.0, (id, seq), op, ctx);
+    }
+
+    fn push_in(
+        &mut self,
+        stream: Stream,
+        origin: (ConnectionId, Seq),
+        op: Op,
+        ctx: &mut Context<impl Actor>,
+    ) {
         let token = self.config.counts.next_token();
-        self.origins.insert(token, (id, seq));
-        self.batch.push((token, id.0, op));
+        self.origins.insert(token, origin);
+        self.batch.push((token, stream, op));
         ctx.request_flush();
     }
 

@@ -56,12 +56,12 @@ impl Pending {
     }
 
     /// Makes a read go through the log, as a transaction of one command.
-    pub(super) fn order(&mut self, work: &mut Work, node: &NodeInfo) {
+    pub(super) fn order(&mut self, work: &mut Work) {
         if let (Work::Operate(op), Responder::Clerk(shape)) = (work, &self.responder) {
             let empty = Op::Atomic { conditions: vec![], ops: vec![] };
             *op = Op::Atomic { conditions: vec![], ops: vec![std::mem::replace(op, empty)] };
             self.responder = Responder::Ordered(shape.clone(), 1);
-            self.footprint = Footprint::of(op, node.shards());
+            self.footprint = Footprint::of(op);
         }
     }
 

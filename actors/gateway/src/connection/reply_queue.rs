@@ -127,7 +127,7 @@ impl ReplyQueue {
         }
         if pending.footprint.is_read() {
             if self.ordered_in_a_row < ORDERED_IN_A_ROW_MAX && pending.may_order(work, node) {
-                pending.order(work, node);
+                pending.order(work);
             }
             return;
         }
@@ -142,7 +142,7 @@ impl ReplyQueue {
         for Submission { seq, work } in &mut unsent[first..] {
             if let Answer::Pending(read) = &mut self.answers[(seq.0 - self.first.0) as usize] {
                 self.under_way.end(&read.footprint);
-                read.order(work, node);
+                read.order(work);
                 self.under_way.begin(&read.footprint);
             }
         }

@@ -133,6 +133,12 @@ impl ReplicaSummary {
         self.may_lack_one_store
     }
 
+    /// Whether all groups that serve keys are known to have [`FeatureLevel::ONE_STORE`].
+    pub(crate) fn are_one_store(&self) -> bool {
+        !self.may_lack_one_store
+            && self.levels.values().any(|level| *level >= FeatureLevel::ONE_STORE)
+    }
+
     /// The keyspace statistics.
     pub fn keyspace(&self) -> &KeyspaceStats {
         &self.keyspace

@@ -1,0 +1,164 @@
+//! Bundles: consecutive operations of a stream that run as one transaction.
+//!
+//! Redis may also run a pipeline without another client's command in between, so programs expect it. A bundle of
+//! several groups takes a few rounds, where its operations would take one round for each change of group.
+
+use quorate_kvserver::{Form, Op, RedisCall, Reply};
+
+use crate::{
+    messages::{Outbound, Outcome, Refusal},
+    submission::{Header, Submission},
+};
+
+/// The maximum number of keys in a bundle. Its groups may copy the value of each, up to 16 KiB.
+const KEYS_MAX: usize = 256;
+/// A script counts as this many keys, since its work is unknown.
+const SCRIPT_KEYS: usize = 16;
+/// The maximum size of a bundle. The memory limit is checked only once for all of it.
+const BYTES_MAX: usize = 256 * 1024;
+
+/// Whether a command does the same on a borrowed key, and needs no copy of a large collection.
+fn works_on_loan(call: &RedisCall) -> bool {
+    let Some(command) = call.command().filter(|command| !command.may_wait) else { return false };
+    match command.name {
+        "del" | "exists" | "mget" | "mset" | "unlink" => true,
+        "eval" | "evalsha" | "fcall" => call.keys().count() == 1,
+        // The last three can use far more memory than their size shows.
+        "move" | "bitfield" | "setbit" | "setrange" => false,
+        // Only a collection that comes in one part: others leave a key incomplete, or change its whole shard.
+        "vrestore" => {
+            call.args.get(4..8).is_some_and(|it| it[0] == "PART" && it[2] == "0" && it[3] == "1")
+                && !call.args[8..].iter().any(|option| option.eq_ignore_ascii_case(b"DB"))
+        }
+        _ => call.only_key().is_some() && !call.may_stray(),
+    }
+}
+
+/// The commands of a bundle, or those that an operation would add to one.
+fn commands(op: &Op) -> &[Op] {
+    match op {
+        Op::Atomic { conditions, ops } if conditions.is_empty() && !ops.is_empty() => {
+            op.bundled().unwrap_or(ops)
+        }
+        op => std::slice::from_ref(op),
+    }
+}
+
+/// Whether an operation is a bundle that changes nothing.
+pub(crate) fn only_reads(op: &Op) -> bool {
+    op.bundled().is_some_and(|commands| commands.iter().all(Op::is_read))
+}
+
+/// The calls of a bundle, or the only call of a command.
+pub(crate) fn calls(op: &Op) -> impl Iterator<Item = &RedisCall> {
+    commands(op).iter().filter_map(Op::call)
+}
+
+/// How many of the first submissions fit into one bundle.
+pub(crate) fn fitting<'a, U: 'a>(submissions: impl Iterator<Item = &'a Submission<U>>) -> usize {
+    let (mut keys, mut bytes) = (0, 0);
+    let mut fits = |op: &Op| {
+        let Op::Redis(call) = op else { return false };
+        keys += match call.only_key() {
+            Some(_) => 1,
+            None if call.may_stray() => SCRIPT_KEYS,
+            None => call.keys().count(),
+        };
+        bytes += call.weight();
+        keys <= KEYS_MAX && bytes <= BYTES_MAX && works_on_loan(call)
+    };
+    submissions
+        .take_while(|one| one.header.may_bundle && commands(&one.op).iter().all(&mut fits))
+        .count()
+}
+
+/// Whether a bundle had no effect, for a reason that may concern only some of its members.
+pub(crate) fn is_rejected(outcome: &Outcome) -> bool {
+    matches!(
+        outcome,
+        Outcome::Done(Reply::Error(_))
+            | Outcome::Refused(Refusal::KeysUnavailable | Refusal::DiskFull)
+    )
+}
+
+enum Member {
+    Read,
+    Write,
+    /// A transaction of this many commands.
+    Transaction(usize),
+}
+
+/// The members of a bundle that is in flight.
+pub(crate) struct Bundle<U>(Vec<(Header<U>, Member)>);
+
+impl<U: Clone + PartialEq> Bundle<U> {
+    /// Bundles at least one submission; see [`fitting`]. Also returns the submission to send.
+    pub(crate) fn pack(
+        submissions: impl ExactSizeIterator<Item = Submission<U>>,
+    ) -> (Self, Submission<U>) {
+        let mut all = Vec::with_capacity(submissions.len() + 1);
+        let add = |Submission { op, header }| match op {
+            Op::Atomic { ops, .. } => {
+                let member = Member::Transaction(ops.len());
+                all.extend(ops);
+                (header, member)
+            }
+            op => {
+                let member = if op.is_read() { Member::Read } else { Member::Write };
+                all.push(op);
+                (header, member)
+            }
+        };
+        let members: Vec<(Header<U>, Member)> = submissions.map(add).collect();
+        for op in &mut all {
+            // A command in the oldest encoding cannot run at a large key, which would be copied.
+            if let Op::Redis(call @ RedisCall { form: Form::Readable, .. }) = op {
+                call.form = Form::Named;
+            }
+        }
+        let header = members[0].0.clone();
+        (Bundle(members), Submission { op: Op::bundle(all), header })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Reverses [`Bundle::pack`]. The submissions will not be bundled again.
+    pub(crate) fn unpack(self, bundle: &Op) -> Vec<Submission<U>> {
+        let mut all = commands(bundle).iter().cloned();
+        let restore = |(header, member)| {
+            let op = match member {
+                Member::Read | Member::Write => all.next()?,
+                Member::Transaction(count) => {
+                    Op::Atomic { conditions: vec![], ops: all.by_ref().take(count).collect() }
+                }
+            };
+            Some(Submission { op, header: Header { may_bundle: false, ..header } })
+        };
+        self.0.into_iter().filter_map(restore).collect()
+    }
+
+    /// Gives each member its part of the bundle's outcome.
+    pub(crate) fn report<A>(self, outcome: Outcome, sends: &mut Vec<Outbound<U, A>>) {
+        let (mut replies, refusal) = match outcome {
+            Outcome::Done(Reply::Each(replies)) => (replies.into_iter(), None),
+            Outcome::Refused(refusal) => (Default::default(), Some(refusal)),
+            _ => (Default::default(), None),
+        };
+        for (header, member) in self.0 {
+            let reply = match member {
+                Member::Read | Member::Write => replies.next(),
+                Member::Transaction(count) => (replies.len() >= count)
+                    .then(|| Reply::Each(replies.by_ref().take(count).collect())),
+            };
+            let outcome = match (reply, refusal, member) {
+                (Some(reply), ..) => Outcome::Done(reply),
+                (_, Some(refusal), _) => Outcome::Refused(refusal),
+                (.., Member::Read) => Outcome::Refused(Refusal::NoQuorum),
+                _ => Outcome::Unknown,
+            };
+            header.report(outcome, sends);
+        }
+    }
+}

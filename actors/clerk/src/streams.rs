@@ -1,0 +1,253 @@
+//! Starts each stream's operations so that they take effect in order (CLERK-7 and CLERK-9).
+//!
+//! A stream has one *wave* in flight: writes to one group, reads of one group, or one other operation. The next wave
+//! starts when that one has ended. A [`Bundle`] replaces many short waves.
+
+mod pacing;
+mod wave;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
+
+use quorate_protocol::planted_bugs::{Bug, is_planted};
+
+use self::{
+    pacing::Pacing,
+    wave::{Target, Wave},
+};
+use crate::{
+    bundle::{self, Bundle},
+    messages::{Outbound, Outcome, Refusal, Stream},
+    routes::Routes,
+    submission::{Completion, Submission},
+};
+
+/// A bundle of several groups costs about as much as this many waves.
+const WAVES_MIN: usize = 4;
+/// Borrowing the keys of this many operations costs about as much as a wave.
+const OPERATIONS_PER_WAVE: usize = 16;
+/// The length from which an unsharded store bundles a pipeline, to save each operation's overhead.
+const PIPELINE_MIN: usize = 4;
+
+/// What decides whether and how an operation starts.
+pub(crate) struct Conditions<'a> {
+    pub(crate) routes: &'a Routes,
+    /// Whether the groups are known to take operations on several shards as a whole.
+    pub(crate) may_span: bool,
+    pub(crate) now: Duration,
+    /// How long an operation may wait without any progress of its stream, and its refusal after that.
+    pub(crate) limit: (Duration, Refusal),
+}
+
+enum Flight<U> {
+    Idle,
+    Wave(Wave<U>),
+    /// A bundle, and the number of waves that it replaces.
+    Bundle(Bundle<U>, usize),
+}
+
+/// A stream that has operations without an outcome.
+struct Queue<U> {
+    waiting: VecDeque<Submission<U>>,
+    flight: Flight<U>,
+    /// When the latest flight began.
+    started_at: Option<Duration>,
+    /// When a server last answered. Deadlines count from here, so a long pipeline does not time out.
+    served_at: Duration,
+    /// The maximum number of operations in a wave.
+    window: usize,
+}
+
+/// The ordered streams of a clerk.
+pub(crate) struct Streams<U> {
+    queues: BTreeMap<Stream, Box<Queue<U>>>,
+    /// The streams that may be able to start operations.
+    changed: Vec<Stream>,
+    /// The number of operations that wait or are bundled.
+    held: usize,
+    pacing: Pacing,
+}
+
+impl<U: Clone + PartialEq> Streams<U> {
+    pub(crate) fn new() -> Self {
+        Streams { queues: BTreeMap::new(), changed: vec![], held: 0, pacing: Pacing::default() }
+    }
+
+    pub(crate) fn held(&self) -> usize {
+        self.held
+    }
+
+    pub(crate) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    fn note_change(&mut self, stream: Stream) {
+        if self.changed.last() != Some(&stream) {
+            self.changed.push(stream);
+        }
+    }
+
+    /// Appends an operation to its stream.
+    pub(crate) fn push(&mut self, submission: Submission<U>) {
+        let stream = submission.header.stream;
+        self.queues.entry(stream).or_insert_with(Queue::new).waiting.push_back(submission);
+        self.held += 1;
+        self.note_change(stream);
+    }
+
+    /// Reports an outcome, unless the operation has to run again.
+    pub(crate) fn complete<A>(
+        &mut self,
+        completion: Completion<U>,
+        now: Duration,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) {
+        let stream = completion.submission.header.stream;
+        let Some(queue) = self.queues.get_mut(&stream) else {
+            return completion.submission.header.report(completion.outcome, sends);
+        };
+        let took = now - queue.started_at.unwrap_or(now);
+        let is_served = matches!(completion.outcome, Outcome::Done(_));
+        if is_served {
+            queue.served_at = now;
+        }
+        let mut again = vec![];
+        if let Flight::Wave(wave) = &mut queue.flight {
+            if is_served && completion.submission.header.position == 0 {
+                self.pacing.on_wave(completion.submission.op.is_read(), took);
+            }
+            queue.window = queue.window.saturating_add(1);
+            if let Some(repeats) = wave.complete(completion, sends) {
+                if !repeats.is_empty() {
+                    queue.window = wave.next_window();
+                }
+                (queue.flight, again) = (Flight::Idle, repeats);
+            }
+        } else if let Flight::Bundle(members, waves) =
+            std::mem::replace(&mut queue.flight, Flight::Idle)
+        {
+            let Completion { submission: Submission { op, .. }, outcome, .. } = completion;
+            self.held -= members.len();
+            if waves > 1 {
+                self.pacing.on_bundle_ended(members.len(), bundle::only_reads(&op));
+            }
+            if bundle::is_rejected(&outcome) {
+                self.pacing.on_waste(stream, took, now);
+                (queue.served_at, again) = (now, members.unpack(&op));
+            } else {
+                if waves > 1 {
+                    let expected = self.pacing.time_of(waves, bundle::only_reads(&op));
+                    self.pacing.on_waste(stream, took.saturating_sub(expected), now);
+                }
+                members.report(outcome, sends);
+            }
+        }
+        self.held += again.len();
+        match is_planted(Bug::RepeatsGoLast) {
+            true => queue.waiting.extend(again),
+            false => again.into_iter().rev().for_each(|one| queue.waiting.push_front(one)),
+        }
+        self.note_change(stream);
+    }
+
+    /// Returns the operations that may start now, and refuses those that have waited too long.
+    pub(crate) fn start<A>(
+        &mut self,
+        conditions: &Conditions<'_>,
+        sends: &mut Vec<Outbound<U, A>>,
+    ) -> Vec<Submission<U>> {
+        let (&Conditions { now, limit: (limit, refusal), .. }, mut started) = (conditions, vec![]);
+        for stream in self.changed.drain(..) {
+            let Some(queue) = self.queues.get_mut(&stream) else { continue };
+            let before = queue.held();
+            // An operation in flight has an earlier deadline, unless it is large and got more time.
+            if let Flight::Idle = queue.flight {
+                let is_over =
+                    |one: &&Submission<U>| one.header.since.max(queue.served_at) + limit <= now;
+                let over = queue.waiting.iter().take_while(is_over).count();
+                for Submission { header, .. } in queue.waiting.drain(..over) {
+                    header.report(Outcome::Refused(refusal), sends);
+                }
+                let is_read = queue.waiting.front().is_some_and(|next| next.op.is_read());
+                if self.pacing.allows_bundle(stream, is_read, now) {
+                    started.extend(queue.start_bundle(conditions, &mut self.pacing));
+                }
+            }
+            started.extend(std::iter::from_fn(|| queue.start_next(conditions)));
+            self.held -= before - queue.held();
+            if let Flight::Idle = queue.flight {
+                self.queues.remove(&stream);
+            }
+        }
+        started
+    }
+}
+
+impl<U: Clone + PartialEq> Queue<U> {
+    fn new() -> Box<Self> {
+        Box::new(Queue {
+            waiting: VecDeque::with_capacity(1),
+            flight: Flight::Idle,
+            started_at: None,
+            served_at: Duration::ZERO,
+            window: usize::MAX,
+        })
+    }
+
+    fn held(&self) -> usize {
+        match &self.flight {
+            Flight::Bundle(members, _) => self.waiting.len() + members.len(),
+            Flight::Idle | Flight::Wave(_) => self.waiting.len(),
+        }
+    }
+
+    /// The length of the bundle that is worth sending now, and the number of waves that it replaces.
+    fn plan_bundle(&self, conditions: &Conditions<'_>) -> Option<(usize, usize)> {
+        let waiting = &self.waiting;
+        if conditions.routes.is_unsharded() {
+            // Later operations wait for a bundle, so a stream that keeps sending gets none.
+            let is_pipeline = self.started_at.is_none() && waiting.len() >= PIPELINE_MIN;
+            let is_worthwhile = is_pipeline
+                && !waiting.iter().all(|one| one.op.is_read())
+                && bundle::fitting(waiting.iter()) == waiting.len();
+            return is_worthwhile.then_some((waiting.len(), 1));
+        }
+        if waiting.len() < WAVES_MIN || conditions.routes.shards().is_none() {
+            return None;
+        }
+        let length = bundle::fitting(waiting.iter());
+        let waves = wave::count(waiting.range(..length).map(|one| Target::of(&one.op, conditions)));
+        (waves >= WAVES_MIN + length / OPERATIONS_PER_WAVE).then_some((length, waves))
+    }
+
+    fn start_bundle(
+        &mut self,
+        conditions: &Conditions<'_>,
+        pacing: &mut Pacing,
+    ) -> Option<Submission<U>> {
+        let (length, waves) = self.plan_bundle(conditions)?;
+        let (members, mut submission) = Bundle::pack(self.waiting.drain(..length));
+        if waves > 1 {
+            pacing.on_bundle_started(length, bundle::only_reads(&submission.op));
+        }
+        submission.header.since = submission.header.since.max(self.served_at);
+        (self.flight, self.started_at) = (Flight::Bundle(members, waves), Some(conditions.now));
+        Some(submission)
+    }
+
+    /// Takes the next operation if it can begin a wave, or join the one in flight.
+    fn start_next(&mut self, conditions: &Conditions<'_>) -> Option<Submission<U>> {
+        let target = Target::of(&self.waiting.front()?.op, conditions);
+        if let Flight::Idle = self.flight {
+            (self.flight, self.started_at) = (Flight::Wave(Wave::new()), Some(conditions.now));
+        }
+        let Flight::Wave(wave) = &mut self.flight else { return None };
+        let position = wave.admit(target, self.window)?;
+        let mut next = self.waiting.pop_front()?;
+        (next.header.position, next.header.since) =
+            (position, next.header.since.max(self.served_at));
+        Some(next)
+    }
+}
