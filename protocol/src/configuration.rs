@@ -119,6 +119,14 @@ pub enum Change {
         /// The machine whose voter leaves in the same step.
         replaced: Option<NodeId>,
     },
+    /// Like Remove, but only while the group has these voters. Requires
+    /// [`FeatureLevel::ONE_STORE`](crate::FeatureLevel::ONE_STORE).
+    RemoveIf {
+        /// The machine, as in Remove.
+        node: NodeId,
+        /// The voters that the requester has seen.
+        voters: Vec<NodeId>,
+    },
 }
 
 impl fmt::Display for Change {
@@ -126,7 +134,9 @@ impl fmt::Display for Change {
         match self {
             Change::Replace(member) => write!(f, "replace {member}"),
             Change::Add(member) => write!(f, "add {member}"),
-            Change::Remove(node) => write!(f, "remove {}", node.machine()),
+            Change::Remove(node) | Change::RemoveIf { node, .. } => {
+                write!(f, "remove {}", node.machine())
+            }
             Change::Join { ticket, address } => write!(f, "join {ticket} at {address}"),
             Change::Locate(node, address) => write!(f, "{} is at {address}", node.machine()),
             Change::Divide(_) => f.write_str("divide"),
@@ -281,6 +291,13 @@ impl Configuration {
         Change::Remove(machine.in_generation(self.last_generation(machine).saturating_add(1)))
     }
 
+    /// Like [`Configuration::removal`], but the change has no effect once the voters differ from these. So a request that
+    /// was meant for a learner, or for a spare voter, cannot remove a voter that the group needs.
+    pub fn guarded_removal(&self, machine: NodeId) -> Change {
+        let node = machine.in_generation(self.last_generation(machine).saturating_add(1));
+        Change::RemoveIf { node, voters: self.voters.iter().copied().collect() }
+    }
+
     /// Whether a machine is a member, or is expected.
     pub fn awaits(&self, machine: NodeId) -> bool {
         self.member_at(machine).is_some() || self.is_expected(machine)
@@ -411,6 +428,12 @@ impl Configuration {
                     false => self.located(node.machine(), None, address),
                 };
             }
+            Change::RemoveIf { node, voters } => {
+                return match self.voters.iter().eq(voters) || !self.awaits(*node) {
+                    true => self.after(&Change::Remove(*node)),
+                    false => Err(ChangeError::Impossible("the members have changed meanwhile")),
+                };
+            }
             Change::Divide(machines) => return self.divided(machines),
             Change::Learn(member) => return self.with_learner(*member),
             Change::Promote { learner, replaced } => return self.promoted(*learner, *replaced),
@@ -456,7 +479,8 @@ impl Configuration {
             | Change::Locate(..)
             | Change::Divide(_)
             | Change::Learn(_)
-            | Change::Promote { .. } => {}
+            | Change::Promote { .. }
+            | Change::RemoveIf { .. } => {}
             Change::Remove(node) => {
                 if !self.awaits(machine) {
                     return Err(ChangeError::AlreadySo);
@@ -631,6 +655,19 @@ mod tests {
         let many =
             (0..EXPECTED_MAX as u64).fold(formed, |known, n| known.after(&join(n + 1, 1)).unwrap());
         assert!(matches!(many.after(&join(99, 1)), Err(ChangeError::Impossible(_))));
+    }
+
+    #[test]
+    fn stale_removal_of_a_learner_spares_it_once_it_votes() {
+        let (three, fourth) = (Configuration::of(nodes(&[1, 2, 3])), NodeId(4));
+        let expected = three.after(&three.locate(fourth, Address::default())).unwrap();
+        let learning = expected.after(&Change::Learn(member(4, 7))).unwrap();
+        let swap = Change::Promote { learner: fourth.in_generation(1), replaced: Some(NodeId(3)) };
+        let swapped = learning.after(&swap).unwrap();
+        for removal in [&expected, &learning].map(|seen| seen.guarded_removal(fourth)) {
+            assert!(!learning.after(&removal).unwrap().awaits(fourth));
+            assert!(matches!(swapped.after(&removal), Err(ChangeError::Impossible(_))));
+        }
     }
 
     #[test]

@@ -79,9 +79,9 @@ impl quorate_runtime::WireMessage for Message {
                 Protocol::GROWTH
             }
             Message::ChangeRequest { change: Change::Divide(_) } => Protocol::GROWTH,
-            Message::ChangeRequest { change: Change::Learn(_) | Change::Promote { .. } } => {
-                Protocol::ONE_STORE
-            }
+            Message::ChangeRequest {
+                change: Change::Learn(_) | Change::Promote { .. } | Change::RemoveIf { .. },
+            } => Protocol::ONE_STORE,
             _ => Protocol::OLDEST,
         }
     }

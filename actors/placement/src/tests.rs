@@ -264,7 +264,8 @@ fn voter_is_removed_only_after_its_successor_votes_and_a_majority_is_up() {
             Members::of(nodes(voters.iter().copied()));
         members::change(cluster.view(), group, NodeId(1))
     };
-    assert_eq!(change(&[1, 2, 3, 4], &[]), Some(Change::Remove(NodeId(3).in_generation(1))));
+    let removal = Change::RemoveIf { node: NodeId(3).in_generation(1), voters: nodes(1..=4) };
+    assert_eq!(change(&[1, 2, 3, 4], &[]), Some(removal));
     assert_eq!(change(&[1, 2, 3], &[]), None, "n4 does not vote yet");
     assert_eq!(change(&[1, 2, 3, 4], &[2, 4]), None, "n1 would be alone");
 }
