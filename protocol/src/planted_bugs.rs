@@ -320,6 +320,9 @@ bugs! {
 
     /// A lender that restarts from a checkpoint forgets the keys on which it has tried calls.
     FrozenKeyForgotten = "frozen-key-forgotten",
+
+    /// A coordinator sends an operation back to its clerk, although another group may have executed it.
+    WithdrawnWhileExecuting = "withdrawn-while-executing",
 }
 
 impl fmt::Display for Bug {

@@ -288,7 +288,8 @@ impl Attempts {
         let may_repeat = self.is_earlier_in_doubt && !case.has_session;
         match reply {
             Reply::Error(KvError::WrongGroup { .. }) if !is_last => Decision::Wait,
-            Reply::Error(KvError::WrongGroup { ask, number }) => {
+            Reply::Error(error @ KvError::WrongGroup { ask, number }) => {
+                self.is_earlier_in_doubt |= error.is_withdrawal();
                 self.is_last_in_doubt = false;
                 self.detours += 1;
                 let pause = match self.detours {

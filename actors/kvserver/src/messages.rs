@@ -145,3 +145,15 @@ impl fmt::Display for KvError {
         }
     }
 }
+
+impl KvError {
+    /// The redirection of an operation that a group had deferred. No other one names a group but no configuration.
+    pub(crate) fn withdrawn_by(group: GroupId) -> KvError {
+        KvError::WrongGroup { ask: group, number: 0 }
+    }
+
+    /// Whether a group has deferred the operation and then forgotten it. A copy of the request in its log may still run.
+    pub fn is_withdrawal(&self) -> bool {
+        matches!(self, KvError::WrongGroup { ask: GroupId(1..), number: 0 })
+    }
+}

@@ -101,7 +101,8 @@ impl GroupConfig {
             poll: times.migrator_poll,
             nodes: nodes.clone(),
             transfers: 32,
-            transfer_bytes: 1 << 20,
+            // Small shards are unavailable while they move, and a command on several keys waits for each.
+            transfer_bytes: CHUNK_BYTES.into(),
             pieces: 4,
             piece_bytes: CHUNK_BYTES,
         };

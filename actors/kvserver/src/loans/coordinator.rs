@@ -264,6 +264,23 @@ impl Coordinator {
         });
     }
 
+    /// Sends the clients' operations in the chosen scopes back to their clerks, unless they may have been committed.
+    pub(super) fn withdraw(&mut self, is_chosen: impl Fn(ShardId) -> bool, turn: &mut Turn<'_>) {
+        let may_go = |(_, one): &(&u64, &Operation)| {
+            is_chosen(ShardId(one.caller.scope))
+                && one.job.op().is_some()
+                && (!matches!(one.phase, Phase::Executing(_))
+                    || is_planted(Bug::WithdrawnWhileExecuting))
+        };
+        let chosen = self.operations.iter().filter(may_go);
+        // Successors share the scope, so they go too.
+        for (number, caller) in Vec::from_iter(chosen.map(|(number, one)| (*number, one.caller))) {
+            let refusal = Reply::Error(KvError::withdrawn_by(turn.table.group));
+            self.with(number, turn, |_, _, _| Some(refusal));
+            turn.scopes.retract(caller);
+        }
+    }
+
     /// The messages that have no answer yet. Any replica may send them again.
     pub(super) fn unsettled(&self, own: &Peer) -> Vec<Envelope> {
         let mut all = vec![];

@@ -28,7 +28,7 @@
 //! LOANS-3. A loan takes effect once, however often its messages arrive.
 //! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. This prevents deadlocks.
 //! LOANS-5. A shard that is about to migrate first stops accepting operations, then loans. It moves
-//! once the open ones have ended.
+//! once the open ones have ended. Its waiting operations return to their clerks, so it never waits for another shard.
 //! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is
 //! locked by a change to them.
 //! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
@@ -391,6 +391,16 @@ impl Loans {
             self.closing.insert((shard, number));
         }
         is_drained
+    }
+
+    /// Withdraws the operations that would hold up a closing shard (LOANS-5).
+    pub(crate) fn drain(&mut self, mut parts: Parts<'_>) {
+        let is_held_up = |(shard, _): &(ShardId, u64)| self.coordinator.has_any_in(*shard);
+        if self.is_one_store() && self.closing.iter().any(is_held_up) {
+            self.run(&mut parts, |Roles { coordinator, closing, .. }, turn| {
+                coordinator.withdraw(|shard| is_closing(closing, shard), turn)
+            });
+        }
     }
 
     /// Takes the closing shards that can leave now, with the configurations that move them.

@@ -149,6 +149,7 @@ impl Machine {
             return Reply::Count(0);
         };
         let reply = step(loans, Parts { store, table, scopes, outputs });
+        loans.drain(Parts { store, table, scopes, outputs });
         for (shard, number) in loans.take_drained(table) {
             self.give_up(shard, number, scopes);
         }

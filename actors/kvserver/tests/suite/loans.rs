@@ -315,6 +315,35 @@ fn keyspace_wide_command_waits_for_a_shard_in_transit() {
 }
 
 #[test]
+fn shard_moves_at_once_although_its_operation_waits_for_another_moving_shard() {
+    let (mut groups, number) = (Groups::new(&OWNERS), 2);
+    for id in 1..=3 {
+        groups.run(id, (0, 0, 0), Command::Configure(configuration(number, &[3, 3, 3])));
+    }
+    groups.run(2, (0, 0, 0), Command::GiveUp { shard: ShardId(1), number });
+    let requests = [((2, 1, 0), op("mset a:key 1 b:key 1")), ((2, 2, 1), op("incr a:key"))];
+    for (request, op) in requests.clone() {
+        assert_eq!(groups.apply(1, request, op.into()), Reply::Deferred);
+    }
+    groups.apply(1, (0, 0, 0), Command::GiveUp { shard: ShardId(0), number });
+    for (from, shard) in [(1, ShardId(0)), (2, ShardId(1))] {
+        let chunk =
+            Command::Piece { shard, number, after: Default::default(), bytes_max: u32::MAX };
+        let Reply::Piece(Some(piece)) = groups.group(from).machine.query(&chunk) else {
+            panic!("{shard} is not given up")
+        };
+        groups.run(3, (0, 0, 0), Command::Receive { shard, number, piece });
+    }
+    let is_withdrawal = |reply: &Reply| matches!(reply, Reply::Error(why) if why.is_withdrawal());
+    assert_eq!(
+        std::mem::take(&mut groups.completed).into_values().filter(is_withdrawal).count(),
+        2
+    );
+    let retries = requests.map(|(request, op)| groups.run(3, request, op.into()));
+    assert_eq!(retries, [Value::OK, Value::Integer(2)].map(Reply::Redis));
+}
+
+#[test]
 fn consistent_snapshot_holds_all_or_none_of_a_cross_group_operation() {
     let mut store = Store::new();
     store.begin(2, op("mset a:key 1 b:key 1"));

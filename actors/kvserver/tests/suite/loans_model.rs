@@ -270,7 +270,7 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 7] {
+fn worlds() -> [(&'static str, World); 8] {
     let world = |ops| World { ops, large_keys: &[], moves: false };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
@@ -285,6 +285,10 @@ fn worlds() -> [(&'static str, World); 7] {
         (
             "remote calls",
             World { large_keys: &[0, 1], ..world(vec![append(1, &[0, 1]), append(2, &[1])]) },
+        ),
+        (
+            "the coordinator's shard moves",
+            World { large_keys: &[2], moves: true, ..world(vec![append(1, &[1, 2])]) },
         ),
     ]
 }
@@ -320,6 +324,7 @@ fn loan_model_detects_planted_bugs() {
         (Bug::LoansDeadlock, 3, "a key is lent for ever"),
         (Bug::LentShardMoves, 4, in_part),
         (Bug::FrozenKeyForgotten, 6, in_part),
+        (Bug::WithdrawnWhileExecuting, 7, in_part),
     ] {
         plant(Some(bug));
         assert_eq!(explore(&worlds()[world].1, states_max()), Err(violation), "{bug}");
