@@ -56,14 +56,25 @@ def start(stack: contextlib.ExitStack, binary: str, engine: str, count: int, key
             connection.sendall(encode(b"MSET", *pairs))
             if (reply := connection.recv(1000)) != SET_REPLY:
                 sys.exit(f"the store cannot be filled: {reply!r}")
-    for number in range(3, count):
-        joined = events(stack, [binary, "node", "--join", nodes[0], "--dir", f"{folder}/{number}"])
+    if count > 3:
+        grow(stack, binary, nodes, count)
+        shards(binary, nodes[0], "pause")
+    return nodes
+
+
+def grow(stack: contextlib.ExitStack, binary: str, nodes: list[str], count: int) -> None:
+    """Lets nodes join until there are `count`, and waits until nothing moves."""
+    while len(nodes) < count:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-"))
+        joined = events(stack, [binary, "node", "--join", nodes[0], "--dir", f"{folder}/node"])
         nodes.append(next(one["resp"] for one in joined if "resp" in one))
         next(one for one in joined if one["event"] == "member")
-    if count > 3:
-        for words in (["status", "--wait"], ["pause"]):
-            subprocess.run([binary, "shards", *words, "--node", nodes[0]], check=True, capture_output=True)
-    return nodes
+    shards(binary, nodes[0], "status", "--wait")
+
+
+def shards(binary: str, node: str, *words: str) -> Any:
+    """Runs `quorate shards`, and returns its JSON."""
+    return json.loads(subprocess.check_output([binary, "shards", *words, "--json", "--node", node]))
 
 
 def pipeline(length: int, writes: int, keys: int) -> bytes:

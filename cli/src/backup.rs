@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use clap::Args as ClapArgs;
 use quorate_dashboard::GroupStatus;
-use quorate_kvserver::HashSlot;
 use quorate_kvserver::backup::plan::{NoPlan, Plan, plan};
 use quorate_kvserver::backup::{Block, Decoder, Encoder, End, Heading};
 use serde_json::{Value as Json, json};
@@ -331,13 +330,13 @@ fn join(
     std::thread::scope(|scope| {
         for stream in streams {
             let send = send.clone();
-            scope.spawn(move || read(stream, &send));
+            scope.spawn(move || read(stream, plan, &send));
         }
         drop(send);
         // An early return drops the receiver, which stops the readers.
         for block in blocks {
             let block: Block = block?;
-            write(plan, &block, &mut encoder, file).map_err(unwritten)?;
+            write(&block, &mut encoder, file).map_err(unwritten)?;
             progress.at(encoder.written().keys);
         }
         Done::Ok(())
@@ -347,18 +346,11 @@ fn join(
     Ok(end)
 }
 
-/// Writes the parts of a block that the plan selects.
-pub(crate) fn write(
-    plan: &Plan,
-    block: &Block,
-    encoder: &mut Encoder,
-    file: &mut impl Write,
-) -> io::Result<()> {
+/// Writes a block, unless it is empty.
+pub(crate) fn write(block: &Block, encoder: &mut Encoder, file: &mut impl Write) -> io::Result<()> {
     let mut out = encoder.pairs(block.group);
     for pair in &block.pairs {
-        if plan.takes(block.group, HashSlot::of(&pair.key).number()) {
-            out.push_full(&pair.key, &pair.value, pair.version, pair.extras);
-        }
+        out.push_full(&pair.key, &pair.value, pair.version, pair.extras);
     }
     match out.is_empty() {
         true => Ok(()),
@@ -366,10 +358,10 @@ pub(crate) fn write(
     }
 }
 
-fn read(open: GroupStream, send: &SyncSender<Result<Block, Failure>>) {
+fn read(open: GroupStream, plan: &Plan, send: &SyncSender<Result<Block, Failure>>) {
     let GroupStream { url, mut decoder, .. } = open;
     loop {
-        let next = match decoder.next_block() {
+        let next = match decoder.next_block_for(plan) {
             Ok(Some(block)) => Ok(block),
             Ok(None) => return,
             Err(error) => Err(Failure::refused(format!(

@@ -111,9 +111,9 @@ fn recover(args: Args) -> Done {
         file.write_all(&encoder.begin(&heading)).map_err(unwritten)?;
         for mut decoder in decoders {
             loop {
-                let block = decoder.next_block().map_err(Failure::refused)?;
+                let block = decoder.next_block_for(&plan).map_err(Failure::refused)?;
                 let Some(block) = block else { break };
-                write(&plan, &block, &mut encoder, file).map_err(unwritten)?;
+                write(&block, &mut encoder, file).map_err(unwritten)?;
                 progress.at(encoder.written().keys);
             }
         }

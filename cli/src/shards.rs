@@ -70,6 +70,14 @@ enum Action {
         /// Its value
         value: u32,
     },
+    /// Keep keys in one group, or keep them spread. The store finds most families by itself
+    Family {
+        /// What to do with the keys
+        choice: FamilyChoice,
+        /// Keys, or prefixes such as 'jobs:*'
+        #[arg(required = true)]
+        patterns: Vec<String>,
+    },
     /// Show which group serves which shards
     Query {
         /// The number of a configuration [default: the newest]
@@ -111,6 +119,16 @@ enum Setting {
     LostAfter,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum FamilyChoice {
+    /// The keys form one family
+    Add,
+    /// The keys belong to no family
+    Forbid,
+    /// The store decides again
+    Forget,
+}
+
 /// Runs `quorate shards`.
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
@@ -132,6 +150,15 @@ fn change(args: Args) -> Done {
         Action::Resume => return steer(&["RESUME"]),
         Action::Set { setting, value } => {
             return steer(&["SET", &format!("{setting:?}"), &value.to_string()]);
+        }
+        Action::Family { choice, patterns } => {
+            let choice = format!("{choice:?}");
+            let patterns = patterns.iter().map(String::as_str);
+            steer(&Vec::from_iter(["FAMILY", &choice].into_iter().chain(patterns)))?;
+            if !args.json {
+                let _ = output::say("the choice is recorded");
+            }
+            return Ok(());
         }
         Action::Query { number } => {
             words.push("QUERY".into());

@@ -43,6 +43,7 @@ pub use host::{
     protection::Exposure,
     usage::{Room, memory},
 };
+pub use replicas::families::ChoiceError;
 pub use replicas::set::Replicas;
 
 /// Starts and stops a node's replicas according to the placement plan.

@@ -296,6 +296,8 @@ impl<'a> Groups<'a> {
         let servers: Vec<NodeId> =
             all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
         let replicas = self.replicas.clone();
+        // Clients that are redirected compute hash slots themselves, so their stores have no families.
+        let finds_families = resources.config.redirect == Redirect::Never;
         actor.spawn(move |ctx| {
             let (nodes, masters) = (masters.clone(), directories.masters.clone());
             let layout = match replicas.sharding().is_sharded() {
@@ -308,7 +310,8 @@ impl<'a> Groups<'a> {
                 started: Some(started.clone()),
                 configured: Some(configured.clone()),
             };
-            Clerk::new(clerk_config, servers, ctx)
+            let clerk = Clerk::new(clerk_config, servers, ctx);
+            if finds_families { clerk.sampling(ctx) } else { clerk }
         });
         cache
     }

@@ -9,6 +9,7 @@ mod decode;
 mod durable_core;
 mod election;
 mod encode;
+pub mod families;
 mod ids;
 pub mod log;
 mod log_clock;

@@ -323,6 +323,15 @@ bugs! {
 
     /// A coordinator sends an operation back to its clerk, although another group may have executed it.
     WithdrawnWhileExecuting = "withdrawn-while-executing",
+
+    /// The sessions stay in their shard when a family takes keys from it.
+    FamilyForgetsSessions = "family-forgets-sessions",
+
+    /// A shard moves without the families, so its new group may look for keys in the wrong hash slots.
+    FamiliesStayBehind = "families-stay-behind",
+
+    /// A family takes keys while their shard moves.
+    FamilyGathersMovingKeys = "family-gathers-moving-keys",
 }
 
 impl fmt::Display for Bug {

@@ -19,6 +19,7 @@ mod diskv_shards;
 mod doctor;
 mod encryption;
 mod events;
+mod families;
 mod groups;
 mod growth;
 mod healing;

@@ -7,19 +7,23 @@
 use std::{
     collections::BTreeMap,
     env,
+    net::SocketAddr,
     sync::{Arc, atomic::AtomicBool},
     thread,
     time::Duration,
 };
 
 use crate::common::{
-    Cluster, http_get, http_post, http_post_json, is_whole,
+    Cluster, connect, http_get, http_post, http_post_json, is_whole,
     load::{Load, clients, judge},
     now, pause,
     tellers::Tellers,
     wait_until,
 };
-use crate::groups;
+use crate::{
+    groups,
+    growth::{await_level, operate, settled},
+};
 use quorate_node::config::Engine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
@@ -132,17 +136,42 @@ fn strike(cluster: &mut Cluster, rng: &mut StdRng) {
     }
 }
 
-/// Clients move money between groups, while shards move too.
-fn everything_befalls_transfers(engine: Engine) {
+/// Lets the accounts form a family and part again, until `stop` is set. Returns the number of recorded choices.
+fn change_families(nodes: Vec<SocketAddr>, (stop, pause_ms): (Arc<AtomicBool>, u64)) -> u64 {
+    let turns = nodes.iter().cycle().zip(["ADD", "ADD", "FORBID", "FORBID"].iter().cycle());
+    let turns = turns.take_while(|_| !stop.load(std::sync::atomic::Ordering::SeqCst));
+    let is_recorded = |(node, choice): &(&SocketAddr, &&str)| {
+        pause(pause_ms);
+        let mut command = redis::cmd("SHARDS");
+        command.arg(&["FAMILY", choice, "account:*"]);
+        connect(**node).is_ok_and(|mut connection| command.exec(&mut connection).is_ok())
+    };
+    turns.filter(is_recorded).count() as u64
+}
+
+/// Clients move money between groups, while shards move too: by hand, or for a family.
+fn everything_befalls_transfers(engine: Engine, has_families: bool) {
     let seed = quorate_sim::seeds(1)[0];
     let mut cluster = Cluster::of(engine, NODES as u32).sharded(groups::GROUPS, groups::SHARDS);
     cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
     cluster.start_all();
+    if has_families {
+        (0..NODES).for_each(|node| await_level(cluster.debug(node)));
+        for words in
+            [&["shards", "divide"][..], &["shards", "set", "groups", "3"], &["shards", "resume"]]
+        {
+            operate(cluster.resp(0), words);
+        }
+        assert_eq!(settled(cluster.resp(0), NODES).groups.len(), 3);
+    }
     let (tellers, threads) = Tellers::start(CLIENTS, &cluster, seed);
     let (nodes, stop) =
         ((0..NODES).map(|node| cluster.resp(node)).collect(), Arc::<AtomicBool>::default());
     let pace = (stop.clone(), 2000);
-    let changes = thread::spawn(move || groups::change(nodes, pace, seed));
+    let changes = thread::spawn(move || match has_families {
+        true => change_families(nodes, pace),
+        false => groups::change(nodes, pace, seed),
+    });
     // Transfers on a few accounts are serialized, so a busy machine needs more time for them.
     let mut rng = StdRng::seed_from_u64(seed);
     let is_served = (0..4).any(|_| {
@@ -251,11 +280,23 @@ fn three_nodes_stay_linearizable_under_random_faults_on_raft() {
 #[test]
 #[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_paxos() {
-    everything_befalls_transfers(Engine::Paxos);
+    everything_befalls_transfers(Engine::Paxos, false);
 }
 
 #[test]
 #[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_raft() {
-    everything_befalls_transfers(Engine::Raft);
+    everything_befalls_transfers(Engine::Raft, false);
+}
+
+#[test]
+#[ignore = "long"]
+fn transfers_stay_atomic_while_families_change_under_random_faults_on_paxos() {
+    everything_befalls_transfers(Engine::Paxos, true);
+}
+
+#[test]
+#[ignore = "long"]
+fn transfers_stay_atomic_while_families_change_under_random_faults_on_raft() {
+    everything_befalls_transfers(Engine::Raft, true);
 }

@@ -77,7 +77,10 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
 /// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 26] = [
+const ELSEWHERE: [Bug; 29] = [
+    Bug::FamilyForgetsSessions,
+    Bug::FamiliesStayBehind,
+    Bug::FamilyGathersMovingKeys,
     Bug::WithdrawnWhileExecuting,
     Bug::RepeatsGoLast,
     Bug::FrozenKeyForgotten,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_kvserver::Message as ToServer;
-use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol};
+use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol, families::Usage};
 use quorate_runtime::{Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender};
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
@@ -141,6 +141,17 @@ impl Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
         }
+    }
+
+    /// See [`ClerkCore::start_sampling`].
+    pub fn sampling(mut self, ctx: &mut Context<Self>) -> Self {
+        self.driver.step_plain(ctx, &mut self.servers, |core, _| core.start_sampling());
+        self
+    }
+
+    /// Asks a clerk for [`ClerkCore::usage`].
+    pub fn ask_usage(clerk: &Mailbox<Message>, reply: Sender<Usage>) {
+        clerk.inspect(ClerkCore::<User, Administrator>::usage, reply);
     }
 
     /// Asks a clerk for [`ClerkCore::load`].

@@ -24,7 +24,7 @@ use crate::{
 /// The next step after a round of fetches.
 pub(crate) enum Step {
     Finish(Outcome),
-    /// Fetch the versions.
+    /// Run another round. A comparison fetches the versions.
     Check,
     /// A key has changed, or a value is too large to fetch.
     Borrow,
@@ -32,8 +32,8 @@ pub(crate) enum Step {
 
 /// A read whose fetches are under way.
 pub(crate) struct Comparison {
-    /// For each group and database, a read that names its keys, and the first key's shard.
-    reads: Vec<(ShardId, RedisCall)>,
+    /// For each group and database, a read that names its keys.
+    reads: Vec<RedisCall>,
     /// The copies of this round, in the same order.
     copies: Vec<Option<Arc<Copies>>>,
     open: usize,
@@ -49,12 +49,12 @@ impl Comparison {
         let unix_us = bundle::calls(read).map(|call| call.unix_us).max().unwrap_or_default();
         for call @ &RedisCall { database, .. } in bundle::calls(read) {
             for key in call.keys().filter(|key| seen.insert((database, *key))) {
-                let shard = ShardId::of_slot(HashSlot::of(key).number(), shards);
-                let (_, fetch) =
-                    reads.entry((routes.group(shard), database)).or_insert_with(|| {
-                        let exists = RedisCall::new(vec![Bytes::from_static(b"exists")]);
-                        (shard, RedisCall { database, unix_us, ..exists })
-                    });
+                let shard =
+                    ShardId::of_slot(HashSlot::among(&routes.families, key).number(), shards);
+                let fetch = reads.entry((routes.group(shard), database)).or_insert_with(|| {
+                    let exists = RedisCall::new(vec![Bytes::from_static(b"exists")]);
+                    RedisCall { database, unix_us, ..exists }
+                });
                 fetch.args.push(key.clone());
             }
         }
@@ -63,7 +63,7 @@ impl Comparison {
     }
 
     /// Begins a round, and returns the fetch operations to send.
-    pub(crate) fn fetches(&mut self, read: &Op) -> Vec<(ShardId, Op)> {
+    pub(crate) fn fetches(&mut self, read: &Op) -> Vec<Op> {
         let need = match (&self.first, read.call()) {
             (Some(_), _) => Need::Version,
             (None, Some(_)) => read.need(),
@@ -71,10 +71,7 @@ impl Comparison {
             (None, None) => Need::Small,
         };
         (self.copies, self.open) = (vec![None; self.reads.len()], self.reads.len());
-        self.reads
-            .iter()
-            .map(|(shard, call)| (*shard, Op::Fetch { call: call.clone(), need }))
-            .collect()
+        self.reads.iter().map(|call| Op::Fetch { call: call.clone(), need }).collect()
     }
 
     /// Records the outcome of a fetch. Returns the next step once the round is complete. `store`

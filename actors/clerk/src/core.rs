@@ -2,11 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_kvserver::{Op, Served};
+use quorate_kvserver::{Op, Reply, Served};
 use quorate_protocol::{
     Core, GroupId, Name, Never, NodeId, Out,
+    families::{Families, Usage},
     planted_bugs::{Bug, is_planted},
 };
+use quorate_rsm::Outcome as Answer;
 use quorate_shardmaster::{Command, Configuration, Notice};
 
 pub use crate::session::{AnswerContext, Attempts, Decision, Session, serial_of};
@@ -19,6 +21,7 @@ use crate::{
     routes::Routes,
     streams::{Conditions, Streams},
     submission::{Completion, Header, Submission, UNORDERED},
+    usage::Sampler,
     waits::Waits,
 };
 
@@ -57,6 +60,7 @@ pub struct ClerkCore<U, A> {
     waits: Waits<U>,
     /// Whether a waiting read was added or answered in this turn.
     waits_changed: bool,
+    sampler: Option<Sampler>,
     is_stopped: bool,
     /// When [`Timer::Patience`] fires.
     wakes_at: Option<Duration>,
@@ -84,6 +88,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             calls: Calls::new(client_ids[1]),
             waits: Waits::new(!client_ids[0], config.retry),
             waits_changed: false,
+            sampler: None,
             is_stopped: false,
             wakes_at: None,
         }
@@ -99,6 +104,31 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     /// The number of operations on each hash slot so far. The counters wrap. An unsharded store has none.
     pub fn load(&self) -> &[u32] {
         self.operations.load()
+    }
+
+    /// Makes the clerk sample the operations of its streams, for [`ClerkCore::usage`].
+    pub fn start_sampling(&mut self) {
+        self.sampler.get_or_insert_default();
+    }
+
+    /// The hottest keys, and those that are used together.
+    pub fn usage(&self) -> Usage {
+        self.sampler.as_ref().map(|sampler| sampler.usage.clone()).unwrap_or_default()
+    }
+
+    fn sample(&mut self, ops: &[(u64, Stream, Op)], now: Duration) {
+        if let Some(sampler) = &mut self.sampler {
+            sampler.on_time(now, !self.routes.is_unsharded());
+            sampler.note(ops);
+        }
+    }
+
+    fn on_families(&mut self, families: &Arc<Families>, now: Duration) {
+        self.sample(&[], now);
+        if *families != self.routes.families {
+            self.routes.families = families.clone();
+            self.operations.on_split(&self.routes, now);
+        }
     }
 
     fn on_submit(
@@ -234,6 +264,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     }
 
     fn on_served(&mut self, served: Served, out: &mut Out<Self>) {
+        if let [(_, Answer::Done(Reply::Holdings(holdings)))] = &served.answers[..] {
+            return self.on_families(&holdings.families.families, out.now);
+        }
         let (routes, sends) = (&mut self.routes, &mut out.sends);
         if served.client_id == self.operations.client_id() {
             let next = self.operations.on_answers(served.answers, routes, out.now);
@@ -262,7 +295,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         let before = self.routes.shards();
         if self.routes.learn(configuration.clone()) {
             if before.is_some_and(|before| before < configuration.shards()) {
-                self.operations.on_split(configuration.shards(), out.now);
+                self.operations.on_split(&self.routes, out.now);
             }
             out.send(Outbound::Configuration(configuration));
             self.place_waiting();
@@ -391,7 +424,10 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
                 reply,
                 out,
             ),
-            Inbound::SubmitInStreams { ops, reply } => self.on_submit(ops, reply, out),
+            Inbound::SubmitInStreams { ops, reply } => {
+                self.sample(&ops, out.now);
+                self.on_submit(ops, reply, out)
+            }
             Inbound::Wait { token, op, reply } => self.on_wait(token, op, reply, out),
             Inbound::Administer { calls, reply } => self.on_administer(calls, reply, out),
             Inbound::Served(served) => self.on_served(served, out),

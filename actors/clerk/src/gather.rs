@@ -4,7 +4,7 @@
 //! commands like MSET until all groups can lend keys, and changes to users, functions and settings
 //! until all groups have feature level 5.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_kvserver::{ANSWER_BYTES_MAX, HashSlot, Op, RedisCall, Reply, Value};
 use quorate_shardmaster::ShardId;
@@ -13,7 +13,6 @@ use crate::messages::{Outcome, Refusal};
 
 /// The part of an operation for one shard, with the positions of its keys in the whole.
 pub(crate) struct Part {
-    pub(crate) shard: ShardId,
     pub(crate) op: Op,
     places: Vec<usize>,
 }
@@ -50,7 +49,7 @@ fn by_slots(call: &RedisCall, shards: u16) -> Vec<Part> {
             (from.0..=to.0).map(ShardId).map(move |shard| {
                 let slots = shard.slots(shards);
                 let slots = vec![(first.max(*slots.start()), last.min(*slots.end()))];
-                Part { shard, op: Op::Redis(RedisCall { slots, ..call.clone() }), places: vec![] }
+                Part { op: Op::Redis(RedisCall { slots, ..call.clone() }), places: vec![] }
             })
         });
     in_slots.collect()
@@ -64,12 +63,12 @@ fn by_keys(call: &RedisCall, shards: u16) -> Vec<Part> {
         let shard = ShardId::of_slot(HashSlot::of(key).number(), shards);
         places.entry(shard).or_default().push(place);
     }
-    let part = |(shard, places): (ShardId, Vec<usize>)| {
+    let part = |places: Vec<usize>| {
         let args = places.iter().flat_map(|at| &call.args[1 + at * step..1 + (at + 1) * step]);
         let args = call.args[..1].iter().chain(args).cloned().collect();
-        Part { shard, op: Op::Redis(RedisCall { args, ..call.clone() }), places }
+        Part { op: Op::Redis(RedisCall { args, ..call.clone() }), places }
     };
-    places.into_iter().map(part).collect()
+    places.into_values().map(part).collect()
 }
 
 /// The combined reply of the parts.
@@ -126,6 +125,8 @@ pub(crate) struct Gather {
     touched: bool,
     refused: Option<Refusal>,
     unknown: bool,
+    /// The epochs of the families at which parts have read their hash slots.
+    pub(crate) epochs: BTreeSet<u64>,
 }
 
 impl Gather {
@@ -142,7 +143,13 @@ impl Gather {
             touched: false,
             refused: None,
             unknown: false,
+            epochs: BTreeSet::new(),
         }
+    }
+
+    /// Whether keys may have moved between the parts, so that the read must run again.
+    pub(crate) fn has_mixed_epochs(&self) -> bool {
+        self.epochs.len() > 1 && self.refused.is_none()
     }
 
     /// Takes the outcome of a part. Returns the combined outcome after the last part.

@@ -70,6 +70,7 @@ mod session;
 mod spanning;
 mod streams;
 mod submission;
+mod usage;
 mod waits;
 
 pub use crate::core::Timer;

@@ -2,8 +2,11 @@
 
 use std::{fmt, sync::Arc};
 
-use quorate_kvserver::{Message as ToServer, Op, Reply, Served};
-use quorate_protocol::{GroupId, NodeId};
+use quorate_kvserver::{Holdings, Message as ToServer, Op, Reply, Served};
+use quorate_protocol::{
+    GroupId, NodeId,
+    families::{Families, FamilyReport},
+};
 
 use quorate_shardmaster::{Command, Configuration, Message as ToMaster, Notice};
 use serde::{Deserialize, Serialize};
@@ -202,6 +205,19 @@ impl fmt::Display for Refusal {
             Refusal::NeedsSession => {
                 "a client without a session may only read, and put at a version; use one with a session"
             }
+        })
+    }
+}
+
+impl<U, A> Inbound<U, A> {
+    /// Tells a clerk on the same node the families. They come as a replica's holdings, which no clerk asks for.
+    pub fn families(families: Arc<Families>) -> Self {
+        let mut report = FamilyReport::default();
+        report.families = families;
+        let holdings = Reply::Holdings(Holdings { families: report.into(), ..Holdings::default() });
+        Inbound::Served(Served {
+            client_id: 0,
+            answers: vec![(0, quorate_rsm::Outcome::Done(holdings))],
         })
     }
 }

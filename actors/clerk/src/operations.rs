@@ -4,6 +4,7 @@ mod ordering;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -13,6 +14,7 @@ use quorate_kvserver::{
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, NodeId,
+    families::Families,
     pending::in_messages,
     planted_bugs::{Bug, is_planted},
 };
@@ -102,8 +104,11 @@ pub(crate) struct Operations<U> {
     /// The operations that have ended in this turn.
     completed: Vec<Completion<U>>,
     spanning: Spanning,
-    /// The number of shards after the last split, and the end of its [`SPLIT_NOTICE`].
-    split: Option<(u16, Duration)>,
+    /// What decides the shards of the pending operations.
+    families: Arc<Families>,
+    shards: u16,
+    /// The end of the last [`SPLIT_NOTICE`].
+    split: Option<Duration>,
     /// The operations on each hash slot so far. The counters wrap. It is empty in an unsharded store.
     load: Vec<u32>,
 }
@@ -122,6 +127,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             fresh: vec![],
             completed: vec![],
             spanning: Spanning::default(),
+            families: Arc::default(),
+            shards: 1,
             split: None,
             load: vec![],
         }
@@ -141,23 +148,27 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.parts >= self.config.under_way_max / 2
             && op.is_read()
             && op.slots().next().is_some()
-            && spanning::only_shard(op, shards).1.is_none()
+            && spanning::only_shard(op, &self.families, shards).1.is_none()
     }
 
     /// Adds an operation. The routes must know the number of shards.
     pub(crate) fn add(&mut self, submission: Submission<U>, routes: &Routes) {
         let shards = routes.shards().unwrap_or(1);
+        self.shards = shards;
         let only = if shards == 1 {
             Some(ShardId(0))
         } else {
-            let (slot, shard) = spanning::only_shard(&submission.op, shards);
+            let (slot, shard) = spanning::only_shard(&submission.op, &self.families, shards);
             self.load.resize(HASH_SLOT_COUNT.into(), 0);
             let mut count = |slot: u16| {
                 let count = &mut self.load[usize::from(slot)];
                 *count = count.wrapping_add(1);
             };
             match submission.op.bundled().is_some() {
-                true => submission.op.hash_slots().for_each(|slot| count(slot.number())),
+                true => submission
+                    .op
+                    .hash_slots_among(&self.families)
+                    .for_each(|slot| count(slot.number())),
                 false => count(slot),
             }
             shard
@@ -184,12 +195,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         &self.load
     }
 
-    /// Handles a split. `shards` is the new number of shards.
-    pub(crate) fn on_split(&mut self, shards: u16, now: Duration) {
-        self.split = Some((shards, now + SPLIT_NOTICE));
+    /// Handles a split or a change of the families, after which keys belong to other shards.
+    pub(crate) fn on_split(&mut self, routes: &Routes, now: Duration) {
+        (self.families, self.shards) = (routes.families.clone(), routes.shards().unwrap_or(1));
+        self.split = Some(now + SPLIT_NOTICE);
         self.session.on_split();
         for pending in self.pending.values_mut() {
-            pending.shard = spanning::first_shard(&pending.op, shards);
+            pending.shard = spanning::first_shard(&pending.op, &self.families, self.shards);
             pending.scope = BEFORE_SPLIT;
         }
     }
@@ -205,10 +217,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         };
         let stream = if parts.len() == 1 { header.stream } else { UNORDERED };
         let first = self.session.next_serial();
-        let split = self.split.map(|(shards, _)| shards).filter(|shards| *shards != round.shards());
         self.spanning.insert(first, round);
-        for (shard, op) in parts {
-            let shard = split.map_or(shard, |shards| spanning::first_shard(&op, shards));
+        for op in parts {
+            let shard = spanning::first_shard(&op, &self.families, self.shards);
             self.add_part(Submission { op, header: header.clone() }, stream, shard, Some(first));
         }
     }
@@ -224,7 +235,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         // A later round of an old operation gets its serial after newer operations, so it must not
         // be ordered before them.
         let is_before_split =
-            self.split.is_some_and(|(_, end)| since < end) && !self.session.has_shards();
+            self.split.is_some_and(|end| since < end) && !self.session.has_shards();
         let scope = if is_before_split { BEFORE_SPLIT } else { shard };
         let serial = self.session.open_in(stream, scope, !op.is_read());
         if !op.is_read() {
@@ -355,6 +366,15 @@ impl<U: Clone + PartialEq> Operations<U> {
                 has_other_server,
             };
             let answer = match answer {
+                Answer::Done(reply) if op.reads_slots() => {
+                    let (reply, epoch) = reply.without_epoch();
+                    if let Some(first) =
+                        pending.first_part.filter(|_| !matches!(reply, Reply::Error(_)))
+                    {
+                        self.spanning.note_epoch(first, epoch);
+                    }
+                    Answer::Done(translated(op, reply))
+                }
                 Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
             };

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{GroupId, NodeId};
+use quorate_protocol::{GroupId, NodeId, families::Families};
 
 use quorate_shardmaster::{Configuration, ShardId};
 
@@ -69,6 +69,8 @@ impl Turn {
 pub(crate) struct Routes {
     me: NodeId,
     configuration: Option<Arc<Configuration>>,
+    /// They may be stale or missing. Groups then redirect the operations on their keys.
+    pub(crate) families: Arc<Families>,
     /// The only group of an unsharded store.
     whole: Option<GroupId>,
     /// The nodes of every known group, for each lane.
@@ -82,8 +84,8 @@ pub(crate) struct Routes {
 impl Routes {
     /// `whole` is the only group of an unsharded store.
     pub(crate) fn new(me: NodeId, whole: Option<GroupId>) -> Self {
-        let (groups, down, hints) = Default::default();
-        Routes { me, configuration: None, whole, groups, down, hints }
+        let (families, groups, down, hints) = Default::default();
+        Routes { me, configuration: None, families, whole, groups, down, hints }
     }
 
     /// Records the nodes of a group.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_kvserver::{HashSlot, KvError, Op, Reply, Store};
+use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -39,18 +40,11 @@ pub(crate) struct Round {
     method: Method,
 }
 
-impl Round {
-    /// The number of shards when the operation began.
-    pub(crate) fn shards(&self) -> u16 {
-        self.shards
-    }
-}
-
 /// What the clerk does next for an operation.
 #[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(crate) enum Next {
     /// Send these parts, and pass their outcomes to the round.
-    Send(Box<Round>, Vec<(ShardId, Op)>),
+    Send(Box<Round>, Vec<Op>),
     Finish(Op, Outcome),
 }
 
@@ -65,35 +59,36 @@ pub(crate) struct Spanning {
 }
 
 /// The shard of each key and range that an operation names.
-pub(crate) fn shards_of(op: &Op, shards: u16) -> impl Iterator<Item = ShardId> {
-    op.hash_slots().map(move |slot: HashSlot| ShardId::of_slot(slot.number(), shards))
+pub(crate) fn shards_of(
+    op: &Op,
+    families: &Families,
+    shards: u16,
+) -> impl Iterator<Item = ShardId> {
+    op.hash_slots_among(families).map(move |slot: HashSlot| ShardId::of_slot(slot.number(), shards))
 }
 
 /// Returns an operation's first hash slot, and its shard unless it has several.
-pub(crate) fn only_shard(op: &Op, shards: u16) -> (u16, Option<ShardId>) {
-    let mut slots = op.hash_slots().map(HashSlot::number);
+pub(crate) fn only_shard(op: &Op, families: &Families, shards: u16) -> (u16, Option<ShardId>) {
+    let mut slots = op.hash_slots_among(families).map(HashSlot::number);
     let first = slots.next().unwrap_or_default();
     let shard = ShardId::of_slot(first, shards);
     (first, slots.all(|slot| ShardId::of_slot(slot, shards) == shard).then_some(shard))
 }
 
 /// The shard whose group executes an operation.
-pub(crate) fn first_shard(op: &Op, shards: u16) -> ShardId {
-    shards_of(op, shards).next().unwrap_or_default()
+pub(crate) fn first_shard(op: &Op, families: &Families, shards: u16) -> ShardId {
+    shards_of(op, families, shards).next().unwrap_or_default()
 }
 
 fn whole(op: Op, shards: u16) -> Next {
-    let part = (first_shard(&op, shards), op.clone());
+    let part = op.clone();
     Next::Send(Round { op, shards, method: Method::Whole }.into(), vec![part])
 }
 
 fn in_parts(op: Op, shards: u16) -> Next {
     let parts = gather::parts(&op, shards);
     let method = Method::Gather(Box::new(Gather::new(&parts)));
-    Next::Send(
-        Round { op, shards, method }.into(),
-        parts.into_iter().map(|part| (part.shard, part.op)).collect(),
-    )
+    Next::Send(Round { op, shards, method }.into(), parts.into_iter().map(|part| part.op).collect())
 }
 
 fn fetch(op: Op, shards: u16, mut comparison: Comparison) -> Next {
@@ -112,7 +107,7 @@ impl Spanning {
         if !call.slots.is_empty() && !op.changes_all_keys() && !op.changes_shared_state() {
             return in_parts(op, shards);
         }
-        let mut groups = shards_of(&op, shards).map(|shard| routes.owner(shard));
+        let mut groups = shards_of(&op, &routes.families, shards).map(|shard| routes.owner(shard));
         let first = groups.next().flatten();
         if op.is_read() && self.support == Support::Present && groups.any(|group| group != first) {
             let comparison = Comparison::new(&op, routes, shards);
@@ -143,12 +138,24 @@ impl Spanning {
         self.rounds.get(&first).is_some_and(|round| matches!(round.method, Method::Whole))
     }
 
+    /// Notes the epoch of the families at which a part has read its hash slots.
+    pub(crate) fn note_epoch(&mut self, first: u64, epoch: u64) {
+        if let Some(Method::Gather(gather)) =
+            self.rounds.get_mut(&first).map(|round| &mut round.method)
+        {
+            gather.epochs.insert(epoch);
+        }
+    }
+
     /// Records the outcome of a part. Returns the next step once its round is complete.
     pub(crate) fn take(&mut self, first: u64, part: usize, outcome: Outcome) -> Option<Next> {
         let round = self.rounds.get_mut(&first)?;
         let step = match &mut round.method {
             Method::Whole => Step::Finish(outcome),
-            Method::Gather(gather) => Step::Finish(gather.take(part, outcome)?),
+            Method::Gather(gather) => match gather.take(part, outcome)? {
+                _ if gather.has_mixed_epochs() => Step::Check,
+                outcome => Step::Finish(outcome),
+            },
             Method::Compare(comparison) => {
                 comparison.take(part, outcome, &round.op, self.scratch.get_or_insert_default())?
             }
@@ -174,6 +181,7 @@ impl Spanning {
                 Next::Finish(op, outcome)
             }
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison),
+            (Step::Check, Method::Gather(_)) => in_parts(op, shards),
             (Step::Check | Step::Borrow, _) => whole(op, shards),
         })
     }

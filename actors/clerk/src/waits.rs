@@ -41,16 +41,20 @@ struct Wait<U> {
 
 impl<U: Clone> Wait<U> {
     fn shard(&self, routes: &Routes) -> Option<ShardId> {
-        Some(ShardId::of_slot(self.op.hash_slots().next()?.number(), routes.shards()?))
+        Some(ShardId::of_slot(
+            self.op.hash_slots_among(&routes.families).next()?.number(),
+            routes.shards()?,
+        ))
     }
 }
 
 /// Splits a read by shard, over the keys that the command waits for.
-fn by_shard(op: Op, shards: u16) -> Vec<Op> {
+fn by_shard(op: Op, routes: &Routes) -> Vec<Op> {
+    let shards = routes.shards().unwrap_or(1);
     let Some(call) = op.call().filter(|_| shards > 1) else { return vec![op] };
     let mut keys: BTreeMap<ShardId, Vec<Key>> = BTreeMap::new();
     for key in commands::awaited_keys(call) {
-        keys.entry(ShardId::of_slot(HashSlot::of(key).number(), shards))
+        keys.entry(ShardId::of_slot(HashSlot::among(&routes.families, key).number(), shards))
             .or_default()
             .push(key.clone());
     }
@@ -82,7 +86,7 @@ impl<U: Clone> Waits<U> {
     }
 
     pub(crate) fn add(&mut self, token: u64, op: Op, reply: U, routes: &Routes, now: Duration) {
-        let reads = by_shard(op, routes.shards().unwrap_or(1));
+        let reads = by_shard(op, routes);
         let siblings = self.last_serial + 1..self.last_serial + 1 + reads.len() as u64;
         for op in reads {
             self.last_serial += 1;

@@ -800,6 +800,7 @@ impl Actor for Gateway {
             Message::Peer(node, is_up) => self.on_peer(node, is_up, ctx),
             Message::Status(status) => self.on_status(&status, ctx),
             Message::Leading(node, groups) => self.info.topology.on_leading(node, &groups),
+            Message::Families(families) => self.info.topology.families = families,
             Message::Counted(keys) => self.info.replicas.on_counted(keys),
             Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
             Message::Listening(node) => self.on_listening(node, ctx),

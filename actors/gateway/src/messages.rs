@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::{Administered, Outcomes};
 use quorate_kvserver::{Changes, Database, MemoryLimit};
-use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol, families::Families};
 use quorate_shardmaster::Configuration;
 use serde::{Deserialize, Serialize};
 
@@ -105,6 +105,9 @@ pub enum Message {
     /// From the node of a sharded store: the keys that each group serves, by database.
     #[serde(skip)]
     Counted(BTreeMap<GroupId, Vec<Keys>>),
+    /// From the node: the latest families.
+    #[serde(skip)]
+    Families(Arc<Families>),
     /// From another gateway, every second: its node leads these groups. A node without a replica of a group has no other
     /// way to know the leader.
     Leading(NodeId, Vec<GroupId>),
@@ -214,6 +217,7 @@ quorate_runtime::kinds!(Message {
     Listening,
     Relayed,
     Counted,
+    Families,
     Leading,
     Relaying
 });
@@ -248,6 +252,7 @@ impl fmt::Display for Message {
             Message::Administered(id, outcomes) => {
                 write!(f, "Administered c{} {}", id.0, outcomes.len())
             }
+            Message::Families(families) => write!(f, "Families {}", families.epoch()),
             Message::Counted(groups) => write!(f, "Counted {} groups", groups.len()),
             Message::ClerkStarted => f.write_str("ClerkStarted"),
             Message::Peer(node, up) => write!(f, "Peer {node} up={up}"),

@@ -48,6 +48,8 @@
 //! KV-7. A group executes operations on a shard only between two entries: the one that completes
 //!     the shard with its sessions, and the one that gives it up.
 //! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session.
+//! KV-9. A group that serves a shard has the latest families, unless it is locked by a change to them. Such a change moves
+//!     keys and sessions only within a group, and no loan of keys outlasts it.
 
 mod actor;
 pub mod backup;
@@ -71,12 +73,12 @@ pub use messages::{KvError, Reply};
 pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
 pub use op::Op;
 pub use quorate_redis::{
-    ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, Changes, Chunks, CollectionPart, Copies, Database, Deadline,
-    DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function, FunctionLibraries,
-    HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind, LIBRARIES_BYTES_MAX,
-    MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore, Pair, PairExtras,
-    Publication, RedisCall, Row, Snapshot, VALUE_BYTES_MAX, Value, Version, Versioned, Watched,
-    canonical_i64, commands, users,
+    ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, CURSOR_POSITION, Changes, Chunks, CollectionPart, Copies,
+    Database, Deadline, DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function,
+    FunctionLibraries, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind,
+    LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore,
+    Pair, PairExtras, Publication, RedisCall, Row, Snapshot, VALUE_BYTES_MAX, Value, Version,
+    Versioned, Watched, canonical_i64, commands, users,
 };
 pub use request::{Message, Served};
 pub use shards::{

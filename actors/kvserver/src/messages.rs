@@ -60,6 +60,17 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// Splits the reply to a [read of hash slots](crate::Op::reads_slots) into its result and the epoch of the families.
+    pub fn without_epoch(self) -> (Reply, u64) {
+        match self {
+            Reply::Each(mut pair) => match pair[..] {
+                [_, Reply::Count(epoch)] => (pair.swap_remove(0), epoch),
+                _ => (Reply::Each(pair), 0),
+            },
+            reply => (reply, 0),
+        }
+    }
+
     /// Bytes of the values in it.
     pub fn weight(&self) -> usize {
         let of = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

@@ -1,7 +1,7 @@
 //! The operations of the key/value state machine.
 
 use bytes::Bytes;
-use quorate_protocol::FeatureLevel;
+use quorate_protocol::{FeatureLevel, families::Families};
 use serde::Deserialize;
 
 use crate::{
@@ -114,7 +114,8 @@ impl Op {
         }
     }
 
-    pub(crate) fn calls(&self) -> impl Iterator<Item = &RedisCall> {
+    /// Returns the command, or those of a transaction.
+    pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
         self.parts().1.iter().filter_map(|op| match op {
             Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
             _ => None,
@@ -205,8 +206,22 @@ impl Op {
     /// Returns the hash slot of each key, with duplicates, and both ends of each range in
     /// [`Op::slots`].
     pub fn hash_slots(&self) -> impl Iterator<Item = HashSlot> {
-        let ends = self.slots().flat_map(|(first, last)| [first, last]);
-        self.keys().map(|key| HashSlot::of(key)).chain(ends.map(HashSlot::numbered))
+        self.keys().map(|key| HashSlot::of(key)).chain(self.range_ends())
+    }
+
+    /// Like [`Op::hash_slots`], with the keys of families in their homes.
+    pub fn hash_slots_among(&self, families: &Families) -> impl Iterator<Item = HashSlot> {
+        self.keys().map(|key| HashSlot::among(families, key)).chain(self.range_ends())
+    }
+
+    fn range_ends(&self) -> impl Iterator<Item = HashSlot> {
+        self.slots().flat_map(|(first, last)| [first, last]).map(HashSlot::numbered)
+    }
+
+    /// Whether it is one read of all keys in some hash slots. Once a store has had families, the reply is a
+    /// [`Reply::Each`](crate::Reply::Each) of the result and their epoch. Results of different epochs do not add up.
+    pub fn reads_slots(&self) -> bool {
+        matches!(self, Op::Redis(call) if !call.slots.is_empty() && call.is_read && call.is_about_keyspace())
     }
 
     /// Returns the inclusive hash slot ranges that keyspace-wide commands cover.

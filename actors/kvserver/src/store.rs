@@ -70,10 +70,11 @@ impl Store {
             return Reply::Redis(Value::error("ERR only a command can be a read"));
         };
         let answer = commands::query(self, call, time_ms);
-        match call.form {
+        let reply = match call.form {
             Form::Old => encoding::reply(call, answer, (Version(0), Version(0))),
             _ => Reply::Redis(answer),
-        }
+        };
+        with_epoch(self, op, reply)
     }
 
     /// Executes an operation, and undoes it unless `keeps` accepts the result.
@@ -131,9 +132,20 @@ impl Store {
     }
 }
 
+/// See [`Op::reads_slots`].
+fn with_epoch(store: &Redis, op: &Op, reply: Reply) -> Reply {
+    match store.families().epoch() {
+        epoch @ 1.. if op.reads_slots() => Reply::Each(vec![reply, Reply::Count(epoch)]),
+        _ => reply,
+    }
+}
+
 fn apply(store: &mut Redis, op: &Op) -> Reply {
     match op {
-        Op::Redis(call) => apply_call(store, call, commands::apply),
+        Op::Redis(call) => {
+            let reply = apply_call(store, call, commands::apply);
+            with_epoch(store, op, reply)
+        }
         Op::Fetch { call, need } => {
             // After a split, the keys may be in several groups, and a loan may omit their values.
             let borrowed = if *need == Need::Version { Need::Version } else { Need::Whole };
@@ -184,7 +196,7 @@ fn apply_call(
 
 fn fetch(store: &Redis, call: &RedisCall, need: Need, time_ms: u64) -> Reply {
     let mut copier = Copier::new(store, time_ms);
-    call.keys().for_each(|key| copier.add(key, Some(call.database), need));
+    call.keys().for_each(|key| copier.add_by_name(key, call.database, need));
     copier
         .finish()
         .map_or(Reply::Error(KvError::TooMuchToBorrow), |copies| Reply::Copies(Arc::new(copies)))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::ShardId;
 
 use crate::{memory::Memory, messages::Size};
 
@@ -24,12 +25,21 @@ pub(crate) struct Weight {
     /// The share without the shard's heaviest hash slot.
     pub(crate) divisible: f64,
     pub(crate) bytes: u64,
+    /// Whether the shard has a family's home. It does not move to even out the groups.
+    pub(crate) is_home: bool,
 }
 
-/// Computes the shards' weights. Bytes and load count equally.
-pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
+/// Computes the shards' weights. Bytes and load count equally. Families do not count, because a queue's
+/// backlog comes and goes, and would drive the other keys back and forth.
+pub(crate) fn weigh(sizes: &[Size], load: &[Size], homes: &BTreeSet<ShardId>) -> Vec<Weight> {
+    let is_home = |shard: usize| homes.contains(&ShardId(shard as u16));
+    let without_family = |(shard, size): (usize, &Size)| {
+        let rest = size.total.saturating_sub(size.heaviest);
+        if is_home(shard) { Size { total: rest, heaviest: rest } } else { *size }
+    };
+    let counted = [sizes, load].map(|of| Vec::from_iter(of.iter().enumerate().map(without_family)));
     let sum = |of: &[Size]| of.iter().fold(0, |sum: u64, one| sum.saturating_add(one.total));
-    let measures = [(sizes, BYTES_MIN), (load, LOAD_MIN)].into_iter();
+    let measures = counted.iter().map(Vec::as_slice).zip([BYTES_MIN, LOAD_MIN]);
     let measures: Vec<(&[Size], f64)> =
         measures.filter(|(of, min)| sum(of) >= *min).map(|(of, _)| (of, sum(of) as f64)).collect();
     let weight = |shard: usize| {
@@ -37,12 +47,12 @@ pub(crate) fn weigh(sizes: &[Size], load: &[Size]) -> Vec<Weight> {
             let parts = measures.iter().map(|(of, sum)| part(of[shard]) as f64 / sum);
             parts.sum::<f64>() / measures.len() as f64
         };
-        let bytes = sizes[shard].total;
+        let (bytes, is_home) = (sizes[shard].total, is_home(shard));
         match measures.is_empty() {
-            true => Weight { share: 1.0 / sizes.len() as f64, divisible: 0.0, bytes },
+            true => Weight { share: 1.0 / sizes.len() as f64, divisible: 0.0, bytes, is_home },
             false => {
                 let divisible = mean(|size| size.total.saturating_sub(size.heaviest));
-                Weight { share: mean(|size| size.total), divisible, bytes }
+                Weight { share: mean(|size| size.total), divisible, bytes, is_home }
             }
         }
     };
@@ -86,7 +96,7 @@ pub(crate) fn spread_shards(
             let evens = |shard: &usize| {
                 let Some((sum, _)) = sums.get(&owners[*shard]) else { return false };
                 let (gap, share) = (sum - least, weights[*shard].share);
-                gap > tolerance && share > 0.0 && share < gap * 0.7
+                gap > tolerance && share > 0.0 && share < gap * 0.7 && !weights[*shard].is_home
             };
             let shard = (homeless.filter(fits).max_by(by_share))
                 .or_else(|| (0..owners.len()).filter(evens).filter(fits).max_by(of_heaviest));

@@ -13,6 +13,7 @@ use quorate_protocol::{
 use quorate_shardmaster::{Command, Stage};
 
 use crate::{
+    families::{FamilyView, Task},
     load::Load,
     members,
     memory::Memory,
@@ -32,6 +33,9 @@ const LINGER: Duration = Duration::from_secs(3);
 const PACE_PARTS: u64 = 20;
 /// The minimum time between two leadership transfer requests for a group.
 const HANDOVER: Duration = Duration::from_secs(2);
+
+/// The time after which a change of the families is tried again. Each attempt locks the store.
+const REGROUP_RETRY: Duration = Duration::from_secs(3);
 
 /// The startup configuration of a placement actor.
 #[derive(Clone, Debug)]
@@ -74,6 +78,8 @@ pub struct Placer {
     handovers: BTreeMap<GroupId, Duration>,
     /// When this node last sent each group the memory use of the other groups on its nodes.
     shared_at: BTreeMap<GroupId, Duration>,
+    /// The configuration and epoch of the last change of the families that this node proposed, and when.
+    regrouped: Option<((u64, u64), Duration)>,
     is_settled: bool,
     /// The bytes that were left to move at the last survey.
     bytes_left: u64,
@@ -97,6 +103,7 @@ impl Placer {
             unused_since: BTreeMap::new(),
             handovers: BTreeMap::new(),
             shared_at: BTreeMap::new(),
+            regrouped: None,
             is_settled: false,
             bytes_left: 0,
             moved: (0, Duration::ZERO),
@@ -223,7 +230,9 @@ impl Placer {
         self.note_unused(out.now);
         let memory = Memory::of(self.view());
         self.share_memory(&memory, out);
-        let step = self.next_step(&division, &memory, out.now);
+        let families = FamilyView::of(self.view(), &memory);
+        let has_family_task = self.follow_families(&families, &memory, out);
+        let step = self.next_step(&division, &memory, &families, out.now);
         let moves = progress::moves(self.view(), &memory);
         self.note_pace(
             moves.iter().map(|one| one.bytes_left).fold(0, u64::saturating_add),
@@ -237,6 +246,7 @@ impl Placer {
             && !self.cluster.lives.keys().any(is_joining);
         self.is_settled = is_current
             && step.is_none()
+            && !has_family_task
             && moves.is_empty()
             && members::have_leaders(view)
             && has_members
@@ -277,9 +287,9 @@ impl Placer {
         for (group, own) in &mut self.survey.replicas {
             if self.level < FeatureLevel::ONE_STORE {
                 // An older node could not read the report.
-                own.shards
-                    .iter_mut()
-                    .for_each(|shards| (shards.memory, shards.keys) = (None, vec![]));
+                own.shards.iter_mut().for_each(|shards| {
+                    (shards.memory, shards.keys, shards.families) = (None, vec![], None)
+                });
             } else if own.is_ready && own.level < self.level {
                 out.send(Outbound::Raise(*group, self.level));
             }
@@ -303,6 +313,30 @@ impl Placer {
                 out.send(Outbound::Share { group, number, neighbours });
             }
         }
+    }
+
+    /// Passes the wishes to the groups that this node leads, and has them change the families. Returns whether any node
+    /// has such work to do.
+    fn follow_families(&mut self, now: &FamilyView, memory: &Memory, out: &mut Out<Self>) -> bool {
+        out.send(Outbound::Families(now.families.clone()));
+        for (&group, own) in &self.survey.replicas {
+            let known = own.shards.as_ref().and_then(|shards| shards.families.as_ref());
+            if known.is_some_and(|known| *known.wishes != now.wishes) && self.acts_for(group) {
+                out.send(Outbound::Wish(group, Arc::new(now.wishes.clone())));
+            }
+        }
+        let Some(task) = now.task(self.view(), memory) else { return false };
+        let attempt = (self.survey.configuration.number, now.families.epoch());
+        if let Task::Regroup(group, next) = task
+            && self.acts_for(group)
+            && self
+                .regrouped
+                .is_none_or(|(last, at)| last != attempt || at + REGROUP_RETRY <= out.now)
+        {
+            self.regrouped = Some((attempt, out.now));
+            out.send(Outbound::Regroup(group, attempt.0, Arc::new(next)));
+        }
+        true
     }
 
     fn report(&mut self, division: &Division, out: &mut Out<Self>) {
@@ -404,10 +438,16 @@ impl Placer {
         };
     }
 
-    fn next_step(&self, division: &Division, memory: &Memory, now: Duration) -> Option<Step> {
+    fn next_step(
+        &self,
+        division: &Division,
+        memory: &Memory,
+        families: &FamilyView,
+        now: Duration,
+    ) -> Option<Step> {
         let unused = self.unused_since.iter().filter(|(_, since)| now - **since >= LINGER);
         let unused = unused.map(|(group, _)| *group).collect();
-        Planner { config: &self.config, view: self.view(), memory, unused }.next(division)
+        Planner { config: &self.config, view: self.view(), memory, families, unused }.next(division)
     }
 
     /// PLACEMENT-1.

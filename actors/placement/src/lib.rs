@@ -38,6 +38,8 @@ mod actor;
 mod balance;
 mod core;
 mod deprecated;
+mod families;
+mod key_report;
 mod load;
 mod members;
 mod memory;
@@ -51,6 +53,7 @@ mod tests;
 pub use crate::core::{Config, Placer, Timer};
 #[cfg(feature = "actor")]
 pub use actor::PlacementActor;
+pub use key_report::{Family, HotKey};
 pub use messages::{
     MemoryReport, Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size, Survey,
 };

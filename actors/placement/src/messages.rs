@@ -8,7 +8,9 @@ use std::{
 
 use quorate_protocol::{
     Class, Configuration as Members, Division, FeatureLevel, GroupId, NodeId, Protocol,
-    WireMessage, log::Request,
+    WireMessage,
+    families::{Families, FamilyReport, Wishes},
+    log::Request,
 };
 use quorate_shardmaster::{Command, Configuration, Plan, ShardId};
 use serde::{Deserialize, Serialize};
@@ -129,6 +131,9 @@ pub struct ShardsReport {
     /// For each database, the keys that it serves, and how many of them expire. Reports omit it together with `memory`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<[u64; 2]>,
+    /// What it knows about families. Reports omit it if they omit `keys`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub families: Option<FamilyReport>,
 }
 
 /// The memory of one replica.
@@ -194,6 +199,12 @@ pub enum Outbound {
         /// The bytes of the other shards, and how many of them cannot be evicted.
         neighbours: (u64, u64),
     },
+    /// To the local replica of a group: have the store adopt these families, if it rests at this configuration.
+    Regroup(GroupId, u64, Arc<Families>),
+    /// To the local replica of a group: merge these wishes.
+    Wish(GroupId, Arc<Wishes>),
+    /// To the node: the latest families.
+    Families(Arc<Families>),
     /// To the local shardmaster: a revision of the plan, with a description to log.
     Revise(Command, String),
     /// To the node: the latest [`ShardsReport::keys`] of each group.

@@ -17,6 +17,7 @@ use quorate_shardmaster::{
 use crate::{
     balance::{self, Weight},
     core::Config,
+    families::{FamilyView, Task},
     memory::Memory,
     overview::Overview,
 };
@@ -41,6 +42,7 @@ pub(crate) struct Planner<'a> {
     pub(crate) config: &'a Config,
     pub(crate) view: Overview<'a>,
     pub(crate) memory: &'a Memory,
+    pub(crate) families: &'a FamilyView,
     /// The dissolving groups that have been unused for a while.
     pub(crate) unused: BTreeSet<GroupId>,
 }
@@ -354,6 +356,17 @@ impl Planner<'_> {
         if !view.have_all_adopted() || view.groups_in(Stage::Forming).next().is_some() {
             return None;
         }
+        // Families gather first, which moves no data while the store has only one group.
+        if let Some(task) = self.families.task(view, self.memory) {
+            let Task::Move(shard, group, why) = task else { return None };
+            return Some(self.step(
+                format!("{shard} moves to {group}, since {why}"),
+                |plan, next| {
+                    next.groups.entry(group).or_default();
+                    (next.owners[usize::from(shard.0)], plan.reason) = (group, why.into());
+                },
+            ));
+        }
         let is_manual = view.plan.is_manual;
         let mut emptying = view.groups_in(Stage::Dissolving);
         let dissolving = emptying.find(|group| view.configuration.owners.contains(group));
@@ -361,7 +374,7 @@ impl Planner<'_> {
         let mut serving: Vec<GroupId> = view.groups_in(Stage::Serving).collect();
         serving.retain(|group| Some(*group) != shrinking);
         serving.retain(|group| !is_manual || view.configuration.groups.contains_key(group));
-        let weights = balance::weigh(&view.sizes(), &view.load());
+        let weights = balance::weigh(&view.sizes(), &view.load(), &self.families.shards(view));
         if is_manual && dissolving.is_none() {
             return None;
         }

@@ -7,7 +7,13 @@ use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Placement, Stage};
 use serde::{Deserialize, Serialize};
 
-use crate::{memory::Memory, messages::Size, overview::Overview};
+use crate::{
+    families::FamilyView,
+    key_report::{self, Family, HotKey},
+    memory::Memory,
+    messages::Size,
+    overview::Overview,
+};
 
 /// The placement of a sharded store, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +50,12 @@ pub struct Progress {
     /// The bytes of one copy of all keys, as the limit counts them; 0 without a limit.
     #[serde(default)]
     pub memory_bytes: u64,
+    /// The keys that are kept together, and those that may not be.
+    #[serde(default)]
+    pub families: Vec<Family>,
+    /// The keys with the most commands, hottest first.
+    #[serde(default)]
+    pub hot_keys: Vec<HotKey>,
 }
 
 /// One change that is under way.
@@ -170,8 +182,14 @@ impl Progress {
         nodes.sort_by_key(|node| node.node);
         nodes.dedup();
         let memory = Memory::of(view);
-        let moves = moves(view, &memory);
+        let (mut moves, families) = (moves(view, &memory), FamilyView::of(view, &memory));
+        if families.task(view, &memory).is_some() {
+            let why = "keys that are used together are placed together".into();
+            moves.push(Move { what: "the families change".into(), why, bytes_left: 0 });
+        }
         Progress {
+            families: key_report::families(view, &families),
+            hot_keys: key_report::hot_keys(view),
             memory_limit: memory.limit,
             memory_bytes: memory.total(),
             settled: false,

@@ -6,11 +6,16 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{Change, Configuration as Members, Division, FeatureLevel, GroupId, NodeId};
+use quorate_protocol::{
+    Change, Configuration as Members, Division, FeatureLevel, GroupId, NodeId,
+    families::{Cause, Choice, FamilyReport, Pattern},
+};
 use quorate_shardmaster::{Configuration, Plan, Stage};
 
 use crate::{
-    Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size, members,
+    Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size,
+    families::{FamilyView, Task},
+    members,
     memory::Memory,
     overview::{Heard, MASTERS, Overview},
     planner::{Planner, Step},
@@ -31,6 +36,8 @@ struct Cluster {
     bytes: fn(u16) -> u64,
     /// The memory limit of each node.
     limit: u64,
+    /// What every group reports about families.
+    families: FamilyReport,
     nodes: BTreeMap<NodeId, Heard>,
 }
 
@@ -53,6 +60,7 @@ impl Cluster {
             unable,
             bytes,
             limit: 0,
+            families: FamilyReport::default(),
             nodes: heard,
         };
         cluster.settle();
@@ -93,6 +101,7 @@ impl Cluster {
                     keys: vec![[sizes.len() as u64, 0]],
                     sizes,
                     memory: Some(memory),
+                    families: Some(self.families.clone()),
                     may_borrow: !self.unable.contains(group),
                     ..ShardsReport::default()
                 };
@@ -124,8 +133,21 @@ impl Cluster {
         let unused = self.view().groups_in(Stage::Dissolving).collect();
         let division =
             Division { voters: nodes(1..=3).into_iter().collect(), ..Division::default() };
-        Planner { config: &config, view: self.view(), memory: &Memory::of(self.view()), unused }
+        let (view, memory) = (self.view(), &Memory::of(self.view()));
+        Planner { config: &config, view, memory, families: &FamilyView::of(view, memory), unused }
             .next(&division)
+    }
+
+    /// Carries out a change of the families, if one is due.
+    fn regroup(&mut self) -> bool {
+        let (view, memory) = (self.view(), &Memory::of(self.view()));
+        let now = FamilyView::of(view, memory);
+        let Some(Task::Regroup(group, next)) = now.task(view, memory) else { return false };
+        let mut slots =
+            now.families.transfers(&next).into_iter().flat_map(|way| [way.from, way.to]);
+        assert!(next.is_valid() && slots.all(|slot| view.owner_of(slot) == Some(group)));
+        (self.families.families, self.families.wishes) = (next.into(), now.wishes.into());
+        true
     }
 
     /// Runs the planner until no step remains. Returns the number of shards that moved.
@@ -140,6 +162,9 @@ impl Cluster {
                 members::change(self.view(), MASTERS, *live.expect("the cluster has it"))
             {
                 self.members = self.members.after(&change).expect("the cluster has it");
+                continue;
+            }
+            if self.regroup() {
                 continue;
             }
             let Some(Step { plan, configuration, .. }) = self.next() else { return moved };
@@ -360,4 +385,34 @@ fn keys_are_not_counted_while_reports_disagree_on_a_shard() {
         replica.and_then(|replica| replica.shards.as_mut()?.sizes.pop());
     }
     assert_eq!(cluster.view().keys(), None);
+}
+
+#[test]
+fn families_visit_each_group_once_and_end_in_different_groups() {
+    let mut cluster = Cluster::of(6, |_| 1024);
+    for name in ["a:", "b:", "c:"] {
+        cluster.families.usage.pairs.insert([name; 2].map(|text| Pattern::prefix(text.as_bytes())));
+        assert!((5..10).contains(&cluster.settle()));
+    }
+    let rules = cluster.families.families.rules();
+    assert!(rules.iter().all(|rule| rule.is_complete()));
+    assert_eq!(
+        BTreeSet::from_iter(rules.iter().map(|rule| cluster.view().owner_of(rule.home))).len(),
+        3
+    );
+    assert!(cluster.configuration.counts().values().all(|count| (9..=12).contains(count)));
+}
+
+#[test]
+fn family_above_half_of_the_memory_limit_is_spread_again() {
+    let mut cluster = Cluster::of(4, |_| 1024);
+    cluster.limit = 100 * MIB;
+    cluster.families.usage.pairs.insert([b"a:"; 2].map(|text| Pattern::prefix(text)));
+    cluster.settle();
+    cluster.families.sizes.insert(cluster.families.families.rules()[0].home, (1, 51 * MIB));
+    cluster.settle();
+    assert_eq!(cluster.families.families.rules(), []);
+    assert!(
+        cluster.families.wishes.with(Choice::Forbid).any(|(_, wish)| wish.cause == Cause::Size)
+    );
 }

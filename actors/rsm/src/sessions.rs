@@ -38,7 +38,7 @@ pub(crate) struct Session<R> {
     acked_below: u64,
     replies: BTreeMap<u64, R>,
     last_ms: u64,
-    /// Whether the session was duplicated by a scope split, and its client has not used it since.
+    /// Whether the session was copied from another scope, and its client has not used it since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_copy: bool,
 }
@@ -107,6 +107,24 @@ impl<R: Clone> Scopes<R> {
             copies.clients.values_mut().for_each(|session| Arc::make_mut(session).is_copy = true);
             self.0.insert(scope * parts, sessions);
             self.0.extend((1..parts).map(|part| (scope * parts + part, copies.clone())));
+        }
+    }
+
+    /// Adds the sessions of one scope to another, which takes over some of its keys. Deferred commands stay behind.
+    pub fn copy(&mut self, from: u16, to: u16, is_deferred: fn(&R) -> bool) {
+        let Some(sessions) = self.0.get(&from).filter(|_| from != to).cloned() else { return };
+        for (client_id, other) in sessions.clients {
+            let new =
+                || Session { acked_below: 0, replies: BTreeMap::new(), last_ms: 0, is_copy: true };
+            let own = self.get_mut(to).clients.entry(client_id).or_insert_with(|| Arc::new(new()));
+            let own = Arc::make_mut(own);
+            own.acked_below = own.acked_below.max(other.acked_below);
+            own.last_ms = own.last_ms.max(other.last_ms);
+            own.replies = own.replies.split_off(&own.acked_below);
+            let replies = other.replies.range(own.acked_below..);
+            for (serial, reply) in replies.filter(|(_, reply)| !is_deferred(reply)) {
+                own.replies.entry(*serial).or_insert_with(|| reply.clone());
+            }
         }
     }
 

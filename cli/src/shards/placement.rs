@@ -6,7 +6,7 @@ use std::{
 };
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_placement::{GroupLoad, NodeLoad, Progress};
+use quorate_placement::{Family, GroupLoad, HotKey, NodeLoad, Progress};
 pub(crate) use quorate_tools::placement::progress;
 
 use super::{LINE, LOOK};
@@ -69,6 +69,24 @@ fn humanized(time: Duration) -> String {
     }
 }
 
+/// Describes the families and the hottest keys, if there are any.
+fn describe_keys(now: &Progress) -> String {
+    let family = |one: &Family| {
+        let group = one.group.map_or("-".into(), |group| format!("g{group}"));
+        let (keys, bytes) = (thousands(one.keys), thousands(one.bytes));
+        vec![one.patterns.join(" "), one.state.clone(), group, keys, bytes, one.why.clone()]
+    };
+    let key = |one: &HotKey| vec![one.key.clone(), thousands(one.requests_per_s)];
+    let section = |titles: &[&str], rows: Vec<Vec<String>>| match rows.is_empty() {
+        true => String::new(),
+        false => format!("\n{}", table(titles, &rows)),
+    };
+    section(
+        &["family", "state", "group", "keys", "bytes", "why"],
+        now.families.iter().map(family).collect(),
+    ) + &section(&["hottest key", "requests/s"], now.hot_keys.iter().map(key).collect())
+}
+
 /// Describes the placement in tables.
 pub(crate) fn describe(now: &Progress) -> String {
     let list = |letter: char, of: &[u32]| {
@@ -113,6 +131,7 @@ pub(crate) fn describe(now: &Progress) -> String {
     text += "\n";
     text +=
         &table(&["group", "stage", "nodes", "leader", "shards", "bytes", "requests/s"], &groups);
+    text += &describe_keys(now);
     text += &format!("\n{}\n", summary(now));
     for one in &now.moves {
         text += &format!("- {}, since {}\n", one.what, one.why);

@@ -34,7 +34,7 @@ use crate::{
     group::settings::{GROUP, MASTERS, first_stage},
     host::links::Links,
     members::{reachable::Reachable, tracker::Members},
-    replicas::{set::Replicas, status},
+    replicas::{families::ChoiceError, set::Replicas, status},
 };
 
 /// The interval at which a call checks whether its change has taken effect.
@@ -131,6 +131,17 @@ impl AdminService {
     }
 
     async fn manage(&self, call: &Manage) -> Result<Managed, Managed> {
+        if let Manage::Family(choice, patterns, unix_ms) = call {
+            let chosen = self.replicas.choose((*choice, patterns), *unix_ms, self.me).await;
+            self.placement.send(self.me, ToPlacement::Revised);
+            return Ok(match chosen {
+                Ok(()) => Managed::Done(
+                    Vec::from_iter(patterns.iter().map(ToString::to_string)).join(" "),
+                ),
+                Err(ChoiceError::Unknown) => Managed::Unknown,
+                Err(error) => Managed::Refused(error.to_string()),
+            });
+        }
         if let Manage::Keep(node) = call {
             return self.keep(*node).await;
         }
@@ -432,6 +443,7 @@ impl AdminService {
             | Manage::Checksum(..)
             | Manage::Placement
             | Manage::Divide
+            | Manage::Family(..)
             | Manage::Keep(_) => refused("this changes no members".into()),
             Manage::Remove(node) => Ok(now.removal(*node)),
             Manage::Join(ticket, address) => {

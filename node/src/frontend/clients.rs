@@ -130,6 +130,7 @@ pub(crate) fn look(
         if let Some(configuration) = Option::clone(&newest.get()) {
             gateway.send(from, ToGateway::Configured(configuration));
         }
+        gateway.send(from, ToGateway::Families(replicas.families()));
         let counts = replicas.key_counts();
         if !counts.is_empty() {
             let keys = |[count, expires]: [u64; 2]| Keys { count, expires };

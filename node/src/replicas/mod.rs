@@ -10,6 +10,7 @@
 //! Other modules read snapshots of the running replicas through `set.rs`.
 
 mod capture;
+pub(crate) mod families;
 pub(crate) mod hosting;
 pub(crate) mod list;
 pub(crate) mod membership;

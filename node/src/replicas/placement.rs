@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem::{Discriminant, discriminant},
     sync::Arc,
     time::Duration,
 };
@@ -13,7 +14,7 @@ use quorate_placement::{
     Config, MemoryReport, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport,
     ShardsReport, Size, Survey,
 };
-use quorate_protocol::{GroupId, Name, Role};
+use quorate_protocol::{GroupId, Name, Role, families::FamilyReport};
 use quorate_rsm::{
     Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
 };
@@ -147,6 +148,16 @@ impl Effects<Placer> for Wiring {
                 let neighbours = Neighbours::new(bytes, pinned);
                 _ = self.shares.send((group, ToStore::Share { number, neighbours }));
             }
+            Outbound::Regroup(group, number, families) => {
+                _ = self.shares.send((group, ToStore::Regroup { number, families }))
+            }
+            Outbound::Wish(group, wishes) => _ = self.shares.send((group, ToStore::Wish(wishes))),
+            Outbound::Families(families) => {
+                if let Some(clerk) = &self.services.clerk {
+                    clerk.send(me, ToClerk::families(families.clone()));
+                }
+                self.routing.update(|now| now.families = families);
+            }
             Outbound::Raise(group, level) => self.replicas.raise(group, level, me),
             Outbound::Order(order) => self.orders.send(me, order),
             Outbound::Engine(group, request) => {
@@ -170,7 +181,7 @@ impl Effects<Placer> for Wiring {
     }
 }
 
-fn submit<M: StateMachine>(
+pub(super) fn submit<M: StateMachine>(
     rsm: &Mailbox<ToRsm<M>>,
     me: Name,
     (client_id, serial): (u64, u64),
@@ -182,23 +193,25 @@ fn submit<M: StateMachine>(
     rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
 }
 
-/// Submits one command at a time to each group, and drops commands that arrive meanwhile.
+/// Submits one command of a kind at a time to each group, and drops those that arrive meanwhile.
 async fn share_all(
     replicas: Replicas,
     me: Name,
     client_id: u64,
     mut told: UnboundedReceiver<(GroupId, ToStore)>,
 ) {
-    let mut open: BTreeMap<GroupId, Receiver<Answers<OfStore>>> = BTreeMap::new();
+    type Kind = (GroupId, Discriminant<ToStore>);
+    let mut open: Vec<(Kind, Receiver<Answers<OfStore>>)> = vec![];
     for serial in 1.. {
         let Some((group, command)) = told.recv().await else { return };
-        open.retain(|_, answers| answers.try_recv() == Err(TryRecvError::Empty));
-        if let Some(store) = replicas.stores().get(&group) {
-            open.entry(group).or_insert_with(|| {
-                let (reply, answers) = answer();
-                submit(&store.group.rsm, me, (client_id, serial), command, reply);
-                answers
-            });
+        open.retain_mut(|(_, answers)| answers.try_recv() == Err(TryRecvError::Empty));
+        let kind = (group, discriminant(&command));
+        if let Some(store) = replicas.stores().get(&group)
+            && open.iter().all(|(other, _)| *other != kind)
+        {
+            let (reply, answers) = answer();
+            submit(&store.group.rsm, me, (client_id, serial), command, reply);
+            open.push((kind, answers));
         }
     }
 }
@@ -300,6 +313,9 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
     if let Some(clerk) = &services.clerk {
         survey.load =
             request(deadline, |reply| Clerk::ask_load(clerk, reply)).await.unwrap_or_default();
+        let usage = request(deadline, |reply| Clerk::ask_usage(clerk, reply)).await;
+        let first = states.values_mut().find_map(|(_, shards)| shards.as_mut()?.families.as_mut());
+        first.into_iter().zip(usage).for_each(|(report, usage)| report.usage = usage);
     }
     for (&group, membership) in &set.memberships {
         let ((name, members), (status, shards)) =
@@ -336,6 +352,7 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         may_borrow: holdings.may_borrow,
         memory: Some(memory(&holdings.memory)),
         keys: holdings.keys.clone(),
+        families: (!holdings.keys.is_empty()).then(|| FamilyReport::clone(&holdings.families)),
         large_keys: view
             .moving
             .iter()

@@ -11,6 +11,7 @@ use std::{
 use quorate_dashboard::{AskCapture, Captured};
 use quorate_protocol::{
     Configuration, Division, FeatureLevel, GroupId, Name, NodeId, ShardingStage,
+    families::Families,
     log::{Index, Request},
 };
 use quorate_rsm::{Changed, Checksum, Message as ToRsm};
@@ -70,6 +71,7 @@ pub(super) struct Routing {
     pub(super) serving: Option<BTreeSet<GroupId>>,
     /// The latest key counts of all groups, by database.
     pub(super) key_counts: BTreeMap<GroupId, Vec<[u64; 2]>>,
+    pub(super) families: Arc<Families>,
 }
 
 /// Receives key changes while a client subscribes to them. The gateway owns it.

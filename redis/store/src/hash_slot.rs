@@ -3,6 +3,8 @@
 
 use std::fmt;
 
+use quorate_protocol::families::Families;
+
 /// The number of hash slots of Redis Cluster.
 pub const HASH_SLOT_COUNT: u16 = 16384;
 
@@ -15,6 +17,17 @@ impl HashSlot {
     /// the same tag share a slot.
     pub fn of(key: &[u8]) -> HashSlot {
         HashSlot(crc16(tag(key)) % HASH_SLOT_COUNT)
+    }
+
+    /// The slot that holds a key: the home of its family, or else [`HashSlot::of`].
+    pub fn among(families: &Families, key: &[u8]) -> HashSlot {
+        let name = tag(key);
+        HashSlot::numbered(families.place(name, crc16(name) % HASH_SLOT_COUNT))
+    }
+
+    /// The part of a key that decides its slot: its `{tag}`, or else all of it.
+    pub fn name(key: &[u8]) -> &[u8] {
+        tag(key)
     }
 
     /// Returns the slot with this number, clamped to the last slot.

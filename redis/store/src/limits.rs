@@ -10,3 +10,7 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum total size of an operation's keys and values, counting 8 extra bytes per key. An
 /// operation must fit one message between nodes.
 pub const OPERATION_BYTES_MAX: usize = 63 * 1024 * 1024;
+
+/// The bits of a SCAN cursor that hold its hash slot and key hash. The seven above them tell which families it has seen, so a
+/// cursor stays below 2^53.
+pub const CURSOR_POSITION: u64 = (1 << 46) - 1;

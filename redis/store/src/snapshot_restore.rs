@@ -1,9 +1,12 @@
 //! Restores a store from the chunks of a snapshot. `snapshot.rs` describes the encoding.
 
-use std::{fmt, ops::Range};
+use std::{fmt, ops::Range, sync::Arc};
 
 use bytes::{Buf, BytesMut};
-use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_protocol::{
+    families::Families,
+    planted_bugs::{Bug, is_planted},
+};
 
 use crate::{
     Database, Deadline, FORMAT, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
@@ -127,6 +130,11 @@ impl Restore {
     /// Starts an empty restore.
     pub fn new() -> Restore {
         Restore::default()
+    }
+
+    /// Sets the families that placed the keys. Call it before the first chunk.
+    pub fn set_families(&mut self, families: Arc<Families>) {
+        self.store.set_families(families);
     }
 
     /// Decodes the next chunk. After an error, the caller must abandon the restore.
@@ -350,7 +358,7 @@ impl Restore {
         if version == Version(0) {
             return Err(DecodeError::ZeroVersion);
         }
-        let slot = HashSlot::of(address.key);
+        let slot = self.store.slot_of(address.key);
         self.check_slot(slot)?;
         let place = (slot, hash, address.database, address.key);
         let last = self.last.as_ref();

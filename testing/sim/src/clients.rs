@@ -14,7 +14,7 @@ use quorate_kvserver::{
     KvError, Op, RedisCall, Reply, Value, Version, Versioned,
     commands::errors::{NO_KEY, OTHER_VERSION},
 };
-use quorate_protocol::{Name, NodeId, Role};
+use quorate_protocol::{Name, NodeId, Role, families::Families};
 use quorate_runtime::{Directory, Mailbox, Node, PendingActor, Sender, Transport};
 use quorate_shardmaster::{Command, Reply as Answer};
 use tokio::{
@@ -111,6 +111,11 @@ impl Client {
             Clerk::new(config, servers, ctx)
         });
         Client { ctx, clerk, abort }
+    }
+
+    /// Tells the clerk the families, as a node's placement actor does.
+    pub(crate) fn learn(&self, families: Arc<Families>) {
+        self.clerk.send(self.clerk.name(), ToClerk::families(families));
     }
 
     /// Stops the clerk. No caller may still be waiting for it.

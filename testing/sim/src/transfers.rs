@@ -59,7 +59,7 @@ fn text(value: &Value) -> Vec<u8> {
 /// The record of all transfers in a world.
 #[derive(Clone)]
 pub(crate) struct Tellers {
-    world: World,
+    pub(crate) world: World,
     bank: Rc<RefCell<Bank>>,
     /// Whether all groups lend keys from the start. Otherwise MGET may not be atomic, and scripts may fail halfway.
     is_enabled: bool,

@@ -36,11 +36,12 @@ impl Target {
     pub(super) fn of(op: &Op, conditions: &Conditions<'_>) -> Option<Target> {
         let (routes, is_read) = (conditions.routes, op.is_read());
         let shards = routes.shards()?;
-        let shard = if shards == 1 { Some(ShardId(0)) } else { only_shard(op, shards).1 };
+        let shard =
+            if shards == 1 { Some(ShardId(0)) } else { only_shard(op, &routes.families, shards).1 };
         if let Some(only) = shard {
             return Some(Target { group: routes.group(only)?, shard, is_read });
         }
-        let mut groups = shards_of(op, shards).map(|shard| routes.group(shard));
+        let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.group(shard));
         let group = groups.next()??;
         let is_whole = conditions.may_span && op.slots().next().is_none();
         (is_whole && groups.all(|other| other == Some(group))).then_some(Target {

@@ -29,6 +29,20 @@ function moveItem({ what, why, bytes_left }) {
   return html("li", {}, `${what}, since ${why}${bytes_left > 0 ? ` (${bytes(bytes_left)} left)` : ""}`);
 }
 
+function familyItem(family) {
+  const place = family.group === null ? "" : ` in g${family.group} (${count(family.keys)} keys, ${bytes(family.bytes)})`;
+  return html("li", {}, html("code", {}, family.patterns.join(" ")), `: ${family.state}${place}, since ${family.why}`);
+}
+
+function hotKeyItem({ key, requests_per_s }) {
+  return html("li", {}, html("code", {}, key), `: ${count(requests_per_s)} commands/s`);
+}
+
+function showList(id, items) {
+  byId(id).replaceChildren(...items);
+  byId(id).parentElement.hidden = items.length === 0;
+}
+
 /** A part of the bar, as wide as the group's share of the shards. */
 function share({ group, shards }) {
   const part = html("span", {}, `g${group}`);
@@ -46,6 +60,8 @@ function show(placement) {
   byId("moves").replaceChildren(...placement.moves.map(moveItem));
   byId("shares").replaceChildren(...placement.groups.map(share));
   byId("groups").replaceChildren(...placement.groups.map(groupRow));
+  showList("families", placement.families.map(familyItem));
+  showList("hot-keys", placement.hot_keys.map(hotKeyItem));
 }
 
 export async function refresh() {

@@ -126,7 +126,7 @@ impl Caches {
         let Some(client) = clients.get_mut(&id) else { return out };
         for (seq, keys) in client.connection.take_reads() {
             for key in keys {
-                let group = node.group_of(HashSlot::of(&key));
+                let group = node.group_of(HashSlot::among(&node.topology.families, &key));
                 if group.is_some_and(|group| node.has_replica(group) || self.feeds.has(group)) {
                     self.add_reader(key, id, seq);
                 } else {

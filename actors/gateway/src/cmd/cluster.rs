@@ -87,8 +87,7 @@ fn keys_in_slot(call: &mut Call<'_>) -> ParseResult {
     if most == 0 {
         return Ok(Action::Answer(Value::Array(vec![])));
     }
-    let cursor = (u64::from(slot) << 32).to_string();
-    let args = ["scan", &cursor, "count", &most.to_string()];
+    let args = ["scan", "0", "count", &most.to_string()];
     let op = Op::Redis(RedisCall {
         args: args.map(|arg| Bytes::copy_from_slice(arg.as_bytes())).into(),
         is_read: true,

@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
+use quorate_protocol::{
+    Address, GroupId, Incarnation, NodeId,
+    families::{Choice, Pattern},
+    log::Index,
+};
 
 /// A membership request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +30,8 @@ pub enum Manage {
     Divide,
     /// Describe where the groups are, and what moves.
     Placement,
+    /// Record a choice about the family of these keys, made at this Unix time in milliseconds.
+    Family(Choice, Vec<Pattern>, u64),
 }
 
 /// The outcome of a membership request.

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use quorate_clerk::Outcome;
 use quorate_kvserver::canonical_i64;
-use quorate_protocol::GroupId;
+use quorate_protocol::{
+    GroupId,
+    families::{Choice, PATTERN_BYTES_MAX, Pattern},
+};
 use quorate_shardmaster::{Command, Configuration, Reply, Setting, ShardId};
 
 use super::spec::{Call, Spec};
@@ -39,6 +42,10 @@ const SUBCOMMANDS: &[Spec] = &[
         .says("", "Lets the moves under way end, and begins no others"),
     sub("shards|resume", 2, |call| administer(call, || Ok(Command::Set(Setting::Resume))))
         .says("", "Ends a pause, and the effect of JOIN, LEAVE and MOVE"),
+    sub("shards|family", -4, family).since("0.1.1").says(
+        "ADD|FORBID|FORGET pattern [pattern...]",
+        "Keeps keys in one group, keeps them spread, or lets the store decide again",
+    ),
     sub("shards|set", 4, set).says(
         "REPLICAS|GROUPS|LOSTAFTER number",
         "Sets the replicas of each key, the groups, or the seconds after which a silent node is lost",
@@ -132,6 +139,29 @@ fn set(call: &mut Call<'_>) -> ParseResult {
             () => return Err(error::fixed("ERR the settings are REPLICAS, GROUPS and LOSTAFTER")),
         }))
     })
+}
+
+fn family(call: &mut Call<'_>) -> ParseResult {
+    let choice = match () {
+        () if call.is(2, "ADD") && call.node.redirects() => {
+            return Err(error::fixed("ERR a store that redirects has no families: use hash tags"));
+        }
+        () if call.is(2, "ADD") => Choice::Add,
+        () if call.is(2, "FORBID") => Choice::Forbid,
+        () if call.is(2, "FORGET") => Choice::Forget,
+        () => return Err(error::fixed("ERR the choices are ADD, FORBID and FORGET")),
+    };
+    let patterns: Option<Vec<Pattern>> =
+        (3..call.len()).map(|at| Pattern::parse(call.arg(at))).collect();
+    let patterns = patterns.ok_or_else(|| {
+        Value::error(format!(
+            "ERR a pattern is a key, or a prefix and a *, in 1 to {PATTERN_BYTES_MAX} bytes; write a hash tag without its braces"
+        ))
+    })?;
+    if choice == Choice::Add && patterns.contains(&Pattern::prefix(b"")) {
+        return Err(error::fixed("ERR to keep all keys in one group, use SHARDS SET GROUPS 1"));
+    }
+    Ok(Action::Manage(Manage::Family(choice, patterns, call.node.clock_us / 1000)))
 }
 
 fn query(call: &mut Call<'_>) -> ParseResult {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Form, HASH_SLOT_COUNT, Op, RedisCall, Row,
+    CURSOR_POSITION, Form, HASH_SLOT_COUNT, Op, RedisCall, Row,
     commands::{self, StoreCommand},
 };
 use quorate_shardmaster::ShardId;
@@ -64,11 +64,12 @@ fn own_slots(node: &NodeInfo, is_read: bool) -> Vec<(u16, u16)> {
 fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
     let cursor = std::str::from_utf8(call.arg(1)).ok().and_then(|text| text.parse::<u64>().ok());
     // The store reports an invalid cursor.
-    let at = cursor.unwrap_or_default() >> 32;
+    let mark = cursor.filter(|cursor| *cursor < 1 << 53).unwrap_or_default() & !CURSOR_POSITION;
+    let at = (cursor.unwrap_or_default() & !mark) >> 32;
     let next = slots.iter().find(|(_, last)| at <= u64::from(*last))?;
     let first = next.0.max(at as u16);
     if cursor.is_some() && u64::from(first) != at {
-        call.args[1] = (u64::from(first) << 32).to_string().into();
+        call.args[1] = (mark | u64::from(first) << 32).to_string().into();
     }
     let shards = call.node.topology.configuration().shards().max(1);
     let end = *ShardId::of_slot(first, shards).slots(shards).end();

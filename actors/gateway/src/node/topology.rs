@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_kvserver::{HashSlot, Op};
-use quorate_protocol::{GroupId, NodeId, ShardingStage};
+use quorate_protocol::{GroupId, NodeId, ShardingStage, families::Families};
 use quorate_shardmaster::{Configuration, ShardId};
 
 use crate::slots::{Row, SlotMap, View};
@@ -48,6 +48,7 @@ pub struct Topology {
     sharding: ShardingStage,
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
+    pub(crate) families: Arc<Families>,
     /// The known leaders of the groups with a local replica.
     leaders: BTreeMap<GroupId, NodeId>,
     /// The node that has last claimed to lead each group.
@@ -288,7 +289,7 @@ impl Topology {
             row.reachable || !row.owned || is_excused(slot)
         };
         if let Some(key) = op.key() {
-            return reaches(HashSlot::of(key).number());
+            return reaches(HashSlot::among(&self.families, key).number());
         }
         let reaches_all = |(first, last): (u16, u16)| {
             let asked = |range: &crate::SlotRange| {
@@ -297,7 +298,8 @@ impl Topology {
             let ranges = self.map.ranges().iter().filter(|range| asked(range));
             ranges.map(|range| first.max(*range.slots.start())).all(reaches)
         };
-        op.slots().all(reaches_all) && op.keys().all(|key| reaches(HashSlot::of(key).number()))
+        op.slots().all(reaches_all)
+            && op.keys().all(|key| reaches(HashSlot::among(&self.families, key).number()))
     }
 
     /// In a sharded store, the number of hash slots whose group has no majority among the reachable

@@ -411,7 +411,7 @@ fn shards_subcommands_change_and_report_the_configuration() {
     // g1 owned shards 0 to 3 of eight. Then shard 0 moved to g2, and shard 7 to g1.
     let groups = "*2\n*3\n:1\n*3\n:1\n:2\n:3\n:4\n*3\n:2\n*3\n:2\n:3\n:4\n:4\n";
     assert!(query.contains(&groups.replace('\n', "\\r\\n")), "{query}");
-    assert!(server.command("SHARDS HELP").starts_with("*23\\r\\n+SHARDS <subcommand> "));
+    assert!(server.command("SHARDS HELP").starts_with("*25\\r\\n+SHARDS <subcommand> "));
     server.command("HELLO 3");
     assert_eq!(server.command("SHARDS QUERY"), query.replacen("*8", "%4", 1));
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_protocol::log::Index;
+use quorate_protocol::{families::Families, log::Index};
 use quorate_redis::{Entries, Entry, Snapshot, Store, is_plain};
 use quorate_shardmaster::ShardId;
 
@@ -24,6 +24,7 @@ pub struct Capture {
     pub places: Vec<Held>,
     pub(crate) snapshot: Snapshot,
     pub(crate) functions: Arc<FunctionLibraries>,
+    pub(crate) families: Arc<Families>,
     /// Log time of the capture.
     pub(crate) time_ms: u64,
 }
@@ -33,8 +34,8 @@ impl Capture {
     pub(crate) fn of(store: &Store, index: Index) -> Capture {
         let (configuration, owners, places) = (0, vec![], vec![]);
         let (snapshot, time_ms) = (store.snapshot(), store.time_ms());
-        let functions = store.functions().clone();
-        Capture { index, configuration, owners, places, snapshot, functions, time_ms }
+        let (functions, families) = (store.functions().clone(), store.families().clone());
+        Capture { index, configuration, owners, places, snapshot, functions, families, time_ms }
     }
 
     /// Returns the backup metadata of this capture, labelled with `group`.
@@ -62,7 +63,7 @@ impl Capture {
         let libraries = self.functions.texts().map(|(_, text)| text.clone()).collect();
         let groups = vec![self.point(group)];
         let heading = Heading { shards, owners, groups, libraries, ..heading };
-        let first = encoder.begin(&heading);
+        let first = encoder.begin_among(&self.families, &heading);
         let whole = self.whole();
         let entries = Entries::new(self.snapshot.slots.clone());
         Stream {

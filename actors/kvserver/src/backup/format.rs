@@ -8,9 +8,12 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
-use super::Heading;
+use quorate_protocol::families::Families;
+
+use super::{Heading, plan::Plan};
 use crate::{
-    CollectionPart, Database, Deadline, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX, Version,
+    CollectionPart, Database, Deadline, HashSlot, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX,
+    Version,
 };
 
 /// The newest supported format. Backups use format 2 if no deadline is a Unix time, and format 1 if
@@ -32,6 +35,10 @@ const HEADING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a block of pairs: an almost full block plus the largest pair.
 const PAIRS_BYTES_MAX: usize =
     4 + PAIRS_BYTES + LENGTHS_BYTES + FLAGS_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX;
+
+/// Added to the format if the heading is paired with families. Only a group's stream has them. An older version must refuse
+/// it, because it would take a family's keys for those of another group.
+const HAS_FAMILIES: u32 = 1 << 16;
 
 const HEADING: u8 = 1;
 const PAIRS: u8 = 2;
@@ -121,9 +128,18 @@ impl Encoder {
 
     /// Encodes the file header and the heading block.
     pub fn begin(&mut self, heading: &Heading) -> Bytes {
-        let payload = rmp_serde::to_vec_named(heading).expect("a heading is plain data");
+        self.begin_among(&Families::default(), heading)
+    }
+
+    /// Like [`Encoder::begin`], for a group whose keys these families have placed.
+    pub(super) fn begin_among(&mut self, families: &Families, heading: &Heading) -> Bytes {
+        let (flag, payload) = match families.rules() {
+            [] => (0, rmp_serde::to_vec_named(heading)),
+            _ => (HAS_FAMILIES, rmp_serde::to_vec_named(&(heading, families))),
+        };
+        let payload = payload.expect("a heading is plain data");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + FRAME_BYTES + payload.len());
-        bytes.put_slice(&header(self.format.max(1)));
+        bytes.put_slice(&header(self.format.max(1) | flag));
         bytes.put_u8(HEADING);
         bytes.put_u32_le(payload.len() as u32);
         bytes.put_u32_le(self.tally.block(HEADING, &payload));
@@ -284,6 +300,7 @@ pub struct Decoder<R> {
     offset: u64,
     tally: Tally,
     ended: bool,
+    families: Families,
 }
 
 /// An unparsed block.
@@ -299,8 +316,14 @@ impl<R: Read> Decoder<R> {
     /// # Errors
     /// Fails if either is unreadable, corrupt or of a newer format.
     pub fn begin(input: R) -> Result<(Decoder<R>, Heading), BackupError> {
-        let mut decoder =
-            Decoder { input, format: 1, offset: 0, tally: Tally::default(), ended: false };
+        let mut decoder = Decoder {
+            input,
+            format: 1,
+            offset: 0,
+            tally: Tally::default(),
+            ended: false,
+            families: Families::default(),
+        };
         let found = decoder.take(HEADER_BYTES)?;
         if found.len() < 4 || found[..4] != MAGIC {
             return Err(BackupError::NotABackup);
@@ -312,8 +335,8 @@ impl<R: Read> Decoder<R> {
         if found[..] != header(format) {
             return Err(decoder.damaged("bad header"));
         }
-        match format {
-            1..=BACKUP_FORMAT => decoder.format = format,
+        match format & !HAS_FAMILIES {
+            known @ 1..=BACKUP_FORMAT => decoder.format = known,
             found if found > BACKUP_FORMAT => return Err(BackupError::Newer { found }),
             _ => return Err(decoder.damaged("bad header")),
         }
@@ -322,14 +345,33 @@ impl<R: Read> Decoder<R> {
         if raw.kind != HEADING {
             return Err(decoder.damaged("the heading is missing"));
         }
-        let heading: Heading = rmp_serde::from_slice(&raw.payload)
-            .map_err(|_| decoder.damaged("the heading cannot be read"))?;
+        let read = match format & HAS_FAMILIES {
+            0 => rmp_serde::from_slice(&raw.payload).map(|heading| (heading, Families::default())),
+            _ => rmp_serde::from_slice(&raw.payload),
+        };
+        let heading: Heading;
+        (heading, decoder.families) =
+            read.map_err(|_| decoder.damaged("the heading cannot be read"))?;
         let owners = heading.owners.len();
         if owners != 0 && owners != usize::from(heading.shards) {
             return Err(decoder.damaged("the heading is inconsistent"));
         }
         decoder.pass(&raw);
         Ok((decoder, heading))
+    }
+
+    /// Like [`Decoder::next_block`], with only the pairs that a plan takes from the block's group.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn next_block_for(&mut self, plan: &Plan) -> Result<Option<Block>, BackupError> {
+        let mut block = self.next_block()?;
+        if let Some(Block { group, pairs, .. }) = &mut block {
+            pairs.retain(|pair| {
+                plan.takes(*group, HashSlot::among(&self.families, &pair.key).number())
+            });
+        }
+        Ok(block)
     }
 
     /// Whether deadlines may be Unix times.

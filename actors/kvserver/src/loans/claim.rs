@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use quorate_protocol::families::Families;
 use quorate_redis::RemoteCalls;
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -18,13 +19,15 @@ pub(crate) enum Job {
     /// Each group captures its state for the backup with this id.
     #[serde(rename = "Cut")]
     ConsistentSnapshot(u64),
+    /// Each group adopts these families. Requires feature level 5.
+    Regroup(Arc<Families>),
 }
 
 impl Job {
     pub(super) fn op(&self) -> Option<&Op> {
         match self {
             Job::Op(op) => Some(op),
-            Job::ConsistentSnapshot(_) => None,
+            Job::ConsistentSnapshot(_) | Job::Regroup(_) => None,
         }
     }
 
@@ -87,13 +90,22 @@ pub(super) struct Claim {
     /// The commands that the lender tries on keys that it does not copy. Requires feature level 5.
     #[serde(default)]
     pub(super) calls: RemoteCalls,
+    /// The epoch of the coordinator's families. One above 0 requires feature level 5.
+    #[serde(default)]
+    pub(super) epoch: u64,
+    /// The configuration at which the lender must rest while it holds the loan. Requires feature level 5.
+    #[serde(default)]
+    pub(super) pinned: Option<u64>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Claim {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Claim { keys, span, unix_us, has_shared_state, calls } = self;
+        let Claim { keys, span, unix_us, has_shared_state, calls, epoch, pinned } = self;
         match (has_shared_state, calls.is_empty()) {
+            _ if *epoch > 0 || pinned.is_some() => {
+                (keys, span, unix_us, has_shared_state, calls, epoch, pinned).serialize(serializer)
+            }
             (false, true) => (keys, span, unix_us).serialize(serializer),
             (true, true) => (keys, span, unix_us, has_shared_state).serialize(serializer),
             (_, false) => (keys, span, unix_us, has_shared_state, calls).serialize(serializer),
@@ -112,6 +124,16 @@ impl Claim {
             read.for_each(|(key, _)| claim.add(key, Need::Small));
         }
         claim
+    }
+
+    /// Whether a lender with these families may see the keys in other hash slots than the coordinator.
+    pub(super) fn differs_from(&self, families: &Families) -> bool {
+        self.epoch != families.epoch() && (self.span != Span::Store || !self.keys.is_empty())
+    }
+
+    /// Whether only a group at feature level 5 can read it.
+    pub(super) fn needs_level_5(&self) -> bool {
+        self.has_shared_state || !self.calls.is_empty() || self.epoch > 0 || self.pinned.is_some()
     }
 
     /// The hash slots to lock.

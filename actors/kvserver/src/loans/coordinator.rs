@@ -85,7 +85,8 @@ impl Coordinator {
             operation.split_routes(parts);
             let caller = &mut operation.caller;
             if let Some(op) = operation.job.op().filter(|_| caller.scope < table.shards() / parts) {
-                let slot = op.hash_slots().next().map_or(0, |slot| slot.number());
+                let slot =
+                    op.hash_slots_among(&table.families).next().map_or(0, |slot| slot.number());
                 let own = ShardId::of_slot(slot, table.shards()).0;
                 // A copy in another scope would mark the request as done, so the client's next
                 // write could overtake it.

@@ -26,6 +26,8 @@ use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attemp
 /// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
 /// script.
 pub const LISTED_KEYS_MAX: u64 = 100_000;
+/// A group whose keys and values are no longer on average sends the values along with such a list.
+const SHORT_PAIR_BYTES: u64 = 64;
 
 /// A loan's coordinator, and the number that the coordinator gave it.
 pub(super) type LoanId = (GroupId, u64);
@@ -93,6 +95,26 @@ impl Lender {
         self.loans.values_mut().map(|loan| &mut loan.frozen)
     }
 
+    /// Whether a loan keeps the group at this configuration.
+    pub(super) fn pins(&self, number: u64) -> bool {
+        let mut held = self.loans.values().filter(|loan| matches!(loan.state, State::Held(..)));
+        held.any(|loan| loan.claim.pinned == Some(number))
+            && !is_planted(Bug::FamilyGathersMovingKeys)
+    }
+
+    /// Drops the waiting loans of former families. Their coordinators withdraw the operations.
+    pub(super) fn drop_outdated(&mut self, turn: &mut Turn<'_>) {
+        let is_outdated = |(_, loan): &(&LoanId, &Loan)| {
+            matches!(loan.state, State::Queued(_))
+                && loan.claim.differs_from(turn.sharing.families())
+        };
+        let outdated = self.loans.iter().filter(is_outdated).map(|(id, loan)| (*id, loan.state));
+        for (id, state) in Vec::from_iter(outdated) {
+            self.loans.remove(&id);
+            self.unlock(state, turn);
+        }
+    }
+
     /// `is_closed` says whether a shard takes no new loans, because it is about to move.
     pub(super) fn on_lend(
         &mut self,
@@ -111,6 +133,9 @@ impl Lender {
         }
         if former.is_some_and(|former| former.round == round) {
             return self.report(id, true, turn);
+        }
+        if claim.differs_from(turn.sharing.families()) {
+            return turn.send(coordinator, Step::Elsewhere { loan, round, owners: vec![] });
         }
         let is_new = |key: &&_| former.is_none_or(|former| !former.claim.keys.contains_key(*key));
         let keys = claim.keys.keys().filter(is_new).filter(|_| claim.span < Span::Store);
@@ -143,13 +168,15 @@ impl Lender {
         let keys = || claim.keys.keys().filter(|_| claim.span < Span::Store);
         let has_same_slots = former.is_some_and(|former| former.claim.slots() == claim.slots());
         match former.map(|former| former.state) {
-            Some(State::Held(ticket, _)) if has_same_slots && self.locks.extend(ticket, keys()) => {
+            Some(State::Held(ticket, _))
+                if has_same_slots && self.locks.extend(ticket, &turn.table.families, keys()) =>
+            {
                 return (ticket, true);
             }
             Some(state) => self.unlock(state, turn),
             None => {}
         }
-        self.locks.request(id, keys(), claim.slots())
+        self.locks.request(id, &turn.table.families, keys(), claim.slots())
     }
 
     fn unlock(&mut self, state: State, turn: &mut Turn<'_>) {
@@ -160,7 +187,9 @@ impl Lender {
 
     fn on_granted(&mut self, id: LoanId, turn: &mut Turn<'_>) {
         let Some(loan) = self.loans.get_mut(&id) else { return };
-        if let State::Queued(ticket) = loan.state {
+        if let State::Queued(ticket) = loan.state
+            && !loan.claim.differs_from(turn.sharing.families())
+        {
             turn.store.expire_keys(loan.claim.keys.keys(), loan.claim.unix_us);
             loan.state = State::Held(ticket, turn.store.time_ms());
             loan.frozen = turn.store.freeze(&loan.claim.calls);
@@ -246,14 +275,18 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
         let served = claim.keys.iter().filter(|(key, _)| table.serves_key(key));
         served.for_each(|(key, need)| copier.add(key, None, *need));
     } else if fits {
-        let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(Need::Version);
+        // Short values cost little more than their names, and save a script that reads them a second round.
+        let are_short = turn.sharing.is_enabled && store.bytes() <= store.len() * SHORT_PAIR_BYTES;
+        let unnamed = if are_short { Need::Small } else { Need::Version };
+        let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(unnamed);
         slots().for_each(|slots| copier.add_all(slots, need));
     }
     if turn.sharing.is_enabled {
         copier.add_deletions(claim.keys.keys().filter(|key| table.serves_key(key)));
     }
     copier.add_replies(&claim.calls, frozen);
-    let copies = copier.finish().filter(|_| fits).map(Arc::new);
+    let rests = claim.pinned.is_none_or(|number| table.rests_at(number));
+    let copies = copier.finish().filter(|_| fits && rests).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {
         copies,
@@ -278,6 +311,15 @@ fn execute(
         moves_deadlines: false,
         shared: None,
     };
+    if let Job::Regroup(next) = &order.job {
+        let rests = claim.pinned.is_some_and(|number| turn.table.rests_at(number));
+        if !rests
+            || *turn.sharing.families() != turn.table.families
+            || !turn.table.may_regroup(next)
+        {
+            return Execution::TooLarge;
+        }
+    }
     let op: &Op = match order.job.op() {
         Some(op) if !order.job.runs_everywhere() => op,
         _ => return done(run_on_own_keys(&order.job, turn)),
@@ -297,7 +339,9 @@ fn execute(
         .with_remote_calls(may_call);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {
-            true => !locks.holds(key, Some(ticket)) || is_planted(Bug::KeyLentTwice),
+            true => {
+                !locks.holds(&table.families, key, Some(ticket)) || is_planted(Bug::KeyLentTwice)
+            }
             false => order.is_listed || is_planted(Bug::CommitWithoutLender),
         };
         let has_all = order.is_listed || !access.is_about_all;
@@ -368,6 +412,13 @@ fn run_on_own_keys(job: &Job, turn: &mut Turn<'_>) -> Reply {
         Job::Op(op) => op.call(),
         Job::ConsistentSnapshot(id) => {
             turn.consistent_snapshots.take(*id, turn.store, turn.table);
+            None
+        }
+        Job::Regroup(next) => {
+            // A group without shards may have missed a change. It gets the families with its next shard.
+            if turn.table.served().next().is_some() && next.is_valid() {
+                turn.sharing.set_families(next.clone());
+            }
             None
         }
     };

@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_protocol::{
+    families::Families,
+    planted_bugs::{Bug, is_planted},
+};
 use serde::{Deserialize, Serialize};
 
 use super::claim::SHARED_SLOT;
@@ -36,8 +39,8 @@ fn overlap(one: Slots, other: Slots) -> bool {
     one.0 <= other.1 && other.0 <= one.1
 }
 
-fn placed(key: &Key) -> (u16, Key) {
-    (HashSlot::of(key).number(), key.clone())
+fn placed(families: &Families, key: &Key) -> (u16, Key) {
+    (HashSlot::among(families, key).number(), key.clone())
 }
 
 impl<O: Copy> Locks<O> {
@@ -55,11 +58,12 @@ impl<O: Copy> Locks<O> {
     pub(super) fn request<'a>(
         &mut self,
         owner: O,
+        families: &Families,
         keys: impl Iterator<Item = &'a Key>,
         slots: Option<Slots>,
     ) -> (Ticket, bool) {
         let ticket = self.requests.last_key_value().map_or(1, |(last, _)| last + 1);
-        let keys: BTreeSet<(u16, Key)> = keys.map(placed).collect();
+        let keys: BTreeSet<(u16, Key)> = keys.map(|key| placed(families, key)).collect();
         self.queues.extend(keys.iter().map(|(slot, key)| (*slot, key.clone(), ticket)));
         self.ranges.extend(slots.map(|slots| (ticket, slots)));
         self.requests.insert(ticket, Request { owner, keys, slots, is_granted: false });
@@ -70,11 +74,14 @@ impl<O: Copy> Locks<O> {
     pub(super) fn extend<'a>(
         &mut self,
         ticket: Ticket,
+        families: &Families,
         keys: impl Iterator<Item = &'a Key>,
     ) -> bool {
         let Some(request) = self.requests.get(&ticket) else { return false };
-        let more: Vec<(u16, Key)> =
-            keys.map(placed).filter(|key| !request.keys.contains(key)).collect();
+        let more: Vec<(u16, Key)> = keys
+            .map(|key| placed(families, key))
+            .filter(|key| !request.keys.contains(key))
+            .collect();
         if more.iter().any(|(slot, key)| self.wanting(*slot, key).next().is_some()) {
             return false;
         }
@@ -100,8 +107,8 @@ impl<O: Copy> Locks<O> {
     }
 
     /// Whether a request other than `own` holds a key.
-    pub(super) fn holds(&self, key: &Key, own: Option<Ticket>) -> bool {
-        let mut others = self.wanting(HashSlot::of(key).number(), key);
+    pub(super) fn holds(&self, families: &Families, key: &Key, own: Option<Ticket>) -> bool {
+        let mut others = self.wanting(HashSlot::among(families, key).number(), key);
         others.any(|ticket| Some(ticket) != own && self.requests[&ticket].is_granted)
     }
 
@@ -160,7 +167,7 @@ mod tests {
 
     fn request(locks: &mut Locks<char>, owner: char, keys: &[&'static str]) -> (Ticket, bool) {
         let keys: Vec<Key> = keys.iter().map(|key| Key::from(*key)).collect();
-        locks.request(owner, keys.iter(), None)
+        locks.request(owner, &Families::default(), keys.iter(), None)
     }
 
     #[test]
@@ -170,14 +177,17 @@ mod tests {
         assert!(is_granted);
         let (second, is_granted) = request(&mut locks, 'b', &["x", "y"]);
         assert!(!is_granted);
-        assert!(!locks.holds(&"y".into(), None), "a waiting request holds nothing");
+        assert!(
+            !locks.holds(&Families::default(), &"y".into(), None),
+            "a waiting request holds nothing"
+        );
         assert!(!request(&mut locks, 'c', &["y"]).1, "but no later request overtakes it");
         assert!(request(&mut locks, 'd', &["z"]).1);
-        assert!(!locks.extend(first, [Key::from("y")].iter()));
-        assert!(locks.extend(first, [Key::from("x"), Key::from("w")].iter()));
+        assert!(!locks.extend(first, &Families::default(), [Key::from("y")].iter()));
+        assert!(locks.extend(first, &Families::default(), [Key::from("x"), Key::from("w")].iter()));
         assert_eq!(locks.held(), 3);
         assert_eq!(locks.release(first), ['b']);
-        assert!(!locks.holds(&"w".into(), None));
+        assert!(!locks.holds(&Families::default(), &"w".into(), None));
         assert_eq!(locks.release(second), ['c']);
     }
 
@@ -185,12 +195,16 @@ mod tests {
     fn range_lock_waits_for_earlier_key_locks_and_blocks_later_ones() {
         let (mut locks, slot) = (Locks::default(), HashSlot::of(b"x").number());
         let (key, _) = request(&mut locks, 'a', &["x"]);
-        let (range, is_granted) = locks.request('b', [].iter(), Some((slot, slot)));
+        let (range, is_granted) =
+            locks.request('b', &Families::default(), [].iter(), Some((slot, slot)));
         assert!(!is_granted);
         assert!(!request(&mut locks, 'c', &["{x}other"]).1);
         assert!(request(&mut locks, 'd', &["y"]).1);
         assert_eq!(locks.release(key), ['b']);
-        assert!(locks.holds(&"{x}third".into(), None) && !locks.holds(&"x".into(), Some(range)));
+        assert!(
+            locks.holds(&Families::default(), &"{x}third".into(), None)
+                && !locks.holds(&Families::default(), &"x".into(), Some(range))
+        );
         assert_eq!(locks.release(range), ['c']);
     }
 }

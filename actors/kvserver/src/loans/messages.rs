@@ -72,7 +72,7 @@ fn is_first_level(level: &FeatureLevel) -> bool {
 /// The data that a lender sends when it grants a loan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
-    /// The copies, or `None` if they exceed one message.
+    /// The copies, or `None` if they exceed one message or the lender does not rest as the claim demands.
     pub(super) copies: Option<Arc<Copies>>,
     /// Whether the lender is at its memory limit.
     pub(super) is_full: bool,
@@ -112,7 +112,7 @@ pub(super) enum Execution {
     },
     /// The attempt was undone, because it accessed keys that were neither local nor borrowed.
     Incomplete(Needs),
-    /// The attempt was undone, because its changes exceed one message.
+    /// The attempt was undone, because its changes exceed one message. Or the families may not change.
     TooLarge,
 }
 
@@ -202,7 +202,7 @@ impl LoanMessage {
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
-            Step::Lend { claim, .. } => claim.has_shared_state || !claim.calls.is_empty(),
+            Step::Lend { claim, .. } => claim.needs_level_5(),
             Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_5()),
             Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_5()),
             Step::Executed { result, .. } => match &**result {

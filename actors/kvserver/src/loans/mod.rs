@@ -51,6 +51,7 @@ use std::{
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
+    families::Families,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_redis::{Access, Borrowed};
@@ -221,7 +222,7 @@ impl Loans {
 
     /// Whether a loan holds this key.
     pub(crate) fn is_lent(&self, key: &Key) -> bool {
-        self.lender.locks().holds(key, None)
+        self.lender.locks().holds(self.sharing.families(), key, None)
     }
 
     /// Whether the group serves all keys that an operation names, and has lent none of them. The
@@ -230,9 +231,10 @@ impl Loans {
         let locks = self.lender.locks();
         let is_blind = locks.is_empty() || op.is_read() && is_planted(Bug::LentKeyRead);
         if let Some(key) = op.key() {
-            return is_blind || !locks.holds(key, None);
+            return is_blind || !locks.holds(&table.families, key, None);
         }
-        let is_free = |key| table.serves_key(key) && (is_blind || !locks.holds(key, None));
+        let is_free =
+            |key| table.serves_key(key) && (is_blind || !locks.holds(&table.families, key, None));
         op.keys().all(is_free)
             && !self.changes_shared_state(op)
             && (is_blind || !locks.holds_any((SHARED_SLOT, SHARED_SLOT)))
@@ -247,7 +249,7 @@ impl Loans {
     /// must not lock the whole store.
     fn span(&self, op: &Op, table: &Table) -> Span {
         let is_local_read = || {
-            let slots = || op.hash_slots().map(|slot| slot.number());
+            let slots = || op.hash_slots_among(&table.families).map(|slot| slot.number());
             let shard = |slot: Option<u16>| ShardId::of_slot(slot.unwrap_or(0), table.shards()).0;
             let mut shards = (shard(slots().min())..=shard(slots().max())).map(ShardId);
             self.sharing.is_enabled && op.is_read() && shards.all(|one| table.serves(one).is_ok())
@@ -293,6 +295,7 @@ impl Loans {
         parts: Parts<'_>,
     ) -> Reply {
         let mut claim = Claim::of(&op, self.span(&op, parts.table));
+        claim.epoch = parts.table.families.epoch();
         if self.changes_shared_state(&op) {
             claim.add_shared_state();
         }
@@ -316,6 +319,35 @@ impl Loans {
             Claim { span: Span::Store, ..Claim::default() },
             parts,
         )
+    }
+
+    /// Has all groups adopt the next families at one moment, if they rest at configuration `number`.
+    pub(crate) fn begin_regrouping(
+        &mut self,
+        caller: Caller,
+        number: u64,
+        next: Arc<Families>,
+        parts: Parts<'_>,
+    ) -> Reply {
+        if !self.is_one_store() || !parts.table.rests_at(number) || !parts.table.may_regroup(&next)
+        {
+            return Reply::Count(0);
+        }
+        let claim = Claim { span: Span::Store, pinned: Some(number), ..Claim::default() };
+        self.begin(caller, Job::Regroup(next), claim, parts)
+    }
+
+    /// Whether a change of the families keeps the group at this configuration.
+    pub(crate) fn pins(&self, number: u64) -> bool {
+        self.lender.pins(number)
+    }
+
+    /// Ends everything that waits for keys, because their hash slots are about to change.
+    pub(crate) fn withdraw_all(&mut self, mut parts: Parts<'_>) {
+        self.run(&mut parts, |roles, turn| {
+            roles.coordinator.withdraw(|_| true, turn);
+            roles.lender.drop_outdated(turn);
+        });
     }
 
     fn begin(&mut self, caller: Caller, job: Job, claim: Claim, mut parts: Parts<'_>) -> Reply {

@@ -148,7 +148,8 @@ impl Operation {
         table: &Table,
         is_one_store: bool,
     ) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
-        let empty = Claim { unix_us: self.claim.unix_us, ..Claim::default() };
+        let empty =
+            Claim { unix_us: self.claim.unix_us, epoch: self.claim.epoch, ..Claim::default() };
         let own = Claim { span: self.claim.span, ..empty.clone() };
         let mut plan = BTreeMap::from([(table.group, (table.own(), own))]);
         if self.claim.span >= Span::Store {
@@ -306,7 +307,7 @@ impl Operation {
         table: &Table,
     ) -> BTreeMap<Option<GroupId>, Copies> {
         let lender = |slot| self.routes.get(&ShardId::of_slot(slot, table.shards()));
-        changes.split(|slot| lender(slot).map(|peer| peer.group))
+        changes.split(&table.families, |slot| lender(slot).map(|peer| peer.group))
     }
 }
 

@@ -7,7 +7,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quorate_protocol::GroupId;
+use quorate_protocol::{
+    GroupId,
+    families::{Families, Wishes},
+};
 use quorate_redis::Store;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -58,9 +61,40 @@ pub(crate) struct Sharing {
     pub(super) able: BTreeSet<GroupId>,
     version: u64,
     broadcast: Option<Broadcast>,
+    #[serde(default, skip_serializing_if = "FamilyState::is_unused")]
+    family_state: FamilyState,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct FamilyState {
+    families: Arc<Families>,
+    wishes: Arc<Wishes>,
+}
+
+impl FamilyState {
+    fn is_unused(&self) -> bool {
+        *self == FamilyState::default()
+    }
 }
 
 impl Sharing {
+    /// The committed families. The store follows them at the end of the entry.
+    pub(crate) fn families(&self) -> &Arc<Families> {
+        &self.family_state.families
+    }
+
+    pub(crate) fn set_families(&mut self, families: Arc<Families>) {
+        self.family_state.families = families;
+    }
+
+    pub(crate) fn wishes(&self) -> &Arc<Wishes> {
+        &self.family_state.wishes
+    }
+
+    pub(crate) fn merge_wishes(&mut self, other: &Wishes) {
+        Arc::make_mut(&mut self.family_state.wishes).merge(other);
+    }
+
     pub(super) fn is_unused(&self) -> bool {
         *self == Sharing::default()
     }

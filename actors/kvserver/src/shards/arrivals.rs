@@ -33,7 +33,10 @@ impl Machine {
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
         let Ok(chunk) = Chunk::parse(chunk) else { return Reply::Count(0) };
-        if (chunk.shard, chunk.number) != (shard, number) || !self.expects(&chunk) {
+        if (chunk.shard, chunk.number) != (shard, number)
+            || !self.receive_families(&chunk)
+            || !self.expects(&chunk)
+        {
             return Reply::Count(0);
         }
         let Some(table) = &mut self.table else { return Reply::Count(0) };
@@ -78,7 +81,7 @@ impl Machine {
         let state = self.table.as_ref().map(|table| table.state(chunk.shard));
         let Some(ShardState::Awaited(arrival)) = state else { return false };
         let (slots, level) = (self.slots(chunk.shard), self.store.level());
-        let is_foreign = |pair: &Pair| !slots.contains(&HashSlot::of(&pair.key).number());
+        let is_foreign = |pair: &Pair| !slots.contains(&self.store.slot_of(&pair.key).number());
         let is_here = |Pair { key, extras, .. }: &Pair| {
             let is_first = extras.part.is_none_or(|part| part.from == 0);
             is_first && self.store.has(Address::new(extras.database, key))

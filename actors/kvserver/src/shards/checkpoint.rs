@@ -11,7 +11,7 @@
 //!   [`EvictionPolicy::ALL`](crate::EvictionPolicy::ALL));
 //! - 29: the function libraries (a u32 length, then the bytes);
 //! - 28: the users (a u32 length, then one ACL LIST line per user);
-//! - 27: the loans (a u32 length, then the bytes).
+//! - 27: the loans and the families (a u32 length, then the bytes).
 //!
 //! If all other bits are set, the extras end with the table's size (u32) and the size of the rounds
 //! (u32). The rounds of outgoing shards then follow the table.
@@ -115,6 +115,8 @@ enum Invalid {
     EvictionPolicy,
     #[error("the shard table has an invalid shard count")]
     ShardCount,
+    #[error("the families overlap")]
+    Families,
     #[error("a mark names unit {0}, but only {UNITS} exist")]
     Mark(u32),
 }
@@ -228,10 +230,15 @@ impl Decoder<Machine> for MachineRestore {
         if !rounds.is_empty() {
             self.rounds = quorate_protocol::decode(rounds)?;
         }
+        let families = self.loans.sharing.families().clone();
+        if !families.is_valid() {
+            return Err(Invalid::Families.into());
+        }
+        self.store.set_families(families.clone());
         self.table = Some(match table {
             [] => None,
             table => {
-                let table: Table = quorate_protocol::decode(table)?;
+                let table = Table { families, ..quorate_protocol::decode(table)? };
                 Some(Some(table).filter(Table::is_valid).ok_or(Invalid::ShardCount)?)
             }
         });

@@ -62,6 +62,9 @@ impl Machine {
             extras: if is_first && is_last { self.extras(shard) } else { ChunkExtras::default() },
             round: round.map(|_| ChunkRound { is_first, is_last, time_ms, replaced: vec![] }),
         };
+        if *after == Cursor::Start {
+            chunk.extras.families = self.store.families().clone();
+        }
         // Another replica may have started the transfer at a different feature level.
         let by_key = || match within {
             _ if round.is_some() => None,
@@ -99,6 +102,7 @@ impl Machine {
             users: Users::clone(&users),
             shared_version: version,
             has_calendar: self.store.has_calendar(self.slots(shard)),
+            ..ChunkExtras::default()
         }
     }
 

@@ -30,11 +30,10 @@ impl Machine {
         let Some(table) = &mut self.table else { return };
         let (before, after) = (table.shards(), next.shards());
         let is_due = next.number == table.configuration.number + 1;
-        let is_settled = |state: &_| matches!(state, ShardState::Absent | ShardState::Serving);
         if !is_due || before == 0 || after <= before || after % before != 0 {
             return;
         }
-        if !table.states.iter().all(is_settled) || !self.loans.may_split() {
+        if !table.is_settled() || !self.loans.may_split() {
             return;
         }
         let parts = after / before;
@@ -59,7 +58,8 @@ impl Machine {
     }
 
     pub(super) fn holdings(&self) -> Holdings {
-        let Some(table) = &self.table else { return Holdings::default() };
+        let families = Arc::new(self.family_report());
+        let Some(table) = &self.table else { return Holdings { families, ..Holdings::default() } };
         let size = |shard: ShardId| {
             let slots = shard.slots(table.shards()).map(|slot| self.store.load(slot..=slot).1);
             let (bytes, most) = slots.fold((0, 0), |(sum, most), one| (sum + one, one.max(most)));
@@ -68,7 +68,7 @@ impl Machine {
         let shards = table.served().map(size).collect();
         let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
         let keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
-        Holdings { shards, partners, may_borrow, memory: self.memory_use(table), keys }
+        Holdings { shards, partners, may_borrow, memory: self.memory_use(table), keys, families }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
+use quorate_protocol::families::{Families, Wishes};
 use quorate_rsm::SessionImage;
 use quorate_shardmaster::{Configuration, ShardId};
 use serde::{Deserialize, Serialize, Serializer};
@@ -108,6 +109,16 @@ pub enum Command {
         /// The memory of the other shards.
         neighbours: crate::Neighbours,
     },
+    /// From the placement: replace the families of the whole store. Requires feature level 5. Returns [`Reply::Count`] 1
+    /// if that was done.
+    Regroup {
+        /// The configuration at which all groups must rest.
+        number: u64,
+        /// The successor of the present families.
+        families: Arc<Families>,
+    },
+    /// From the placement or an operator: merge these wishes into the group's. Requires feature level 5.
+    Wish(Arc<Wishes>),
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     Holdings,
@@ -184,14 +195,29 @@ pub struct ChunkExtras {
     /// The recently deleted keys, by hash slot. Requires feature level 5.
     #[serde(default)]
     pub deleted: BTreeMap<u16, Deletions>,
+    /// The families. Unlike the other fields, they are in the shard's very first chunk. Requires feature level 5.
+    #[serde(default)]
+    pub families: Arc<Families>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for ChunkExtras {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ChunkExtras { lost, limit, functions, users, has_calendar, shared_version, deleted } =
-            self;
+        let ChunkExtras {
+            lost,
+            limit,
+            functions,
+            users,
+            has_calendar,
+            shared_version,
+            deleted,
+            families,
+        } = self;
         match (has_calendar, shared_version) {
+            _ if families.epoch() > 0 => {
+                (lost, limit, functions, users, has_calendar, shared_version, deleted, families)
+                    .serialize(serializer)
+            }
             _ if !deleted.is_empty() => {
                 (lost, limit, functions, users, has_calendar, shared_version, deleted)
                     .serialize(serializer)
@@ -291,6 +317,8 @@ impl fmt::Display for Command {
             Command::Piece { shard, number, .. } => write!(f, "piece {shard}@{number}"),
             Command::Capture => f.write_str("capture"),
             Command::Share { neighbours, .. } => write!(f, "share with {} bytes", neighbours.bytes),
+            Command::Regroup { families, .. } => write!(f, "families {}", families.epoch()),
+            Command::Wish(_) => f.write_str("wish"),
             Command::Holdings => f.write_str("holdings"),
             Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
             Command::Unsettled => f.write_str("unsettled"),

@@ -11,6 +11,7 @@ mod arrivals;
 mod checkpoint;
 mod chunk_builder;
 mod divide;
+mod families;
 mod memory;
 mod messages;
 mod moves;
@@ -153,6 +154,7 @@ impl Machine {
         for (shard, number) in loans.take_drained(table) {
             self.give_up(shard, number, scopes);
         }
+        self.follow_families(scopes);
         reply
     }
 }
@@ -214,7 +216,9 @@ impl StateMachine for Machine {
             Command::Loan { message, .. } => message.feature_level(),
             Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
             Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
-            Command::Share { .. } => FeatureLevel::ONE_STORE,
+            Command::Share { .. } | Command::Regroup { .. } | Command::Wish(_) => {
+                FeatureLevel::ONE_STORE
+            }
             _ => return None,
         };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
@@ -343,7 +347,18 @@ impl StateMachine for Machine {
             Command::Cut(id) => self.with_loans(scopes, |loans, parts| {
                 loans.begin_consistent_snapshot(caller, id, parts)
             }),
+            Command::Regroup { number, families } => self.with_loans(scopes, |loans, parts| {
+                loans.begin_regrouping(caller, number, families, parts)
+            }),
+            Command::Wish(wishes) => {
+                self.loans.sharing.merge_wishes(&wishes);
+                Reply::Count(1)
+            }
             Command::Configure(next) => {
+                let number = self.configuration().map_or(0, |present| present.number);
+                if self.loans.pins(number) || !self.reset_families_for(&next) {
+                    return Reply::Count(number);
+                }
                 self.split_for(&next, scopes);
                 self.configure(next, scopes)
             }

@@ -11,7 +11,7 @@ use crate::{KvError, Op, RedisCall, Reply, once};
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.
     pub(super) fn shard(&self, op: &Op, table: &Table) -> Option<ShardId> {
-        match op.hash_slots().next() {
+        match op.hash_slots_among(&table.families).next() {
             Some(slot) => Some(ShardId::of_slot(slot.number(), table.shards())),
             // A script without keys may borrow some, so it needs a session that moves with a shard.
             None => (self.loans.is_enabled() && !op.is_read()).then_some(ShardId(0)),

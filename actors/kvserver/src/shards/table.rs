@@ -14,6 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::{
     GroupId, NodeId,
+    families::Families,
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
@@ -112,6 +113,9 @@ pub(crate) struct Table {
     /// The memory of the other groups, once the placement reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) neighbours: Option<Neighbours>,
+    /// The store's families. A checkpoint has them with the loans.
+    #[serde(skip)]
+    pub(crate) families: Arc<Families>,
 }
 
 /// The work that follows from adopting a configuration.
@@ -124,7 +128,8 @@ pub(crate) struct ConfigurationChange {
 impl Table {
     /// Creates a table without a configuration.
     pub(crate) fn new(group: GroupId) -> Self {
-        Table { group, configuration: Arc::default(), states: vec![], changes: 0, neighbours: None }
+        let (configuration, families) = Default::default();
+        Table { group, configuration, states: vec![], changes: 0, neighbours: None, families }
     }
 
     /// Whether a decoded table has a consistent shard count that is not too large.
@@ -175,6 +180,26 @@ impl Table {
         }
     }
 
+    /// Whether no shard is on its way from or to this group.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.states.iter().all(|state| state.way().is_none())
+    }
+
+    /// Whether the group is at this configuration, and its moves have ended.
+    pub(crate) fn rests_at(&self, number: u64) -> bool {
+        self.configuration.number == number && self.is_settled()
+            || is_planted(Bug::FamilyGathersMovingKeys)
+    }
+
+    /// Whether `next` may follow the families: it must move keys only within a group (KV-9).
+    pub(crate) fn may_regroup(&self, next: &Families) -> bool {
+        let owner = |slot| self.configuration.owner(ShardId::of_slot(slot, self.shards()));
+        self.served().next().is_some()
+            && next.epoch().checked_sub(1) == Some(self.families.epoch())
+            && next.is_valid()
+            && self.families.transfers(next).iter().all(|way| owner(way.from) == owner(way.to))
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..self.shards()).map(ShardId)
     }
@@ -184,7 +209,7 @@ impl Table {
     }
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
-        ShardId::of_slot(HashSlot::of(key).number(), self.shards())
+        ShardId::of_slot(HashSlot::among(&self.families, key).number(), self.shards())
     }
 
     pub(crate) fn serves_key(&self, key: &Key) -> bool {
@@ -193,7 +218,9 @@ impl Table {
 
     /// Whether all keys and hash slots that an operation names are in one shard.
     pub(crate) fn is_in_one_shard(&self, op: &Op) -> bool {
-        let mut shards = op.hash_slots().map(|slot| ShardId::of_slot(slot.number(), self.shards()));
+        let mut shards = op
+            .hash_slots_among(&self.families)
+            .map(|slot| ShardId::of_slot(slot.number(), self.shards()));
         let first = shards.next();
         shards.all(|shard| Some(shard) == first)
     }

@@ -1,8 +1,8 @@
 //! What a replica reports about its shards, and about the progress of their moves.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
-use quorate_protocol::{FeatureLevel, GroupId, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId, families::FamilyReport};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -165,6 +165,8 @@ pub struct Holdings {
     pub memory: MemoryUse,
     /// For each database, the keys of the served shards, and how many of them expire.
     pub keys: Vec<[u64; 2]>,
+    /// What it knows about families.
+    pub families: Arc<FamilyReport>,
 }
 
 /// The memory that a group uses.

@@ -1,4 +1,4 @@
-//! A model of loans: it explores every order in which the real machines can apply a few operations and their messages.
+//! A model of loans and families: it explores every order in which the real machines can apply a few operations and their messages.
 //!
 //! Any sent message may arrive at any time, repeatedly or never. A coordinator may abort an
 //! operation at any time. Each group is restored from its checkpoint after every step, which
@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, Cursor, KvError, Machine, Op, Reply, Value};
+use quorate_kvserver::{Command, Cursor, HashSlot, KvError, Machine, Op, Reply, Value};
 use quorate_protocol::{
     FeatureLevel, encode,
+    families::{Families, Pattern, Rule},
     planted_bugs::{Bug, is_planted, plant},
 };
 use quorate_rsm::StateMachine;
@@ -29,7 +30,13 @@ struct World {
     large_keys: &'static [usize],
     /// Whether shard 1 moves to group 1.
     moves: bool,
+    /// If set, group 1 begins with shards 0 and 1, and a family in shard 0 gathers key 1. Meanwhile the groups adopt these
+    /// owners, and shard 0 moves to group 2.
+    family: Option<[u32; 3]>,
 }
+
+/// The client that changes the families.
+const PLACEMENT: u64 = 9;
 
 fn append(name: usize, keys: &[usize]) -> (Op, Vec<usize>) {
     let ops = keys.iter().map(|at| Op::command(["append".into(), key(*at, ""), name.to_string()]));
@@ -122,10 +129,12 @@ impl Explorer<'_> {
             _ => None,
         };
         let (values, (mut repeats, aborts)) = ((0..3).map(value).collect(), group.unsettled());
-        let (shard, number) = (ShardId(1), 2);
+        let (shard, to) =
+            if self.world.family.is_some() { (ShardId(0), 2) } else { (ShardId(1), 1) };
+        let number = 2;
         let chunk = Command::Piece { shard, number, after: Cursor::Start, bytes_max: u32::MAX };
         if let Reply::Piece(Some(chunk)) = group.machine.query(&chunk) {
-            repeats.push((1, Command::Receive { shard, number, piece: chunk }));
+            repeats.push((to, Command::Receive { shard, number, piece: chunk }));
         }
         let (repeats, aborts) = (self.numbered(repeats), self.numbered(aborts));
         self.locals.push(Local { is_at_rest: group.is_at_rest(), group, values, repeats, aborts });
@@ -142,6 +151,7 @@ impl Explorer<'_> {
             let replies =
                 completed.map(|(caller, reply)| (caller.client_id, reply)).chain([(client, reply)]);
             let outcome = |(client, reply): (u64, Reply)| match reply {
+                _ if client == PLACEMENT => None,
                 Reply::Redis(Value::Integer(_)) | Reply::Each(_) => Some((client as usize, true)),
                 Reply::Error(KvError::Unavailable) => Some((client as usize, false)),
                 // No value here is large. With a planted bug, this error means that the executor
@@ -209,7 +219,10 @@ impl Explorer<'_> {
     fn check_progress(&mut self, state: &State, moves: &[usize]) -> Result<(), &'static str> {
         let mut state = State { sent: BTreeSet::new(), ..state.clone() };
         for _ in 0..20 {
-            if state.groups.iter().all(|local| self.locals[*local].is_at_rest) {
+            let locals = || state.groups.iter().map(|local| &self.locals[*local]);
+            let is_served =
+                |at: usize| locals().filter(|one| one.values[at].is_some()).count() == 1;
+            if locals().all(|local| local.is_at_rest) && (0..3).all(is_served) {
                 return self.check_values(&state);
             }
             let repeats = state.groups.iter().flat_map(|local| &self.locals[*local].repeats);
@@ -220,7 +233,7 @@ impl Explorer<'_> {
                 in_flight.extend(self.deliver(&mut state, message)?);
             }
         }
-        Err("a key is lent for ever")
+        Err("a key is lent or unserved for ever")
     }
 }
 
@@ -229,7 +242,7 @@ impl Explorer<'_> {
 fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static str> {
     let (locals, local_numbers, messages, message_numbers, steps) = Default::default();
     let mut explorer = Explorer { world, locals, local_numbers, messages, message_numbers, steps };
-    let mut groups = Groups::new(&OWNERS);
+    let mut groups = Groups::new(if world.family.is_some() { &[1, 1, 3] } else { &OWNERS });
     for at in world.large_keys {
         let set = Op::command(["set".into(), key(*at, ""), "0".into()]);
         groups.run(OWNERS[*at], (0, 0, 0), set.into());
@@ -241,7 +254,17 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
         });
         moves.push(explorer.message((2, Command::GiveUp { shard: ShardId(1), number: 2 }), 0));
     }
-    let mut sent = BTreeSet::from_iter(moves.clone());
+    let mut sent = BTreeSet::new();
+    if let Some(owners) = world.family {
+        let next = Command::Configure(configuration(2, &owners));
+        moves.extend((1..=3).map(|id| explorer.message((id, next.clone()), 0)));
+        moves.push(explorer.message((1, Command::GiveUp { shard: ShardId(0), number: 2 }), 0));
+        let name = Pattern::key(HashSlot::name(key(1, "").as_bytes()));
+        let slot = HashSlot::of(key(1, "").as_bytes()).number();
+        let families = Families::default().next(Rule::new(name, 0, |other| other == slot)).into();
+        sent.insert(explorer.message((1, Command::Regroup { number: 1, families }), PLACEMENT));
+    }
+    sent.extend(moves.clone());
     for (client, (op, _)) in (1..).zip(&world.ops) {
         sent.extend((1..=3).map(|id| explorer.message((id, op.clone().into()), client)));
     }
@@ -270,8 +293,8 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 8] {
-    let world = |ops| World { ops, large_keys: &[], moves: false };
+fn worlds() -> [(&'static str, World); 11] {
+    let world = |ops| World { ops, large_keys: &[], moves: false, family: None };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
         (
@@ -289,6 +312,15 @@ fn worlds() -> [(&'static str, World); 8] {
         (
             "the coordinator's shard moves",
             World { large_keys: &[2], moves: true, ..world(vec![append(1, &[1, 2])]) },
+        ),
+        ("a family moves", World { family: Some([2, 1, 3]), ..world(vec![append(1, &[1])]) }),
+        (
+            "a family's shards move",
+            World { family: Some([2, 2, 3]), ..world(vec![append(1, &[1])]) },
+        ),
+        (
+            "a family beside a loan",
+            World { family: Some([2, 1, 3]), ..world(vec![append(1, &[2, 1])]) },
         ),
     ]
 }
@@ -321,10 +353,13 @@ fn loan_model_detects_planted_bugs() {
         (Bug::LentKeyRead, 0, in_part),
         (Bug::AbortedWhileExecuting, 1, in_part),
         (Bug::CommitWithoutLender, 2, in_part),
-        (Bug::LoansDeadlock, 3, "a key is lent for ever"),
+        (Bug::LoansDeadlock, 3, "a key is lent or unserved for ever"),
         (Bug::LentShardMoves, 4, in_part),
         (Bug::FrozenKeyForgotten, 6, in_part),
         (Bug::WithdrawnWhileExecuting, 7, in_part),
+        (Bug::FamilyForgetsSessions, 8, "an operation has two outcomes"),
+        (Bug::FamiliesStayBehind, 8, "a key is lent or unserved for ever"),
+        (Bug::FamilyGathersMovingKeys, 9, in_part),
     ] {
         plant(Some(bug));
         assert_eq!(explore(&worlds()[world].1, states_max()), Err(violation), "{bug}");

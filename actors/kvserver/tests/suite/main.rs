@@ -5,6 +5,7 @@ mod calendar;
 mod collections;
 mod corrected;
 mod expiry;
+mod families;
 mod field_expiry;
 mod groups;
 mod legacy;

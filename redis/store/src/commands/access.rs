@@ -4,7 +4,7 @@ use super::{
     blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, single_key, sort, sort_options,
 };
 use crate::{
-    Form, HashSlot, Key, RedisCall, Store, Value,
+    Form, Key, RedisCall, Store, Value,
     store::{Address, Need},
 };
 
@@ -79,7 +79,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
     } else if single_key::POPS.contains(&name) {
         return (!record_until_found(store, call)).then_some(NOTHING);
     } else if !call.is_script()
-        && !call.keys().all(|key| served.contains(&HashSlot::of(key).number()))
+        && !call.keys().all(|key| served.contains(&store.slot_of(key).number()))
     {
         for (key, needs_value) in call.key_uses() {
             store.record(key, if needs_value { Need::Whole } else { Need::Version });

@@ -9,7 +9,7 @@ use super::{
     errors, glob,
 };
 use crate::{
-    ANSWER_BYTES_MAX, Database, HASH_SLOT_COUNT, Value, canonical_i64,
+    ANSWER_BYTES_MAX, CURSOR_POSITION, Database, HASH_SLOT_COUNT, Value, canonical_i64,
     store::{Collection, ENTRY_BYTES, Entry, Fields, List, Order, Set},
 };
 
@@ -371,17 +371,24 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         }
         at += 2;
     }
+    let epoch = reader.family_epoch().checked_sub(1).map_or(0, |epoch| 1 + epoch % 127);
+    let mark = epoch * (CURSOR_POSITION + 1);
+    if mark > 0 && cursor > 0 && cursor & !CURSOR_POSITION != mark {
+        // Keys may have moved to a hash slot that the scan has passed, so it starts over.
+        return Ok(Value::Array(vec![Value::bulk(mark.to_string()), Value::Array(vec![])]));
+    }
+    let cursor = cursor & !mark;
     let slot = u16::try_from(cursor >> 32).ok().filter(|slot| *slot < HASH_SLOT_COUNT);
     let mut entries = slot.into_iter().flat_map(|slot| reader.entries_from((slot, cursor as u32)));
     let (mut found, mut seen, mut last, mut bytes) = (vec![], 0, None, 0);
     let next = loop {
         let Some((slot, entry)) = entries.next() else {
-            break reader.slot_behind().map_or(0, |slot| u64::from(slot) << 32);
+            break reader.slot_behind().map_or(0, |slot| mark | u64::from(slot) << 32);
         };
         let place = u64::from(slot) << 32 | u64::from(crate::store::hash(entry.key()));
         // Keys with the same hash stay in one batch, because a cursor cannot separate them.
         if (seen >= count || bytes > ANSWER_BYTES_MAX / 2) && last != Some(place) {
-            break place;
+            break mark | place;
         }
         (seen, last) = (seen + 1, Some(place));
         let fits = pattern.is_none_or(|pattern| glob::fits(pattern, entry.key(), false));

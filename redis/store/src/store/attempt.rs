@@ -102,7 +102,7 @@ impl Store {
 
     /// Records that a command is about to access a key.
     pub fn record(&mut self, key: &[u8], need: Need) {
-        let slot = HashSlot::of(key);
+        let slot = self.slot_of(key);
         let Some(access) = self.access.as_mut().filter(|_| !self.served.contains(&slot.number()))
         else {
             return;
@@ -142,7 +142,7 @@ impl Store {
                 slot.deleted.clone_from(deletions);
             }
             for copy in &copies.entries {
-                let slot = slots.entry(HashSlot::of(&copy.key).index()).or_default();
+                let slot = slots.entry(self.slot_of(&copy.key).index()).or_default();
                 if let Some(entry) = copy.entry(self.time_ms) {
                     if let Some(caller) = access.caller.as_mut().filter(|_| copy.is_omitted()) {
                         caller.add_stub(&copy.key, &entry);

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_protocol::families::Families;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
@@ -182,10 +183,15 @@ impl Copies {
     }
 
     /// Splits the copies by the `owner` of their hash slots.
-    pub fn split<K: Ord>(&self, owner: impl Fn(u16) -> K) -> BTreeMap<K, Copies> {
+    pub fn split<K: Ord>(
+        &self,
+        families: &Families,
+        owner: impl Fn(u16) -> K,
+    ) -> BTreeMap<K, Copies> {
         let mut parts: BTreeMap<K, Copies> = BTreeMap::new();
         for copy in &self.entries {
-            let part = parts.entry(owner(HashSlot::of(&copy.key).number())).or_default();
+            let part =
+                parts.entry(owner(HashSlot::among(families, &copy.key).number())).or_default();
             part.entries.push(copy.clone());
         }
         for (slot, lost) in &self.lost {
@@ -195,7 +201,7 @@ impl Copies {
             parts.entry(owner(*slot)).or_default().deleted.insert(*slot, deletions.clone());
         }
         for (key, calls) in &self.calls.by_key {
-            let part = parts.entry(owner(HashSlot::of(key).number())).or_default();
+            let part = parts.entry(owner(HashSlot::among(families, key).number())).or_default();
             part.calls.by_key.insert(key.clone(), calls.clone());
         }
         parts
@@ -219,8 +225,18 @@ impl<'a> Copier<'a> {
 
     /// Copies a key in one database, or in all. Omits a value that does not fit.
     pub fn add(&mut self, key: &[u8], only: Option<Database>, need: Need) {
-        let (number, before) = (HashSlot::of(key).number(), self.copies.entries.len());
-        if let Some(slot) = &self.store.slots[usize::from(number)] {
+        self.add_as(self.store.slot_of(key).number(), key, only, need);
+    }
+
+    /// Like [`Copier::add`], for a receiver that knows no families.
+    pub fn add_by_name(&mut self, key: &[u8], database: Database, need: Need) {
+        self.add_as(HashSlot::of(key).number(), key, Some(database), need);
+    }
+
+    /// `number` is the hash slot that the receiver takes the key to be in.
+    fn add_as(&mut self, number: u16, key: &[u8], only: Option<Database>, need: Need) {
+        let before = self.copies.entries.len();
+        if let Some(slot) = &self.store.slots[self.store.slot_of(key).index()] {
             let only = only.or((slot.totals().elsewhere == 0).then_some(Database::FIRST));
             let databases = Database::all().filter(|one| only.is_none_or(|only| only == *one));
             self.raise_lost(number, slot.lost);
@@ -245,7 +261,7 @@ impl<'a> Copier<'a> {
     pub fn add_deletions<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) {
         let mut hashes: BTreeMap<u16, BTreeSet<u32>> = BTreeMap::new();
         for key in keys {
-            hashes.entry(HashSlot::of(key).number()).or_default().insert(hash(key));
+            hashes.entry(self.store.slot_of(key).number()).or_default().insert(hash(key));
         }
         let store = self.store;
         for (number, hashes) in hashes {
@@ -330,7 +346,8 @@ impl Store {
         for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {
             self.merge_deletions(HashSlot::numbered(*slot), *lost, changes.deleted.get(slot));
         }
-        let is_served = |key: &Key| serves(HashSlot::of(key).number());
+        let families = self.families.clone();
+        let is_served = |key: &Key| serves(HashSlot::among(&families, key).number());
         for copy in changes.entries.iter().filter(|it| !it.is_omitted() && is_served(&it.key)) {
             self.put_returned(copy.address(), copy.entry(since));
         }
@@ -341,7 +358,7 @@ impl Store {
     pub(super) fn put_returned(&mut self, address: Address<'_>, entry: Option<Entry>) {
         let Some(entry) = entry else { return drop(self.remove(address)) };
         self.filled += u64::from(entry.collection().is_some());
-        self.change_key(HashSlot::of(address.key).index(), address.key, |slot| slot.insert(entry));
+        self.change_key(self.slot_of(address.key).index(), address.key, |slot| slot.insert(entry));
         self.note_stored(address);
         if self.counts_uses() {
             // Record the access, or eviction would take the key for the least used one.

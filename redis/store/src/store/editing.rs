@@ -9,7 +9,7 @@ use super::{
     Address, Deadline, DirtySlot, Earliest, EditList, Entry, Store, Unix, edit_list::Edit, hash,
     remote::RemoteCall,
 };
-use crate::{HashSlot, Key, RedisCall, Version, commands};
+use crate::{Key, RedisCall, Version, commands};
 
 /// A smaller collection is cheaper to copy again.
 const COLLECTION_BYTES_MIN: u64 = 1024;
@@ -25,11 +25,11 @@ fn items(entry: &Entry) -> Option<usize> {
     (entry.weight() >= COLLECTION_BYTES_MIN).then(|| collection.carried_len())
 }
 
-fn place_of(key: &[u8]) -> (u16, u32) {
-    (HashSlot::of(key).number(), hash(key))
-}
-
 impl Store {
+    fn place_of(&self, key: &[u8]) -> (u16, u32) {
+        (self.slot_of(key).number(), hash(key))
+    }
+
     /// Sets whether all groups can repeat edits.
     pub fn allow_edit_lists(&mut self, allows_edit_lists: bool) {
         self.allows_edit_lists = allows_edit_lists;
@@ -53,7 +53,7 @@ impl Store {
         self.is_editing = true;
         let answer = write(self);
         self.is_editing = false;
-        let place = place_of(key);
+        let place = self.place_of(key);
         let after = self.entry(address).filter(|entry| items(entry).is_some());
         let after = after.map(|entry| (entry.version(), entry.deadline(), entry.weight()));
         match (self.edit_list_mut(place), after) {
@@ -71,7 +71,7 @@ impl Store {
 
     /// Makes sure that the key has an edit list. Returns `None` if the write cannot be an edit.
     fn begin_edit(&mut self, call: &RedisCall, address: Address<'_>) -> Option<Edit> {
-        let (command, place) = (call.command()?, place_of(address.key));
+        let (command, place) = (call.command()?, self.place_of(address.key));
         let (dirty, entry) =
             (self.dirty.get(usize::from(place.0))?.as_ref()?, self.entry(address)?);
         let is_repeated = GROUPS.contains(&command.group);
@@ -117,8 +117,9 @@ impl Store {
         scratch: &mut Store,
     ) -> bool {
         let (slot, edits) =
-            (HashSlot::of(address.key), quorate_protocol::decode::<Vec<Edit>>(edits));
+            (self.slot_of(address.key), quorate_protocol::decode::<Vec<Edit>>(edits));
         let (Some(entry), Ok(edits)) = (self.stored(address), edits) else { return false };
+        scratch.set_families(self.families.clone());
         scratch.restore(Entry::new(address, entry.content(), version, None));
         let repeat = |Edit { call, time_ms, unix_origin_ms, level, items: before, .. }: &Edit| {
             let fits = scratch.stored(address).and_then(items) == Some(*before);

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::{
     Address, ENTRY_BYTES, Entry, EvictionPolicy, Neighbours, Share, Slot, Store, limit::AccessStats,
 };
-use crate::{HashSlot, Key, Watched, number::mix};
+use crate::{Key, Watched, number::mix};
 
 /// Maximum keys evicted per log entry, which bounds the delay for other commands.
 const EVICTED_KEYS_MAX: usize = 1000;
@@ -37,7 +37,7 @@ impl Store {
 
     /// Returns a key's LFU counter on this replica.
     pub(crate) fn frequency(&self, address: Address<'_>) -> Option<u8> {
-        let slot = self.slots[HashSlot::of(address.key).index()].as_ref()?;
+        let slot = self.slots[self.slot_of(address.key).index()].as_ref()?;
         let (_, used) = slot.find(address)?;
         Some(used.often(self.uses.now(), self.totals.keys))
     }

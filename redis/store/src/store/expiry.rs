@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::{Address, CORRECTIONS, Earliest, Hash, Now, Store, Typed};
-use crate::{Database, HashSlot, Key, RedisCall, Version};
+use crate::{Database, Key, RedisCall, Version};
 
 impl Store {
     /// The time as of the last entry.
@@ -57,7 +57,7 @@ impl Store {
     pub fn expire_keys<'a>(&mut self, keys: impl Iterator<Item = &'a Key> + Clone, unix_us: u64) {
         self.expire_for(&RedisCall { unix_us, ..RedisCall::default() });
         if self.due.earliest().has_passed(self.now()) {
-            let is_served = |key: &&Key| !self.suspended[HashSlot::of(key).index()];
+            let is_served = |key: &&Key| !self.suspended[self.slot_of(key).index()];
             let keys: Vec<&Key> = keys.filter(is_served).collect();
             Database::all()
                 .for_each(|database| self.remove_expired_of(database, keys.iter().copied()));
@@ -116,7 +116,7 @@ impl Store {
     /// Removes up to `most` expired fields from a hash. Returns the number removed.
     fn remove_expired_fields(&mut self, address: Address<'_>, most: usize) -> usize {
         let now = self.now();
-        let removed = self.change_key(HashSlot::of(address.key).index(), address.key, |slot| {
+        let removed = self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
             slot.change_collection(slot.place(address), Version::next, |collection| {
                 let hash = Hash::of_mut(collection);
                 let removed = hash.map_or(0, |hash| hash.remove_expired(now, most));

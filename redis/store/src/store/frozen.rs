@@ -13,7 +13,7 @@ use super::{
     copies::EntryCopy,
     remote::{KeyCalls, RemoteCall},
 };
-use crate::{Database, HashSlot, Key, Value, Version, commands};
+use crate::{Database, Key, Value, Version, commands};
 
 /// Some entries of a store and its clocks, at one moment. The entries share their memory with the store's.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -92,7 +92,7 @@ impl Frozen {
         mut goes_on: impl FnMut(&RemoteCall, Value) -> bool,
     ) -> Option<Arc<Slot>> {
         let FrozenKey { lost, entry, .. } = self.keys.get(key)?;
-        let (entry, slot) = (entry.clone()?, HashSlot::of(key));
+        let (entry, slot) = (entry.clone()?, scratch.slot_of(key));
         scratch.at(Index(0), self.time_ms);
         (scratch.unix, scratch.level) = (Unix(self.unix_origin_ms), self.level);
         scratch.change(slot.index(), |slot| {
@@ -113,7 +113,7 @@ impl Store {
     pub fn freeze(&self, calls: &RemoteCalls) -> Frozen {
         let freeze = |(key, &KeyCalls { database, .. }): (&Key, &KeyCalls)| {
             let entry = Some(self.entry(Address::new(database, key))?.clone());
-            let lost = self.slots[HashSlot::of(key).index()].as_ref()?.lost;
+            let lost = self.slots[self.slot_of(key).index()].as_ref()?.lost;
             Some((key.clone(), FrozenKey { database, lost, entry }))
         };
         let keys = calls.by_key.iter().filter_map(freeze).collect();
@@ -125,8 +125,9 @@ impl Store {
         let mut scratch = None;
         for (key, calls) in &committed.by_key {
             let scratch: &mut Store = scratch.get_or_insert_default();
+            scratch.set_families(self.families.clone());
             scratch.note_changes(self.notes_changes());
-            let (address, slot) = (Address::new(calls.database, key), HashSlot::of(key));
+            let (address, slot) = (Address::new(calls.database, key), self.slot_of(key));
             let original = frozen.keys.get(key).and_then(|frozen| frozen.entry.as_ref());
             // If the key's shard is moving, the calls go into its edit list. A key that time has changed cannot have one.
             let is_unchanged = self.stored(address).zip(original).is_some_and(|(a, b)| a.is(b));

@@ -20,6 +20,7 @@ mod editing;
 mod entry;
 mod eviction;
 mod expiry;
+mod families;
 mod fields;
 mod frozen;
 mod functions;
@@ -45,6 +46,7 @@ use std::{
 
 use quorate_protocol::{
     FeatureLevel,
+    families::Families,
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
@@ -119,6 +121,7 @@ static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| {
 #[derive(Clone, Debug)]
 pub struct Store {
     slots: Slots,
+    families: Arc<Families>,
     /// Totals over all slots.
     totals: Totals,
     /// The earliest deadline of each slot that has one.
@@ -193,6 +196,7 @@ impl Store {
     pub fn new() -> Store {
         Store {
             slots: vec![None; usize::from(HASH_SLOT_COUNT)],
+            families: Arc::default(),
             totals: Totals::default(),
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
@@ -391,7 +395,7 @@ impl Store {
     /// times in a row. Here each step runs for all keys before the next, so their misses overlap.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
         let slot_of =
-            |key: &Key| Some((self.slots[HashSlot::of(key).index()].as_ref()?, hash(key)));
+            |key: &Key| Some((self.slots[self.slot_of(key).index()].as_ref()?, hash(key)));
         let slots: Vec<(&Arc<Slot>, u32)> =
             keys.take(PREFETCH_KEYS_MAX).filter_map(slot_of).collect();
         slots.iter().for_each(|(slot, _)| Slot::touch(slot));
@@ -404,7 +408,7 @@ impl Store {
 
     /// Returns a key's entry unless it has expired.
     pub(crate) fn entry(&self, address: Address<'_>) -> Option<&Entry> {
-        let slot = self.slots[HashSlot::of(address.key).index()].as_ref()?;
+        let slot = self.slots[self.slot_of(address.key).index()].as_ref()?;
         let (entry, used) = slot.find(address)?;
         if self.counts_uses() {
             self.uses.note(used, self.totals.keys);
@@ -471,7 +475,7 @@ impl Store {
             // Record the access.
             let _ = self.entry(address);
         }
-        let at = HashSlot::of(address.key).index();
+        let at = self.slot_of(address.key).index();
         let found = self.slots[at].as_ref().and_then(|slot| {
             let place = slot.place(address);
             let entry = slot.entry_at(place)?;
@@ -539,7 +543,7 @@ impl Store {
     ) -> Version {
         let now = self.now();
         self.filled += u64::from(matches!(content, Content::Collection(_)));
-        let at = HashSlot::of(address.key).index();
+        let at = self.slot_of(address.key).index();
         if !is_planted(Bug::WriteNotHandedOver) {
             self.mark_key(at, address.key);
         }
@@ -562,7 +566,7 @@ impl Store {
 
     /// Removes and returns a key's entry. Does not copy the slot if the key is absent.
     pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
-        let at = HashSlot::of(address.key).index();
+        let at = self.slot_of(address.key).index();
         self.slots[at].as_ref()?.get(address)?;
         let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
         let (now, level) = (self.now(), self.level);
@@ -591,12 +595,12 @@ impl Store {
 
     /// Returns a key's entry, even an expired one.
     fn stored(&self, address: Address<'_>) -> Option<&Entry> {
-        self.slots[HashSlot::of(address.key).index()].as_ref()?.get(address)
+        self.slots[self.slot_of(address.key).index()].as_ref()?.get(address)
     }
 
     /// Inserts an entry from a snapshot or another group. The key must be absent.
     pub fn restore(&mut self, entry: Entry) {
-        let at = HashSlot::of(entry.key()).index();
+        let at = self.slot_of(entry.key()).index();
         self.mark_key(at, entry.key());
         let former = self.change(at, |slot| slot.insert(entry));
         assert!(former.is_none(), "a snapshot names each key once");
@@ -649,11 +653,11 @@ impl Store {
         slots: RangeInclusive<u16>,
         last: Option<&'a Key>,
     ) -> impl Iterator<Item = Entry> + use<'a> {
-        let first = last.map_or(*slots.start(), |last| HashSlot::of(last).number());
+        let first = last.map_or(*slots.start(), |last| self.slot_of(last).number());
         let slots = (first.max(*slots.start())..=*slots.end()).map(usize::from);
         let entries = slots.filter_map(|slot| self.slots[slot].as_ref()).flat_map(|s| s.by_key());
         let is_before = move |entry: &Entry| last.is_some_and(|last| entry.key() <= &last[..]);
-        let is_first = move |entry: &Entry| HashSlot::of(entry.key()).number() == first;
+        let is_first = move |entry: &Entry| self.slot_of(entry.key()).number() == first;
         entries.skip_while(move |entry| is_before(entry) && is_first(entry))
     }
 

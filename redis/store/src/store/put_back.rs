@@ -3,7 +3,7 @@
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Entry, Store, fits, part::are_deadlines,
 };
-use crate::{HashSlot, Version};
+use crate::Version;
 
 /// Why an entry was not stored.
 pub(crate) enum PutBackError {
@@ -27,7 +27,7 @@ impl Store {
         if !fits(address.key, content.len()) {
             return Err(PutBackError::TooLong);
         }
-        let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
+        let slot = self.slots[self.slot_of(address.key).index()].as_ref();
         let lost = slot.map(|slot| slot.lost).unwrap_or_default();
         match self.entry(address) {
             None if version == Version(0) => Err(PutBackError::Version { stored: version }),
@@ -65,7 +65,7 @@ impl Store {
         if part.from > 0 {
             let extend = |stored: &mut Collection| stored.extend(part, items, since);
             let extended =
-                self.change_key(HashSlot::of(address.key).index(), address.key, |slot| {
+                self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
                     slot.change_collection(slot.place(address), |same| same, extend)
                 });
             return extended == Some(true);
@@ -86,7 +86,7 @@ impl Store {
         (version, deadline): (Version, Option<Deadline>),
         since: i64,
     ) -> Result<Version, PutBackError> {
-        let slot = self.slots[HashSlot::of(address.key).index()].as_ref();
+        let slot = self.slots[self.slot_of(address.key).index()].as_ref();
         let lost = slot.map(|slot| slot.lost).unwrap_or_default();
         let refused = |stored: Version| Err(PutBackError::Version { stored });
         match self.entry(address).cloned() {

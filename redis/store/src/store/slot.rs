@@ -1,16 +1,19 @@
 //! The entries of one hash slot, ordered by key hash.
 //!
 //! Leaves hold up to [`LEAF_MAX`] entry references. Most slots have a single inline leaf; a slot
-//! with a popular hash tag has many. Each reference is stored with its hash, so a lookup usually
+//! with a family or a popular hash tag has many. Each reference is stored with its hash, so a lookup usually
 //! reads a few cache lines and only the matching entry. Hash order also lets SCAN resume despite
 //! concurrent changes.
 //!
-//! Cloning a slot copies a pointer. Changing a shared slot copies one leaf and the list of leaves.
+//! Cloning a slot copies a pointer. Changing a shared slot copies one leaf, its branch and the list of branches.
+
+mod leaves;
 
 use std::{cmp::Ordering, hint::black_box, iter, sync::Arc};
 
 use quorate_protocol::FeatureLevel;
 
+use self::leaves::{Leaves, Next};
 use super::{
     Deadline, Deletions, Earliest, Now,
     collection::{Collection, Kind},
@@ -194,7 +197,7 @@ impl Leaf {
 pub struct Slot {
     first: Leaf,
     /// The remaining leaves, all non-empty.
-    rest: Vec<Next>,
+    rest: Leaves,
     held: Totals,
     /// The highest version of any removed key in this slot. New keys start above it.
     pub(crate) lost: Version,
@@ -206,20 +209,6 @@ pub struct Slot {
 
 /// One element per hash slot; `None` for a slot without state.
 pub type Slots = Vec<Option<Arc<Slot>>>;
-
-/// A leaf after the first, with its cached first hash and earliest deadline.
-#[derive(Clone, Debug)]
-struct Next {
-    first: u32,
-    due: Earliest,
-    leaf: Arc<Leaf>,
-}
-
-impl Next {
-    fn new(leaf: Leaf) -> Next {
-        Next { first: leaf.rows[0].hash, due: leaf.due, leaf: Arc::new(leaf) }
-    }
-}
 
 /// A key's leaf and row. An `Err` row is the insertion point of an absent key.
 #[derive(Clone, Copy, Debug)]
@@ -343,19 +332,14 @@ impl Slot {
     fn leaf(&self, at: usize) -> Option<&Leaf> {
         match at {
             0 => Some(&self.first),
-            at => self.rest.get(at - 1).map(|next| &*next.leaf),
+            at => self.rest.get(at - 1),
         }
     }
 
     /// Modifies a leaf. Copies it first if a snapshot shares it.
     fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Leaf) -> T) -> T {
         let Some(next) = at.checked_sub(1) else { return change(&mut self.first) };
-        let next = &mut self.rest[next];
-        let leaf = Arc::make_mut(&mut next.leaf);
-        let answer = change(leaf);
-        next.due = leaf.due;
-        next.first = leaf.rows.first().map_or(next.first, |row| row.hash);
-        answer
+        self.rest.change(next, change)
     }
 
     /// Loads a slot's own fields into the processor's cache.
@@ -485,7 +469,7 @@ impl Slot {
             }
             Some(upper)
         });
-        self.rest.splice(at..at, upper.map(Next::new));
+        upper.into_iter().for_each(|upper| self.rest.insert(at, upper));
         None
     }
 
@@ -508,7 +492,7 @@ impl Slot {
         if len == 0 && at > 0 {
             self.rest.remove(at - 1);
         } else if next.is_some_and(|next| len == 0 || is_small && len + next <= LEAF_MAX / 2) {
-            let next = Arc::unwrap_or_clone(self.rest.remove(at).leaf);
+            let next = Arc::unwrap_or_clone(self.rest.remove(at));
             self.change(at, |leaf| {
                 let rows = std::mem::take(&mut leaf.rows).into_iter().chain(next.rows);
                 *leaf = Leaf::of(rows.collect());
@@ -534,13 +518,18 @@ impl Slot {
 
     /// The earliest deadline of its entries.
     pub(crate) fn due(&self) -> Earliest {
-        self.rest.iter().map(|next| next.due).fold(self.first.due, Earliest::min)
+        self.first.due.min(self.rest.due())
+    }
+
+    /// The leaves in which a deadline has passed.
+    fn overdue(&self, now: Now) -> impl Iterator<Item = usize> {
+        let first = self.first.due.has_passed(now).then_some(0);
+        first.into_iter().chain(self.rest.overdue(now).map(|at| at + 1))
     }
 
     /// Returns the first entry that has expired or has an expired field.
     pub(crate) fn first_expired(&self, now: Now) -> Option<&Entry> {
-        let mut leaves = (0..=self.rest.len()).filter_map(|at| self.leaf(at));
-        let leaf = leaves.find(|leaf| leaf.due.has_passed(now))?;
+        let leaf = self.leaf(self.overdue(now).next()?)?;
         let place = leaf.deadlines.iter().position(|due| due.has_passed(now))?;
         Some(&leaf.rows[place].entry)
     }
@@ -548,9 +537,8 @@ impl Slot {
     /// Removes the first expired entries, up to `most`.
     pub(crate) fn take_expired(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let (mut taken, mut changed) = (vec![], vec![]);
-        for at in 0..=self.rest.len() {
-            let needs_expiry = self.leaf(at).is_some_and(|leaf| leaf.due.has_passed(now));
-            if needs_expiry && taken.len() < most {
+        for at in Vec::from_iter(self.overdue(now)) {
+            if taken.len() < most {
                 let room = most - taken.len();
                 taken.extend(self.change(at, |leaf| leaf.take_expired(now, room)));
                 changed.push(at);
@@ -575,8 +563,7 @@ impl Slot {
     }
 
     fn rows(&self) -> impl Iterator<Item = &Row> {
-        let rest = self.rest.iter().map(|next| &*next.leaf);
-        iter::once(&self.first).chain(rest).flat_map(|leaf| &leaf.rows)
+        iter::once(&self.first).chain(self.rest.since(0)).flat_map(|leaf| &leaf.rows)
     }
 
     /// All entries, in order.
@@ -604,7 +591,7 @@ impl Slot {
     fn rows_since(&self, hash: u32) -> impl Iterator<Item = &Row> {
         let before = self.rest.partition_point(|next| next.first < hash);
         let here = self.leaf(before).into_iter();
-        let leaves = here.chain(self.rest[before..].iter().map(|next| &*next.leaf));
+        let leaves = here.chain(self.rest.since(before));
         leaves.flat_map(|leaf| &leaf.rows).skip_while(move |row| row.hash < hash)
     }
 
@@ -698,7 +685,7 @@ mod tests {
                     let later = model.keys().filter(|text| hash(address(text).key) >= from);
                     assert_eq!(slot.since_hash(from).count(), later.count());
                 }
-                assert!(slot.rest.iter().all(|next| !next.leaf.rows.is_empty()));
+                assert!(slot.rest.since(0).all(|leaf| !leaf.rows.is_empty()));
             }
         }
     }

@@ -16,7 +16,7 @@ impl Store {
         let address = Address { database: *database, key };
         let since = version.as_absent_since().filter(|_| self.level >= FeatureLevel::ONE_STORE);
         let Some(lost) = since else { return self.version(address) == *version };
-        let Some(slot) = &self.slots[HashSlot::of(key).index()] else { return true };
+        let Some(slot) = &self.slots[self.slot_of(key).index()] else { return true };
         // An expired entry counts as deleted even before it is removed.
         let is_new = |entry: &Entry| !entry.has_expired(self.now()) || entry.version() > lost;
         !slot.get(address).is_some_and(is_new)

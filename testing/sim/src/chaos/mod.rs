@@ -23,6 +23,7 @@
 //!     linearizable.
 
 mod copies;
+mod families;
 pub mod fault;
 mod groups;
 mod growth;

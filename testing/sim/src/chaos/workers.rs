@@ -65,6 +65,7 @@ pub(super) async fn work(
             continue;
         };
         busy.set(busy.get() + 1);
+        super::families::stir(&tellers.world, client.unrecorded(), ask.number);
         let key = format!("k{}", ask.key);
         let is_put = matches!(ask.op, Op::Put | Op::PutAt | Op::PutFor | Op::PutFieldFor);
         let bytes = if is_put && ask.number.is_multiple_of(2) { long } else { short };

@@ -12,7 +12,7 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{Registry, former_rights::keys_used, name_of, replies};
 use crate::{
-    ANSWER_BYTES_MAX, Database, HashSlot, Publication, RedisCall, Value,
+    ANSWER_BYTES_MAX, Database, Publication, RedisCall, Value,
     commands::{self, Keys, command::Run, context::Writer, errors},
     number::mix,
     users::{CommandTraits, Denied, User},
@@ -199,7 +199,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         }
         self.may_grow |= matches!(command.run, Run::Write(_));
         let slots = self.writer.store.served();
-        let is_elsewhere = |key: &Bytes| !slots.contains(&HashSlot::of(key).number());
+        let is_elsewhere = |key: &Bytes| !slots.contains(&self.writer.store.slot_of(key).number());
         let is_whole = command.keys.first == 0 && slots.len() < usize::from(crate::HASH_SLOT_COUNT);
         // During an attempt, a non-local key is no error: the store records it, and the group
         // borrows it.

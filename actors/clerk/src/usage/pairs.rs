@@ -1,0 +1,101 @@
+//! Finds the keys that are used together.
+//!
+//! A program has a few *hubs*: keys that recur in its operations, such as a queue. Two hubs belong together if one
+//! rarely comes without the other. The changing keys beside a hub, such as jobs, belong to it by their prefix.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_kvserver::HashSlot;
+use quorate_protocol::families::Pattern;
+
+use super::{Reservoir, counts};
+
+/// The number of samples that make a hub or a pair.
+const SAMPLES_MIN: usize = 12;
+/// A prefix needs a hub in one of this many of its operations. Otherwise its keys are mostly used alone, as in a cache.
+const OPERATIONS_PER_JOINT_MAX: u64 = 10;
+/// A script with this many keys probably derives further ones from their prefix.
+const SCRIPT_KEYS_MIN: usize = 3;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// A transaction, or a command with several keys.
+    Transaction,
+    Script,
+    /// It may mix the commands of unrelated tasks, so only its hubs count.
+    Pipeline,
+}
+
+/// A use of several keys.
+pub(super) struct Joint {
+    /// Each key, and whether it is used as something that may list other keys.
+    pub(super) keys: BTreeMap<Bytes, bool>,
+    pub(super) kind: Kind,
+}
+
+fn is_separator(byte: &u8) -> bool {
+    b":/.|".contains(byte)
+}
+
+/// Whether two keys differ only in their ids.
+fn are_alike(one: &[u8], other: &[u8]) -> bool {
+    fn shape(key: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+        key.split(is_separator).map(|part| (!part.iter().any(u8::is_ascii_digit)).then_some(part))
+    }
+    shape(one).eq(shape(other))
+}
+
+/// The whole parts that begin both keys.
+fn common_prefix<'a>(key: &'a [u8], other: &[u8]) -> Option<&'a [u8]> {
+    let common = key.iter().zip(other).take_while(|(one, other)| one == other).count();
+    Some(&key[..=key[..common].iter().rposition(is_separator)?])
+}
+
+/// The prefixes that an operation uses, each with a hub.
+fn prefixes(joint: &Joint, is_hub: impl Fn(&Bytes) -> bool) -> BTreeMap<&[u8], &Bytes> {
+    let is_index = |(key, may_list): &(&Bytes, &bool)| **may_list && is_hub(key);
+    let index = joint.keys.iter().find(is_index).filter(|_| joint.kind != Kind::Pipeline);
+    let Some((hub, _)) = index else { return BTreeMap::new() };
+    let derives_keys = joint.kind == Kind::Script && joint.keys.len() >= SCRIPT_KEYS_MIN;
+    let others = joint.keys.keys().filter(|key| !are_alike(key, hub));
+    let found = others.filter_map(|key| match is_hub(key) {
+        true => common_prefix(key, hub).filter(|_| derives_keys),
+        false => {
+            common_prefix(key, hub).or_else(|| Some(&key[..=key.iter().position(is_separator)?]))
+        }
+    });
+    found.map(|prefix| (prefix, hub)).collect()
+}
+
+/// `keys` samples all operations.
+pub(super) fn find(joints: &Reservoir<Joint>, keys: &Reservoir<Bytes>) -> BTreeSet<[Pattern; 2]> {
+    let mut hubs = counts(joints.iter().flat_map(|joint| joint.keys.keys()));
+    hubs.retain(|_, count| *count >= SAMPLES_MIN);
+    let is_hub = |key: &Bytes| hubs.contains_key(key);
+
+    let uses = Vec::from_iter(joints.iter().flat_map(|joint| prefixes(joint, is_hub)));
+    let mut found = counts(uses.iter().map(|(prefix, _)| *prefix));
+    found.retain(|prefix, count| {
+        let all = keys.iter().filter(|key| HashSlot::name(key).starts_with(prefix));
+        *count >= SAMPLES_MIN
+            && joints.scale(*count) * OPERATIONS_PER_JOINT_MAX >= keys.scale(all.count())
+    });
+    let widest = |name: &[u8]| {
+        let prefix = found.keys().find(|prefix| name.starts_with(prefix));
+        prefix.map_or_else(|| Pattern::key(name), |prefix| Pattern::prefix(prefix))
+    };
+    let mut with_prefix = counts(uses.iter());
+    with_prefix.retain(|(prefix, _), count| *count >= SAMPLES_MIN && found.contains_key(prefix));
+
+    let mut with_hub = counts(joints.iter().flat_map(|joint| {
+        let mut own = joint.keys.keys().filter(|key| is_hub(key));
+        let first = own.next();
+        own.filter_map(move |other| Some((first?, other)))
+    }));
+    with_hub.retain(|(one, other), count| {
+        *count >= SAMPLES_MIN && 2 * *count > hubs[one].min(hubs[other])
+    });
+    let pairs = with_hub.keys().map(|(one, other)| [widest(one), widest(other)]);
+    pairs.chain(with_prefix.keys().map(|(prefix, hub)| [widest(hub), widest(prefix)])).collect()
+}

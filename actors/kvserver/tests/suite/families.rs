@@ -1,0 +1,119 @@
+//! Tests that a change of the families keeps keys, versions, scans and backups right.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use quorate_kvserver::{
+    Command, HashSlot, Need, Op, RedisCall, Reply, Value,
+    backup::{Decoder, Heading, plan::Plan},
+};
+use quorate_protocol::families::{Families, Pattern, Rule};
+use quorate_rsm::StateMachine;
+
+use crate::{groups::Groups, loans::op};
+
+/// Group 1 has the hash slots below this one, in two shards.
+const BORDER: u16 = 8192;
+
+struct Store {
+    groups: Groups,
+    serial: u64,
+    /// The keys `job:N` of group 1.
+    keys: Vec<String>,
+}
+
+impl Store {
+    fn new() -> Store {
+        let keys = (0..400).map(|number| format!("job:{number}"));
+        let keys =
+            Vec::from_iter(keys.filter(|key| HashSlot::of(key.as_bytes()).number() < BORDER));
+        let mut store = Store { groups: Groups::new(&[1, 1, 2, 3]), serial: 0, keys: keys.clone() };
+        keys.iter().for_each(|key| _ = store.ask(&format!("set {key} 1")));
+        store
+    }
+
+    fn run(&mut self, command: impl Into<Command>) -> Reply {
+        self.serial += 1;
+        self.groups.run(1, (1, self.serial, 0), command.into())
+    }
+
+    fn ask(&mut self, line: &str) -> Reply {
+        self.run(op(line))
+    }
+
+    fn families(&mut self) -> Arc<Families> {
+        self.groups.group(3).machine.store().families().clone()
+    }
+
+    /// Has slot 0 gather the jobs of the hash slots below `end`, and no others.
+    fn gather(&mut self, end: u16) -> bool {
+        let rule = Rule::new(Pattern::prefix(b"job:"), 0, |slot| slot < end);
+        let families = self.families().next(rule).into();
+        self.run(Command::Regroup { number: 1, families }) == Reply::Count(1)
+    }
+}
+
+#[test]
+fn family_gathers_and_spreads_only_within_its_group() {
+    let mut store = Store::new();
+    assert!(!store.gather(BORDER + 1));
+    for (epoch, end, at_home) in [(1, BORDER, store.keys.len() as u64), (2, 0, 0)] {
+        assert!(store.gather(end));
+        let count = store.run(Op::count((0, 0))).without_epoch();
+        assert_eq!(count, (Reply::Redis(Value::count(at_home)), epoch));
+        for key in store.keys.clone() {
+            assert_eq!(store.ask(&format!("incr {key}")), Reply::Redis(Value::count(epoch + 1)));
+        }
+    }
+}
+
+#[test]
+fn watch_notices_a_key_that_came_and_went_across_a_change() {
+    for step in 0..4 {
+        let mut store = Store::new();
+        let key = store.keys[0].clone();
+        store.ask(&format!("del {key}"));
+        let change_at = |store: &mut Store, at| assert!(at != step || store.gather(BORDER));
+        change_at(&mut store, 0);
+        let call = RedisCall::new(vec!["exists".into(), key.clone().into()]);
+        let Reply::Copies(copies) = store.run(Op::Fetch { call, need: Need::Version }) else {
+            panic!()
+        };
+        let exec = Op::Atomic { conditions: copies.conditions(), ops: vec![] };
+        assert_eq!(store.run(exec.clone()), Reply::Each(vec![]));
+        change_at(&mut store, 1);
+        store.ask(&format!("set {key} 1"));
+        change_at(&mut store, 2);
+        store.ask(&format!("del {key}"));
+        change_at(&mut store, 3);
+        assert_eq!(store.run(exec), Reply::NotStored { old: None }, "step {step}");
+    }
+}
+
+#[test]
+fn scan_returns_keys_that_move_behind_its_cursor() {
+    let (mut store, mut cursor, mut seen) = (Store::new(), Bytes::from("0"), BTreeSet::new());
+    for turn in 0..12 {
+        let scan = RedisCall::new(vec!["scan".into(), cursor, "count".into(), "50".into()]);
+        let reply = store.run(Op::Redis(RedisCall { slots: vec![(0, BORDER - 1)], ..scan }));
+        let Reply::Redis(Value::Array(reply)) = reply.without_epoch().0 else { panic!() };
+        let [Value::Bulk(next), Value::Array(keys)] = &reply[..] else { panic!("{reply:?}") };
+        seen.extend(keys.iter().map(|key| format!("{key:?}")));
+        cursor = next.clone();
+        assert!(turn != 1 || store.gather(BORDER));
+    }
+    assert_eq!(seen.len(), store.keys.len());
+}
+
+#[test]
+fn backup_takes_a_family_with_its_home() {
+    let mut store = Store::new();
+    assert!(store.gather(BORDER));
+    let Reply::Captured(capture) = store.groups.group(1).machine.query(&Command::Capture) else {
+        panic!()
+    };
+    let stream = Vec::from_iter(capture.stream(1, Heading::default()).flatten());
+    let (mut decoder, _) = Decoder::begin(&stream[..]).unwrap();
+    let only_home = Plan { sources: vec![Some(1), None, None, None] };
+    assert_eq!(decoder.next_block_for(&only_home).unwrap().unwrap().pairs.len(), store.keys.len());
+}

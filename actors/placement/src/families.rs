@@ -1,0 +1,197 @@
+//! Plans the steps from the families that there are to those that are wished for.
+//!
+//! Keys enter and leave a home only within its group. So the home's shard visits each group that has some.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use quorate_protocol::{
+    FeatureLevel, GroupId,
+    families::{Families, FamilyReport, Pattern, Rule, Usage, Wish, Wishes},
+};
+use quorate_shardmaster::{SHARDS_MAX as SLOTS, ShardId, Stage};
+
+use crate::{memory::Memory, messages::ShardsReport, overview::Overview};
+
+/// About how many keys a group examines in one change. The whole store waits meanwhile.
+const STEP_KEYS: u64 = 64 * 1024;
+/// The size at which a family outgrows its group, if nodes have no memory limit.
+const BYTES_MAX: u64 = 4 << 30;
+
+/// The next step for one family.
+#[derive(Clone, Debug)]
+pub(crate) enum Task {
+    /// This group has the store adopt these families.
+    Regroup(GroupId, Families),
+    /// A shard moves, for this reason.
+    Move(ShardId, GroupId, &'static str),
+    /// The groups have yet to report the last step.
+    Wait,
+}
+
+/// The families of the store, as the reports show them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FamilyView {
+    pub(crate) families: Arc<Families>,
+    /// The wishes of all groups, and those that follow from the reports.
+    pub(crate) wishes: Wishes,
+    pub(crate) wanted: BTreeMap<Pattern, Wish>,
+    /// The keys and bytes of each home.
+    pub(crate) sizes: BTreeMap<u16, (u64, u64)>,
+    /// Whether every group with shards has reported `families`.
+    is_agreed: bool,
+}
+
+impl<'a> Overview<'a> {
+    fn shards_report(self, group: GroupId) -> Option<&'a ShardsReport> {
+        self.furthest(group)?.shards.as_ref()
+    }
+
+    fn family_reports(self) -> impl Iterator<Item = &'a FamilyReport> {
+        let live = self.nodes.iter().filter(move |(node, _)| self.is_live(**node));
+        let replicas = live.flat_map(|(_, heard)| heard.report.replicas.values());
+        replicas.filter_map(|replica| replica.shards.as_ref()?.families.as_ref())
+    }
+
+    /// What the live nodes have seen of their clients' commands.
+    pub(crate) fn usages(self) -> impl Iterator<Item = &'a Usage> {
+        self.family_reports().map(|report| &report.usage)
+    }
+
+    pub(crate) fn shard_of(self, slot: u16) -> ShardId {
+        ShardId::of_slot(slot, self.configuration.shards())
+    }
+
+    pub(crate) fn owner_of(self, slot: u16) -> Option<GroupId> {
+        self.configuration.owner(self.shard_of(slot))
+    }
+}
+
+impl FamilyView {
+    pub(crate) fn of(view: Overview<'_>, memory: &Memory) -> FamilyView {
+        let groups = view.plan.groups.keys().filter_map(|group| view.shards_report(*group));
+        let serving = groups.filter(|shards| !shards.sizes.is_empty());
+        let reports = Vec::from_iter(serving.filter_map(|shards| shards.families.as_ref()));
+        let newest = reports.iter().map(|one| &one.families).max_by_key(|one| one.epoch());
+        let families = newest.filter(|newest| newest.is_valid()).cloned().unwrap_or_default();
+        let mut wishes = Wishes::default();
+        view.family_reports().for_each(|report| wishes.merge(&report.wishes));
+        let sizes = BTreeMap::from_iter(reports.iter().flat_map(|report| report.sizes.clone()));
+        let is_agreed = reports.iter().all(|report| report.families.epoch() == families.epoch());
+        if !view.plan.is_manual {
+            let pairs = BTreeSet::from_iter(view.usages().flat_map(|usage| &usage.pairs));
+            pairs.into_iter().for_each(|pair| wishes.note_usage(pair));
+        }
+        let bytes_max = if memory.limit > 0 { memory.limit / 2 } else { BYTES_MAX };
+        for (home, (_, bytes)) in &sizes {
+            if *bytes > bytes_max && view.plan.groups.len() > 1 {
+                wishes.note_outgrown(*home);
+            }
+        }
+        FamilyView { families, wanted: wishes.wanted(), wishes, sizes, is_agreed }
+    }
+
+    fn is_wanted(&self, rule: &Rule) -> bool {
+        self.wanted.get(&rule.pattern).is_some_and(|wish| wish.home == rule.home)
+    }
+
+    /// The patterns whose keys have yet to move, by whether they gather and by home. Those that spread come first.
+    pub(crate) fn unfinished(&self) -> BTreeMap<(bool, u16), Vec<&Pattern>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        let unwanted =
+            Vec::from_iter(self.families.rules().iter().filter(|rule| !self.is_wanted(rule)));
+        unwanted
+            .iter()
+            .for_each(|rule| all.entry((false, rule.home)).or_default().push(&rule.pattern));
+        for (pattern, wish) in &self.wanted {
+            let is_free = !unwanted.iter().any(|rule| rule.pattern.overlaps(pattern));
+            if is_free && !self.families.rule(pattern, wish.home).is_some_and(Rule::is_complete) {
+                all.entry((true, wish.home)).or_default().push(pattern);
+            }
+        }
+        all
+    }
+
+    /// The next step, if one is possible.
+    pub(crate) fn task(&self, view: Overview<'_>, memory: &Memory) -> Option<Task> {
+        let Overview { plan, configuration, .. } = view;
+        // A change needs every group that has shards.
+        let is_ready = |group: &GroupId| {
+            plan.groups.get(group).is_some_and(|at| {
+                let live = at.nodes.iter().filter(|node| view.is_live(**node)).count();
+                at.stage == Stage::Serving && 2 * live > at.nodes.len()
+            })
+        };
+        let is_allowed =
+            view.level >= FeatureLevel::ONE_STORE && !plan.is_paused && !plan.is_manual;
+        if !is_allowed || !BTreeSet::from_iter(&configuration.owners).into_iter().all(is_ready) {
+            return None;
+        }
+        let unfinished = self.unfinished();
+        if !self.is_agreed || plan.is_splitting || !view.have_all_adopted() {
+            return (!unfinished.is_empty()).then_some(Task::Wait);
+        }
+        let mut tasks =
+            unfinished.iter().filter_map(|(way, patterns)| self.step(view, memory, *way, patterns));
+        tasks.next().or_else(|| self.spread(view, memory).filter(|_| unfinished.is_empty()))
+    }
+
+    fn step(
+        &self,
+        view: Overview<'_>,
+        memory: &Memory,
+        (is_gathering, home): (bool, u16),
+        patterns: &[&Pattern],
+    ) -> Option<Task> {
+        let group = view.owner_of(home)?;
+        let rules =
+            Vec::from_iter(patterns.iter().map(|pattern| self.families.rule(pattern, home)));
+        let has = |rule: &Option<&Rule>, slot| rule.is_some_and(|rule| rule.has_gathered(slot));
+        let open =
+            (0..SLOTS).filter(|slot| rules.iter().any(|rule| has(rule, *slot) != is_gathering));
+        let (mut near, far): (Vec<u16>, Vec<u16>) =
+            open.partition(|slot| view.owner_of(*slot) == Some(group));
+        if near.is_empty() {
+            let why =
+                if is_gathering { "a family gathers its keys" } else { "a family is spread again" };
+            // If the family fits nowhere else, the other shards come to it.
+            let visits =
+                far.iter().filter_map(|slot| Some((view.shard_of(home), view.owner_of(*slot)?)));
+            let mut moves = visits.chain(far.iter().map(|slot| (view.shard_of(*slot), group)));
+            let (shard, to) = moves.find(|(shard, to)| memory.admits_shard(shard.0.into(), *to))?;
+            return Some(Task::Move(shard, to, why));
+        }
+        let reports = view.plan.groups.keys().filter_map(|group| view.shards_report(*group));
+        let keys =
+            reports.flat_map(|one| &one.keys).map(|[count, _]| *count).fold(1, u64::saturating_add);
+        near.truncate((STEP_KEYS * u64::from(SLOTS)).div_ceil(keys) as usize);
+        let changed = patterns.iter().zip(&rules).filter_map(|(pattern, rule)| {
+            let is_chosen = |slot| {
+                if near.binary_search(&slot).is_ok() { is_gathering } else { has(rule, slot) }
+            };
+            Rule::new(Pattern::clone(pattern), home, is_chosen)
+        });
+        let others = self.families.rules().iter().filter(|rule| !patterns.contains(&&rule.pattern));
+        Some(Task::Regroup(group, self.families.next(others.cloned().chain(changed))))
+    }
+
+    /// Moves a family away from a group that has two more than another.
+    fn spread(&self, view: Overview<'_>, memory: &Memory) -> Option<Task> {
+        let shards = self.shards(view);
+        let of = |group: GroupId| {
+            shards.iter().filter(move |shard| view.configuration.owner(**shard) == Some(group))
+        };
+        let from = view.groups_in(Stage::Serving).max_by_key(|group| of(*group).count())?;
+        let to = view.groups_in(Stage::Serving).min_by_key(|group| of(*group).count())?;
+        let shard = of(from).find(|shard| memory.admits_shard(shard.0.into(), to))?;
+        let is_uneven = of(from).count() >= of(to).count() + 2 && view.plan.leaving.is_empty();
+        is_uneven.then_some(Task::Move(*shard, to, "the families spread over the groups"))
+    }
+
+    /// The shards that have a home.
+    pub(crate) fn shards(&self, view: Overview<'_>) -> BTreeSet<ShardId> {
+        self.families.homes().into_iter().map(|home| view.shard_of(home)).collect()
+    }
+}

@@ -1,0 +1,154 @@
+#!/usr/bin/env python3
+"""Measures job queues with their default names while their store grows, and on a store that has grown before.
+
+Each job adds the next one, so the backlog keeps its length unless a job is lost. Needs `sidekiq`, the packages redis, rq
+and celery in PYTHONPATH, and bullmq in NODE_PATH.
+"""
+
+import argparse
+import contextlib
+import importlib
+import json
+import os
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from pipelines import grow, shards, start
+
+redis: Any = importlib.import_module("redis")
+WORKERS = Path(__file__).parent / "queues"
+SIDEKIQ = """require 'sidekiq'
+Redis.silence_deprecations = true if defined?(Redis.silence_deprecations)
+Sidekiq.logger.level = :error
+class Job
+  include Sidekiq::Worker
+  def perform = Job.perform_async && File.write(ENV['JOBS_FILE'], '.', mode: 'a')
+end
+Job.perform_async if ARGV == ['put']
+"""
+# Each library's list of waiting jobs, and the prefix of its jobs if the list has only their ids.
+KEYS = {
+    "bullmq": ("bull:mail:wait", "bull:mail:"),
+    "rq": ("rq:queue:default", "rq:job:"),
+    "celery": ("celery", ""),
+    "sidekiq": ("queue:default", ""),
+}
+
+
+def command(library: str, role: str, folder: Path) -> list[str]:
+    """The command that puts one job, or works."""
+    if library == "sidekiq":
+        (folder / "job.rb").write_text(SIDEKIQ)
+        return ["ruby", f"{folder}/job.rb", role] if role == "put" else ["sidekiq", "-r", f"{folder}/job.rb"]
+    if library == "bullmq":
+        return ["node", f"{WORKERS}/worker.mjs", role]
+    return [sys.executable, "-B", f"{WORKERS}/worker.py", library, role]
+
+
+def multiply(store: Any, library: str, backlog: int) -> None:
+    """Copies the only job under new ids, which is much quicker than the libraries."""
+    waiting, prefix = KEYS[library]
+    first = store.lindex(waiting, 0).decode()
+    fields = store.hgetall(prefix + first)
+    for done in range(1, backlog, 1000):
+        ids, pipeline = [uuid.uuid4().hex for _ in range(min(1000, backlog - done))], store.pipeline(transaction=False)
+        if prefix:
+            for one in ids:
+                pipeline.hset(prefix + one, mapping=fields)
+        else:
+            job = json.loads(first)
+            names = [job["jid"]] * 2 if "jid" in job else [job["headers"]["id"], job["properties"]["delivery_tag"]]
+            ids = [first.replace(names[0], one).replace(names[1], one) for one in ids]
+        pipeline.rpush(waiting, *ids).execute()
+
+
+@contextlib.contextmanager
+def working(library: str, node: str, backlog: int) -> Iterator[Path]:
+    """Runs a worker on a backlog. Yields the file whose length counts the jobs."""
+    with tempfile.TemporaryDirectory() as name:
+        done, store = Path(name, "done"), redis.from_url(f"redis://{node}")
+        done.touch()
+        env = {**os.environ, "REDIS_URL": f"redis://{node}", "JOBS_FILE": str(done)}
+        subprocess.run(command(library, "put", done.parent), env=env, check=True)
+        multiply(store, library, backlog)
+        with subprocess.Popen(command(library, "work", done.parent), env=env) as worker:
+            try:
+                while not done.stat().st_size and worker.poll() is None:
+                    time.sleep(0.1)
+                yield done
+            finally:
+                worker.terminate()
+        if (left := store.llen(KEYS[library][0])) != backlog:
+            sys.exit(f"{library} has {left} of {backlog} jobs left")
+
+
+def measure(nodes: list[str], done: Path, seconds: int) -> tuple[float, float]:
+    """Returns the median of the jobs in each second, and the milliseconds of all nodes' CPU for a job."""
+    ids = [redis.from_url(f"redis://{node}").info("server")["process_id"] for node in nodes]
+
+    def cpu_ms() -> float:
+        ticks = [Path(f"/proc/{one}/stat").read_text().split()[13:15] for one in ids]
+        return sum(int(user) + int(system) for user, system in ticks) * 1000 / os.sysconf("SC_CLK_TCK")
+
+    before, rates = cpu_ms(), []
+    for _ in range(seconds):
+        count = done.stat().st_size
+        time.sleep(1)
+        rates.append(done.stat().st_size - count)
+    return statistics.median(rates), (cpu_ms() - before) / max(1, sum(rates))
+
+
+def compare(library: str, args: argparse.Namespace) -> None:
+    """Prints a line for each size of the store."""
+
+    def report(case: str) -> None:
+        rate, cost = measure(nodes, done, args.seconds)
+        now = shards(args.binary, nodes[0])
+        families = [(one["patterns"], one["state"], one["group"]) for one in now["families"]]
+        counts = [group["shards"] for group in now["groups"]]
+        print(f"{library}, {case}: {rate / base[0]:.2f} of the jobs, {cost / base[1]:.2f} of the CPU", families, counts)
+
+    with contextlib.ExitStack() as stack:
+        nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
+        # Nodes end in reverse order, and the worker needs them all until it has stopped.
+        with working(library, nodes[args.via], args.backlog) as done:
+            time.sleep(3)
+            base = measure(nodes, done, args.seconds)
+            print(f"{library}, 3 nodes: {base[0]:.0f} jobs/s, {base[1]:.2f} ms of CPU each")
+            for count in (4, 6):
+                grow(stack, args.binary, nodes, count)
+                report(f"{count} nodes")
+    with contextlib.ExitStack() as stack:
+        nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
+        grow(stack, args.binary, nodes, 6)
+        with working(library, nodes[args.via], args.backlog) as done:
+            begun = time.monotonic()
+            time.sleep(6)
+            shards(args.binary, nodes[0], "status", "--wait")
+            report(f"{time.monotonic() - begun:.0f} s after a start on 6 nodes")
+
+
+def main() -> None:
+    """Compares each library with itself on three nodes."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary")
+    parser.add_argument("--libraries", default=",".join(KEYS))
+    parser.add_argument("--engine", default="raft")
+    parser.add_argument("--backlog", type=int, default=200_000)
+    parser.add_argument("--cache-keys", type=int, default=1000)
+    parser.add_argument("--seconds", type=int, default=9)
+    parser.add_argument("--via", type=int, default=0, help="the worker's node, from 0")
+    args = parser.parse_args()
+    for library in args.libraries.split(","):
+        compare(library, args)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,21 @@
+// A worker of BullMQ for ../queues.py. Each job adds the next one, and writes a byte to the file JOBS_FILE.
+import { appendFileSync } from "node:fs";
+import { createRequire } from "node:module";
+
+const { Queue, Worker } = createRequire(import.meta.url)("bullmq");
+const { hostname: host, port } = new URL(String(process.env.REDIS_URL));
+const connection = { host, port: Number(port) };
+const queue = new Queue("mail", { connection });
+
+async function job() {
+  await queue.add("job", {});
+  appendFileSync(String(process.env.JOBS_FILE), ".");
+}
+
+if (process.argv[2] === "put") {
+  await queue.add("job", {});
+  await queue.close();
+} else {
+  const worker = new Worker("mail", job, { connection, concurrency: 8 });
+  process.on("SIGTERM", () => worker.close().then(() => queue.close()));
+}

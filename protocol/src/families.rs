@@ -1,0 +1,194 @@
+//! Families: keys that are used together, and so are kept in one hash slot, their *home*. Plain data.
+//!
+//! [`Wishes`] say which families there should be. [`Families`] says where the keys are now. A family
+//! gathers its keys in steps, each from some of the hash slots that they would otherwise have.
+
+mod pattern;
+mod wishes;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    pattern::{PATTERN_BYTES_MAX, Pattern},
+    wishes::{Cause, Choice, WISHES_MAX, Wish, Wishes},
+};
+
+/// The number of hash slots.
+const SLOTS: u16 = 16_384;
+
+/// Where the keys of one pattern are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    /// The keys.
+    pub pattern: Pattern,
+    /// The hash slot of their family.
+    pub home: u16,
+    /// The hash slots at which [`Rule::has_gathered`] changes, in order.
+    bounds: Vec<u16>,
+}
+
+impl Rule {
+    /// Creates a rule that has gathered the keys of the chosen hash slots. Returns `None` if there are none.
+    pub fn new(pattern: Pattern, home: u16, is_chosen: impl Fn(u16) -> bool) -> Option<Rule> {
+        let mut last = false;
+        let changes = |slot: &u16| std::mem::replace(&mut last, is_chosen(*slot)) != last;
+        let bounds: Vec<u16> = (0..SLOTS).filter(changes).collect();
+        (!bounds.is_empty()).then_some(Rule { pattern, home, bounds })
+    }
+
+    /// Whether the keys that hash to this slot are at home.
+    pub fn has_gathered(&self, slot: u16) -> bool {
+        self.bounds.partition_point(|bound| *bound <= slot) % 2 == 1
+    }
+
+    /// Whether all its keys are at home.
+    pub fn is_complete(&self) -> bool {
+        self.bounds == [0]
+    }
+}
+
+/// The way that keys go when the rules change. Keys that change their family leave before they enter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Transfer {
+    /// Whether the keys enter their home. Otherwise they leave it.
+    pub is_gathering: bool,
+    /// The hash slot that has them.
+    pub from: u16,
+    /// The hash slot that gets them.
+    pub to: u16,
+}
+
+/// The rules of all families, at one epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Families {
+    epoch: u64,
+    /// Ordered by pattern. No key matches two of them.
+    rules: Vec<Rule>,
+}
+
+impl Families {
+    /// The number of changes so far.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// The rules, ordered by pattern.
+    pub fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
+    /// The rule with this pattern and home.
+    pub fn rule(&self, pattern: &Pattern, home: u16) -> Option<&Rule> {
+        let at = self.rules.binary_search_by(|rule| rule.pattern.cmp(pattern)).ok()?;
+        Some(&self.rules[at]).filter(|rule| rule.home == home)
+    }
+
+    /// The homes of all families.
+    pub fn homes(&self) -> BTreeSet<u16> {
+        self.rules.iter().map(|rule| rule.home).collect()
+    }
+
+    /// The hash slot that holds a key. `name` is its hashed part, and `slot` the hash of that.
+    #[inline]
+    pub fn place(&self, name: &[u8], slot: u16) -> u16 {
+        let before = self.rules.partition_point(|rule| rule.pattern.text() <= name);
+        match self.rules[..before].last() {
+            Some(rule) if rule.pattern.matches(name) && rule.has_gathered(slot) => rule.home,
+            _ => slot,
+        }
+    }
+
+    /// Returns the next epoch, with these rules.
+    pub fn next(&self, rules: impl IntoIterator<Item = Rule>) -> Families {
+        let mut rules = Vec::from_iter(rules);
+        rules.sort_by(|one, other| one.pattern.cmp(&other.pattern));
+        Families { epoch: self.epoch.saturating_add(1), rules }
+    }
+
+    /// Whether the rules are ordered, do not overlap, and name hash slots.
+    pub fn is_valid(&self) -> bool {
+        let patterns = self.rules.iter().map(|rule| &rule.pattern);
+        patterns.is_sorted_by(|one, next| one < next && !one.overlaps(next))
+            && self.rules.iter().all(|rule| rule.home < SLOTS && rule.bounds.is_sorted())
+    }
+
+    /// The ways that keys go if `next` replaces these rules.
+    pub fn transfers(&self, next: &Families) -> BTreeSet<Transfer> {
+        let mut transfers = BTreeSet::new();
+        for (is_gathering, with, without) in [(false, self, next), (true, next, self)] {
+            for rule in &with.rules {
+                let other = without.rule(&rule.pattern, rule.home);
+                let differs = |slot: &u16| {
+                    rule.has_gathered(*slot)
+                        && !other.is_some_and(|other| other.has_gathered(*slot))
+                };
+                let slots = (0..SLOTS).take_while(|_| other != Some(rule)).filter(differs);
+                transfers.extend(slots.filter(|slot| *slot != rule.home).map(|slot| {
+                    let (from, to) =
+                        if is_gathering { (slot, rule.home) } else { (rule.home, slot) };
+                    Transfer { is_gathering, from, to }
+                }));
+            }
+        }
+        transfers
+    }
+}
+
+/// What one node has seen of its clients' commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The patterns whose keys are used together. A pattern may be paired with itself.
+    pub pairs: BTreeSet<[Pattern; 2]>,
+    /// The keys with the most commands, and their commands per second.
+    pub hot_keys: BTreeMap<Bytes, u64>,
+}
+
+/// What one group knows about families.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FamilyReport {
+    /// The rules. They are the latest if the group serves a shard.
+    pub families: Arc<Families>,
+    /// The wishes that have reached it.
+    pub wishes: Arc<Wishes>,
+    /// The keys and bytes of each home that it serves.
+    pub sizes: BTreeMap<u16, (u64, u64)>,
+    /// The usage at the reporting node. Only one of its replicas has it.
+    pub usage: Usage,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rule(pattern: &str, home: u16, slots: std::ops::Range<u16>) -> Rule {
+        let pattern = Pattern::parse(pattern.as_bytes()).unwrap();
+        Rule::new(pattern, home, |slot| slots.contains(&slot)).unwrap()
+    }
+
+    #[test]
+    fn key_is_at_home_only_if_its_pattern_has_gathered_its_hash_slot() {
+        let families = Families::default().next([rule("rq:*", 1, 10..20), rule("rq", 2, 0..SLOTS)]);
+        assert!(families.is_valid());
+        let keys = [("rq:", 10), ("rq:job", 19), ("rq:job", 20), ("rq", 9), ("rq1", 10), ("", 10)];
+        let slots = keys.map(|(name, slot)| families.place(name.as_bytes(), slot));
+        assert_eq!(slots, [1, 1, 20, 2, 10, 10]);
+        assert!(!families.next([rule("rq:*", 1, 0..1), rule("rq:job", 1, 0..1)]).is_valid());
+    }
+
+    #[test]
+    fn change_transfers_only_the_hash_slots_that_differ() {
+        let before = Families::default().next([rule("a*", 1, 10..20), rule("b", 2, 0..SLOTS)]);
+        let after = before.next([rule("a*", 1, 11..21), rule("b", 2, 0..SLOTS)]);
+        let ways = before.transfers(&after).into_iter().map(|way| (way.from, way.to));
+        assert_eq!(Vec::from_iter(ways), [(1, 10), (20, 1)]);
+    }
+}
