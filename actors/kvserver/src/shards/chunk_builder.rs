@@ -13,11 +13,15 @@ use super::{
     view::{Cursor, Load},
 };
 use crate::{
-    FunctionLibraries, Key, Pair, PairExtras, Reply, Store, loans::SharedState, users::Users,
+    FunctionLibraries, Key, Kind, Pair, PairExtras, Reply, Store, loans::SharedState, users::Users,
 };
 
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
+/// The items of a large hash or set go all over the receiver's index, and each copies a leaf while a checkpoint shares it.
+/// Clients wait behind a chunk, so such items count this many times.
+const SCATTERED_COST: usize = 6;
+const SCATTERED_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
 impl Machine {
     /// Returns the chunk that follows a cursor, or `None` if this replica cannot supply it.
@@ -258,7 +262,10 @@ impl<'a> ChunkBuilder<'a> {
             _ => 0,
         };
         let mut pair = self.pair(entry);
-        let room = self.bytes_max.saturating_sub(self.bytes);
+        let is_scattered = matches!(entry.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
+            && entry.weight() >= SCATTERED_BYTES_MIN;
+        let room = self.bytes_max.saturating_sub(self.bytes)
+            / if is_scattered { SCATTERED_COST } else { 1 };
         if let Some((part, items, to)) = entry.part(first, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));
             if !part.is_last {

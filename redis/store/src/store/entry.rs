@@ -187,7 +187,8 @@ impl Entry {
         self.0.header.header.as_ref()
     }
 
-    pub(crate) fn kind(&self) -> Kind {
+    /// The type of its value.
+    pub fn kind(&self) -> Kind {
         self.collection().map_or(Kind::String, |collection| collection.kind())
     }
 
