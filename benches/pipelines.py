@@ -74,7 +74,8 @@ def grow(stack: contextlib.ExitStack, binary: str, nodes: list[str], count: int)
 
 def shards(binary: str, node: str, *words: str) -> Any:
     """Runs `quorate shards`, and returns its JSON."""
-    return json.loads(subprocess.check_output([binary, "shards", *words, "--json", "--node", node]))
+    command = [binary, "shards", *words, "--json", "--node", node]
+    return json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
 
 
 def pipeline(length: int, writes: int, keys: int) -> bytes:

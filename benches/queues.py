@@ -85,7 +85,8 @@ def working(library: str, node: str, backlog: int) -> Iterator[Path]:
                 yield done
             finally:
                 worker.terminate()
-        if (left := store.llen(KEYS[library][0])) != backlog:
+        # An RQ worker that stops may leave a job in this second list, for its successor.
+        if (left := sum(store.llen(KEYS[library][0] + end) for end in ("", ":intermediate"))) != backlog:
             sys.exit(f"{library} has {left} of {backlog} jobs left")
 
 
@@ -117,7 +118,6 @@ def compare(library: str, args: argparse.Namespace) -> None:
 
     with contextlib.ExitStack() as stack:
         nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
-        # Nodes end in reverse order, and the worker needs them all until it has stopped.
         with working(library, nodes[args.via], args.backlog) as done:
             time.sleep(3)
             base = measure(nodes, done, args.seconds)

@@ -69,7 +69,7 @@ pub struct Transfer {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Families {
     epoch: u64,
-    /// Ordered by pattern. No key matches two of them.
+    /// Ordered by pattern. Two overlap only if they have one home, while a family widens.
     rules: Vec<Rule>,
 }
 
@@ -99,9 +99,12 @@ impl Families {
     #[inline]
     pub fn place(&self, name: &[u8], slot: u16) -> u16 {
         let before = self.rules.partition_point(|rule| rule.pattern.text() <= name);
-        match self.rules[..before].last() {
-            Some(rule) if rule.pattern.matches(name) && rule.has_gathered(slot) => rule.home,
-            _ => slot,
+        let Some(Rule { home, .. }) = self.rules[..before].last() else { return slot };
+        let mut near = self.rules[..before].iter().rev().take_while(|rule| rule.home == *home);
+        if near.any(|rule| rule.pattern.matches(name) && rule.has_gathered(slot)) {
+            *home
+        } else {
+            slot
         }
     }
 
@@ -112,10 +115,16 @@ impl Families {
         Families { epoch: self.epoch.saturating_add(1), rules }
     }
 
-    /// Whether the rules are ordered, do not overlap, and name hash slots.
+    /// Whether the rules are ordered, give no key two homes, and name hash slots.
     pub fn is_valid(&self) -> bool {
-        let patterns = self.rules.iter().map(|rule| &rule.pattern);
-        patterns.is_sorted_by(|one, next| one < next && !one.overlaps(next))
+        let has_one_home = |(at, rule): (usize, &Rule)| {
+            let later = self.rules[at..].iter();
+            later
+                .take_while(|other| other.pattern.overlaps(&rule.pattern))
+                .all(|other| other.home == rule.home)
+        };
+        self.rules.is_sorted_by(|one, next| one.pattern < next.pattern)
+            && self.rules.iter().enumerate().all(has_one_home)
             && self.rules.iter().all(|rule| rule.home < SLOTS && rule.bounds.is_sorted())
     }
 
@@ -124,12 +133,16 @@ impl Families {
         let mut transfers = BTreeSet::new();
         for (is_gathering, with, without) in [(false, self, next), (true, next, self)] {
             for rule in &with.rules {
-                let other = without.rule(&rule.pattern, rule.home);
-                let differs = |slot: &u16| {
+                let covers =
+                    |other: &&Rule| other.home == rule.home && other.pattern.covers(&rule.pattern);
+                let others = Vec::from_iter(without.rules.iter().filter(covers));
+                if others.contains(&rule) {
+                    continue;
+                }
+                let slots = (0..SLOTS).filter(|slot| {
                     rule.has_gathered(*slot)
-                        && !other.is_some_and(|other| other.has_gathered(*slot))
-                };
-                let slots = (0..SLOTS).take_while(|_| other != Some(rule)).filter(differs);
+                        && !others.iter().any(|other| other.has_gathered(*slot))
+                });
                 transfers.extend(slots.filter(|slot| *slot != rule.home).map(|slot| {
                     let (from, to) =
                         if is_gathering { (slot, rule.home) } else { (rule.home, slot) };
@@ -181,7 +194,10 @@ mod tests {
         let keys = [("rq:", 10), ("rq:job", 19), ("rq:job", 20), ("rq", 9), ("rq1", 10), ("", 10)];
         let slots = keys.map(|(name, slot)| families.place(name.as_bytes(), slot));
         assert_eq!(slots, [1, 1, 20, 2, 10, 10]);
-        assert!(!families.next([rule("rq:*", 1, 0..1), rule("rq:job", 1, 0..1)]).is_valid());
+        assert!(!families.next([rule("rq:*", 1, 0..1), rule("rq:job", 2, 0..1)]).is_valid());
+        let widening = families.next([rule("rq:*", 1, 10..20), rule("rq:a", 1, 0..SLOTS)]);
+        let keys = [("rq:a", 5), ("rq:b", 5), ("rq:b", 15)];
+        assert_eq!(keys.map(|(name, slot)| widening.place(name.as_bytes(), slot)), [1, 5, 1]);
     }
 
     #[test]

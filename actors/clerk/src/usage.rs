@@ -177,7 +177,11 @@ mod tests {
     fn queues_are_found_beside_a_busy_cache() {
         for (queue, found) in [
             ("eval s 3 bull:a:wait bull:a:id bull:a:meta", "bull:a:* bull:a:*"),
-            ("hset rq:job:# a 1 + rpush rq:queue:a # + sadd rq:queues a", "rq:* rq:*"),
+            (
+                "del rq:job:# rq:results:# rq:worker:1 + zrem rq:wip # + zadd rq:finished 1 #",
+                "rq:* rq:*",
+            ),
+            ("hset app:job:# a 1 + rpush app:queue #", "app:queue app:job:*"),
             ("zadd unacked_index 1 # + hset unacked # 1", "unacked unacked_index"),
             ("sadd queues a ; lpush queue:a #", "queue:a queues"),
             ("set job:# 1 + lpush todo #", "todo job:*"),

@@ -30,14 +30,22 @@ pub(crate) struct Weight {
 }
 
 /// Computes the shards' weights. Bytes and load count equally. Families do not count, because a queue's
-/// backlog comes and goes, and would drive the other keys back and forth.
-pub(crate) fn weigh(sizes: &[Size], load: &[Size], homes: &BTreeSet<ShardId>) -> Vec<Weight> {
+/// backlog comes and goes, and would drive the other keys back and forth. Their bytes count if the
+/// store `is_crowded`, so that other shards make room.
+pub(crate) fn weigh(
+    sizes: &[Size],
+    load: &[Size],
+    homes: &BTreeSet<ShardId>,
+    is_crowded: bool,
+) -> Vec<Weight> {
     let is_home = |shard: usize| homes.contains(&ShardId(shard as u16));
-    let without_family = |(shard, size): (usize, &Size)| {
-        let rest = size.total.saturating_sub(size.heaviest);
-        if is_home(shard) { Size { total: rest, heaviest: rest } } else { *size }
-    };
-    let counted = [sizes, load].map(|of| Vec::from_iter(of.iter().enumerate().map(without_family)));
+    let counted = [(sizes, is_crowded), (load, false)].map(|(of, counts_family)| {
+        let size = |(shard, size): (usize, &Size)| {
+            let total = size.total.saturating_sub(if counts_family { 0 } else { size.heaviest });
+            if is_home(shard) { Size { total, heaviest: total } } else { *size }
+        };
+        Vec::from_iter(of.iter().enumerate().map(size))
+    });
     let sum = |of: &[Size]| of.iter().fold(0, |sum: u64, one| sum.saturating_add(one.total));
     let measures = counted.iter().map(Vec::as_slice).zip([BYTES_MIN, LOAD_MIN]);
     let measures: Vec<(&[Size], f64)> =

@@ -60,6 +60,17 @@ impl<'a> Overview<'a> {
         self.family_reports().map(|report| &report.usage)
     }
 
+    /// Whether every group with shards stays and has a majority. A change of the families needs them all.
+    pub(crate) fn do_all_owners_serve(self) -> bool {
+        let is_ready = |group: &GroupId| {
+            self.plan.groups.get(group).is_some_and(|at| {
+                let live = at.nodes.iter().filter(|node| self.is_live(**node)).count();
+                at.stage == Stage::Serving && 2 * live > at.nodes.len()
+            })
+        };
+        BTreeSet::from_iter(&self.configuration.owners).into_iter().all(is_ready)
+    }
+
     pub(crate) fn shard_of(self, slot: u16) -> ShardId {
         ShardId::of_slot(slot, self.configuration.shards())
     }
@@ -94,7 +105,9 @@ impl FamilyView {
     }
 
     fn is_wanted(&self, rule: &Rule) -> bool {
-        self.wanted.get(&rule.pattern).is_some_and(|wish| wish.home == rule.home)
+        self.wanted
+            .iter()
+            .any(|(pattern, wish)| wish.home == rule.home && pattern.covers(&rule.pattern))
     }
 
     /// The patterns whose keys have yet to move, by whether they gather and by home. Those that spread come first.
@@ -116,23 +129,17 @@ impl FamilyView {
 
     /// The next step, if one is possible.
     pub(crate) fn task(&self, view: Overview<'_>, memory: &Memory) -> Option<Task> {
-        let Overview { plan, configuration, .. } = view;
-        // A change needs every group that has shards.
-        let is_ready = |group: &GroupId| {
-            plan.groups.get(group).is_some_and(|at| {
-                let live = at.nodes.iter().filter(|node| view.is_live(**node)).count();
-                at.stage == Stage::Serving && 2 * live > at.nodes.len()
-            })
-        };
+        let plan = view.plan;
         let is_allowed =
             view.level >= FeatureLevel::ONE_STORE && !plan.is_paused && !plan.is_manual;
-        if !is_allowed || !BTreeSet::from_iter(&configuration.owners).into_iter().all(is_ready) {
+        if !is_allowed || !view.do_all_owners_serve() {
             return None;
         }
         let unfinished = self.unfinished();
         if !self.is_agreed || plan.is_splitting || !view.have_all_adopted() {
             return (!unfinished.is_empty()).then_some(Task::Wait);
         }
+        let memory = &memory.with_reserve();
         let mut tasks =
             unfinished.iter().filter_map(|(way, patterns)| self.step(view, memory, *way, patterns));
         tasks.next().or_else(|| self.spread(view, memory).filter(|_| unfinished.is_empty()))
@@ -173,8 +180,16 @@ impl FamilyView {
             };
             Rule::new(Pattern::clone(pattern), home, is_chosen)
         });
-        let others = self.families.rules().iter().filter(|rule| !patterns.contains(&&rule.pattern));
-        Some(Task::Regroup(group, self.families.next(others.cloned().chain(changed))))
+        let changed = Vec::from_iter(changed);
+        // A narrower rule stays until the wider one has all keys.
+        let is_replaced = |rule: &Rule| {
+            patterns.contains(&&rule.pattern)
+                || changed
+                    .iter()
+                    .any(|wider| wider.is_complete() && wider.pattern.covers(&rule.pattern))
+        };
+        let others = self.families.rules().iter().filter(|rule| !is_replaced(rule));
+        Some(Task::Regroup(group, self.families.next(others.chain(&changed).cloned())))
     }
 
     /// Moves a family away from a group that has two more than another.

@@ -37,7 +37,16 @@ pub struct HotKey {
     pub requests_per_s: u64,
 }
 
-pub(crate) fn families(view: Overview<'_>, now: &FamilyView) -> Vec<Family> {
+/// `is_blocked` says that no family can take a step.
+pub(crate) fn families(view: Overview<'_>, now: &FamilyView, is_blocked: bool) -> Vec<Family> {
+    let hindrance = match () {
+        () if !is_blocked => "",
+        () if view.plan.is_paused || view.plan.is_manual => {
+            "; it waits for `quorate shards resume`"
+        }
+        () if !view.do_all_owners_serve() => "; it waits until all groups serve",
+        () => "; it waits for memory: raise maxmemory, delete keys or add a node",
+    };
     let (unfinished, mut rows) =
         (now.unfinished(), BTreeMap::<(&str, Option<u16>, &str), Vec<String>>::new());
     let mut add = |row, pattern: &Pattern| rows.entry(row).or_default().push(pattern.to_string());
@@ -67,7 +76,9 @@ pub(crate) fn families(view: Overview<'_>, now: &FamilyView) -> Vec<Family> {
     let rows = rows.into_iter().rev().map(|((state, home, why), patterns)| {
         let (keys, bytes) = home.and_then(|home| now.sizes.get(&home)).copied().unwrap_or_default();
         let group = home.and_then(|home| view.owner_of(home)).map(|group| group.0);
-        Family { patterns, state: state.into(), why: why.into(), group, keys, bytes }
+        let why =
+            [why, if matches!(state, "gathering" | "spreading") { hindrance } else { "" }].concat();
+        Family { patterns, state: state.into(), why, group, keys, bytes }
     });
     rows.collect()
 }

@@ -86,6 +86,16 @@ impl Memory {
         self.hosts.len() > 1 && self.used.values().any(is_near)
     }
 
+    /// Whether the nodes are more than half full on average.
+    pub(crate) fn is_crowded(&self) -> bool {
+        sum(self.used.values().copied()) / self.used.len().max(1) as u64 > self.limit / 2
+    }
+
+    /// Keeps a tenth of each node free. A move that only gains speed must leave room for the clients' writes.
+    pub(crate) fn with_reserve(&self) -> Memory {
+        Memory { limit: self.limit - self.limit / 10, may_evict: false, ..self.clone() }
+    }
+
     fn hosts(&self, group: GroupId) -> impl Iterator<Item = NodeId> {
         self.hosts.get(&group).into_iter().flatten().copied()
     }

@@ -374,7 +374,12 @@ impl Planner<'_> {
         let mut serving: Vec<GroupId> = view.groups_in(Stage::Serving).collect();
         serving.retain(|group| Some(*group) != shrinking);
         serving.retain(|group| !is_manual || view.configuration.groups.contains_key(group));
-        let weights = balance::weigh(&view.sizes(), &view.load(), &self.families.shards(view));
+        let weights = balance::weigh(
+            &view.sizes(),
+            &view.load(),
+            &self.families.shards(view),
+            self.memory.is_crowded(),
+        );
         if is_manual && dissolving.is_none() {
             return None;
         }

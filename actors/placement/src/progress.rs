@@ -183,12 +183,13 @@ impl Progress {
         nodes.dedup();
         let memory = Memory::of(view);
         let (mut moves, families) = (moves(view, &memory), FamilyView::of(view, &memory));
-        if families.task(view, &memory).is_some() {
+        let has_task = families.task(view, &memory).is_some();
+        if has_task {
             let why = "keys that are used together are placed together".into();
             moves.push(Move { what: "the families change".into(), why, bytes_left: 0 });
         }
         Progress {
-            families: key_report::families(view, &families),
+            families: key_report::families(view, &families, !has_task),
             hot_keys: key_report::hot_keys(view),
             memory_limit: memory.limit,
             memory_bytes: memory.total(),

@@ -416,3 +416,25 @@ fn family_above_half_of_the_memory_limit_is_spread_again() {
         cluster.families.wishes.with(Choice::Forbid).any(|(_, wish)| wish.cause == Cause::Size)
     );
 }
+
+#[test]
+fn family_widens_without_spreading_first() {
+    let (mut cluster, wide) = (Cluster::of(6, |_| 1024), Pattern::prefix(b"q:"));
+    for pair in [[Pattern::key(b"q:a"), Pattern::key(b"q:b")], [wide.clone(), wide.clone()]] {
+        cluster.families.usage.pairs.insert(pair);
+        assert!(cluster.settle() < 10);
+    }
+    assert!(matches!(cluster.families.families.rules(), [only] if only.pattern == wide));
+}
+
+#[test]
+fn family_leaves_the_last_tenth_of_a_node_alone_and_says_so() {
+    let mut cluster = Cluster::of(6, |_| 1024);
+    cluster.limit = 9 * MIB - MIB / 4;
+    cluster.families.usage.pairs.insert([b"a:"; 2].map(|text| Pattern::prefix(text)));
+    let before = cluster.fullest();
+    cluster.settle();
+    assert!(cluster.fullest() <= before);
+    let shown = crate::Progress::of(cluster.view()).families;
+    assert!(shown[0].why.contains("waits for memory"), "{shown:?}");
+}

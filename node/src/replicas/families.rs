@@ -28,7 +28,9 @@ pub enum ChoiceError {
     )]
     FeatureLevel,
     /// There are too many patterns.
-    #[error("the store remembers at most {WISHES_MAX} patterns")]
+    #[error(
+        "the store remembers at most {WISHES_MAX} patterns: forget a prefix that covers many of them"
+    )]
     TooMany,
     /// The choice may be recorded or not.
     #[error("the outcome is unknown")]

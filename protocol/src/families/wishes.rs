@@ -12,6 +12,8 @@ pub const WISHES_MAX: usize = 512;
 const FOUND_MAX: usize = WISHES_MAX / 2;
 /// The store's own changes count in these lower bits of a stamp, so they never outdo an operator's.
 const COUNTER_BITS: u32 = 16;
+/// The hash slots of a shard in a store that has just been sharded.
+const SHARD_SLOTS: u16 = 256;
 
 /// What an operator wants for some patterns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,10 +59,24 @@ pub struct Wishes(BTreeMap<Pattern, Wish>);
 impl Wishes {
     /// Takes over the wishes that are newer in `other`.
     pub fn merge(&mut self, other: &Wishes) {
+        if self == other {
+            return;
+        }
         for (pattern, wish) in &other.0 {
             let own = self.0.entry(pattern.clone()).or_insert(*wish);
             *own = *wish.max(own);
         }
+        // An operator's choice replaces the earlier wishes for narrower patterns.
+        let all = self.clone();
+        self.0.retain(|pattern, wish| {
+            all.stamp_over(pattern) >> COUNTER_BITS == wish.stamp >> COUNTER_BITS
+        });
+    }
+
+    /// The latest stamp of the wishes that cover a pattern.
+    fn stamp_over(&self, pattern: &Pattern) -> u64 {
+        let wider = self.0.iter().filter(|(known, _)| known.covers(pattern));
+        wider.map(|(_, wish)| wish.stamp).max().unwrap_or_default()
     }
 
     /// The wishes with this choice.
@@ -90,21 +106,20 @@ impl Wishes {
     /// Records an operator's choice, made at `unix_ms`. Returns false, and changes nothing, if there would be more than
     /// [`WISHES_MAX`] patterns.
     pub fn choose(&mut self, choice: Choice, patterns: &[Pattern], unix_ms: u64) -> bool {
-        let new = patterns.iter().filter(|pattern| !self.0.contains_key(pattern));
-        if choice != Choice::Forget && self.0.len() + new.count() > WISHES_MAX {
+        if patterns.len() > WISHES_MAX {
             return false;
         }
+        let mut next = self.clone();
         let latest_ms = self.0.values().map(|wish| wish.stamp >> COUNTER_BITS).max();
         let stamp = unix_ms.max(latest_ms.unwrap_or_default() + 1) << COUNTER_BITS;
-        let home = if choice == Choice::Add { self.unite(patterns) } else { 0 };
+        let home = if choice == Choice::Add { next.unite(patterns) } else { 0 };
         let wish = Wish { stamp, choice, cause: Cause::Operator, home };
-        if choice == Choice::Forget {
-            let is_named = |known: &Pattern| patterns.iter().any(|pattern| pattern.covers(known));
-            self.0.iter_mut().filter(|(known, _)| is_named(known)).for_each(|(_, own)| *own = wish);
-        } else {
-            self.0.extend(patterns.iter().map(|pattern| (pattern.clone(), wish)));
+        next.merge(&Wishes(patterns.iter().map(|pattern| (pattern.clone(), wish)).collect()));
+        let fits = next.0.len() <= WISHES_MAX.max(self.0.len());
+        if fits {
+            *self = next;
         }
-        true
+        fits
     }
 
     /// Puts patterns that are used together into one family, unless that is forbidden.
@@ -115,9 +130,8 @@ impl Wishes {
         }
         let (home, wanted) = (self.unite(patterns), self.wanted());
         for pattern in patterns.iter().filter(|new| !wanted.keys().any(|known| known.covers(new))) {
-            let former = self.0.get(pattern).map(|former| former.stamp);
-            if former.is_some() || self.0.len() < FOUND_MAX {
-                let stamp = former.unwrap_or_default().saturating_add(1);
+            if self.0.contains_key(pattern) || self.0.len() < FOUND_MAX {
+                let stamp = self.stamp_over(pattern).saturating_add(1);
                 self.0.insert(
                     pattern.clone(),
                     Wish { stamp, choice: Choice::Add, cause: Cause::Usage, home },
@@ -142,7 +156,7 @@ impl Wishes {
         related.retain(|known, _| patterns.iter().any(|pattern| pattern.overlaps(known)));
         // A prefix may have many keys, so it stays where it is.
         let first = related.iter().map(|(known, wish)| (!known.is_prefix(), wish.home)).min();
-        let Some((_, home)) = first else { return self.free_home() };
+        let Some((_, home)) = first else { return self.free_home(patterns) };
         for wish in self.0.values_mut().filter(|wish| wish.choice == Choice::Add) {
             if wish.home != home && related.values().any(|other| other.home == wish.home) {
                 (wish.home, wish.stamp) = (home, wish.stamp.saturating_add(1));
@@ -151,12 +165,23 @@ impl Wishes {
         home
     }
 
-    /// Homes are far apart, so that they fall into different shards.
-    fn free_home(&self) -> u16 {
+    /// Looks for a home in a shard without one. The search begins at a hash of the patterns, because other nodes may
+    /// choose homes for other families at the same time.
+    fn free_home(&self, patterns: &[Pattern]) -> u16 {
         let taken: BTreeSet<u16> = self.with(Choice::Add).map(|(_, wish)| wish.home).collect();
-        let mut homes =
-            (1..SLOTS).map(|number| number.reverse_bits() >> (u16::BITS - SLOTS.ilog2()));
-        homes.find(|home| !taken.contains(home)).unwrap_or_default()
+        let text = patterns.iter().min().map_or(&[][..], Pattern::text);
+        let first =
+            text.iter().fold(0_u16, |hash, byte| (hash ^ u16::from(*byte)).wrapping_mul(40_503));
+        let homes =
+            (0..SLOTS).map(|step| first.wrapping_add(step.wrapping_mul(SHARD_SLOTS + 1)) % SLOTS);
+        let mut free = homes.filter(|home| !taken.contains(home));
+        let is_alone =
+            |home: &u16| taken.iter().all(|other| other / SHARD_SLOTS != home / SHARD_SLOTS);
+        free.clone()
+            .take(SHARD_SLOTS.into())
+            .find(is_alone)
+            .or_else(|| free.next())
+            .unwrap_or_default()
     }
 }
 
@@ -173,14 +198,14 @@ mod tests {
         for (pattern, wish) in wishes.wanted() {
             all.entry(wish.home).or_default().push(pattern.to_string());
         }
-        all.values().map(|family| family.join(" ")).collect()
+        BTreeSet::from_iter(all.values().map(|family| family.join(" "))).into_iter().collect()
     }
 
     #[test]
     fn families_with_common_keys_become_one() {
         let mut wishes = Wishes::default();
         ["a b", "q: q:1 c"].iter().for_each(|line| wishes.note_usage(&patterns(line)));
-        assert_eq!(families(&wishes), ["c q: q:1", "a b"]);
+        assert_eq!(families(&wishes), ["a b", "c q: q:1"]);
         wishes.note_usage(&patterns("b q:*"));
         assert_eq!(families(&wishes), ["a b c q:*"]);
         let before = wishes.clone();
@@ -204,10 +229,34 @@ mod tests {
     }
 
     #[test]
+    fn families_that_two_nodes_find_at_once_stay_apart() {
+        let (mut one, mut other) = (Wishes::default(), Wishes::default());
+        one.note_usage(&patterns("a:*"));
+        other.note_usage(&patterns("b:*"));
+        one.merge(&other);
+        assert_eq!(families(&one), ["a:*", "b:*"]);
+    }
+
+    #[test]
+    fn wide_choice_frees_a_full_list_for_good() {
+        let mut wishes = Wishes::default();
+        let many =
+            Vec::from_iter((0..WISHES_MAX).map(|number| Pattern::key(&number.to_le_bytes())));
+        assert!(
+            wishes.choose(Choice::Add, &many, 1) && !wishes.choose(Choice::Add, &patterns("a"), 2)
+        );
+        let lagging = wishes.clone();
+        assert!(wishes.choose(Choice::Forget, &patterns("*"), 3));
+        wishes.note_usage(&patterns("a b"));
+        wishes.merge(&lagging);
+        assert_eq!(families(&wishes), ["a b"]);
+    }
+
+    #[test]
     fn outgrown_family_does_not_form_again() {
         let mut wishes = Wishes::default();
         wishes.note_usage(&patterns("q:*"));
-        wishes.note_outgrown(SLOTS / 2);
+        wishes.note_outgrown(wishes.wanted()[&Pattern::prefix(b"q:")].home);
         wishes.note_usage(&patterns("q:job:*"));
         assert!(wishes.wanted().is_empty());
     }

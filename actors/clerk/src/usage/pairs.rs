@@ -17,6 +17,10 @@ const SAMPLES_MIN: usize = 12;
 const OPERATIONS_PER_JOINT_MAX: u64 = 10;
 /// A script with this many keys probably derives further ones from their prefix.
 const SCRIPT_KEYS_MIN: usize = 3;
+/// An operation with this many kinds of keys beside its hub probably has further ones under their prefix.
+const KINDS_MIN: usize = 4;
+/// A script with this many keys of one prefix is very slow without a family, however rare it is.
+const SCRIPT_KEYS_CERTAIN: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -38,12 +42,16 @@ fn is_separator(byte: &u8) -> bool {
     b":/.|".contains(byte)
 }
 
-/// Whether two keys differ only in their ids.
-fn are_alike(one: &[u8], other: &[u8]) -> bool {
-    fn shape(key: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
-        key.split(is_separator).map(|part| (!part.iter().any(u8::is_ascii_digit)).then_some(part))
-    }
-    shape(one).eq(shape(other))
+/// The parts of a key, without those that look like ids.
+fn shape(key: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    key.split(is_separator).map(|part| (!part.iter().any(u8::is_ascii_digit)).then_some(part))
+}
+
+/// The whole parts of a changing key before its id. The id is not among the first `fixed` bytes, nor in the first part.
+fn own_prefix(key: &[u8], fixed: usize) -> Option<&[u8]> {
+    let fixed = fixed.max(key.iter().position(is_separator)?);
+    let id = key[fixed..].iter().position(u8::is_ascii_digit).map_or(key.len(), |at| fixed + at);
+    Some(&key[..=key[..id].iter().rposition(is_separator)?])
 }
 
 /// The whole parts that begin both keys.
@@ -58,12 +66,16 @@ fn prefixes(joint: &Joint, is_hub: impl Fn(&Bytes) -> bool) -> BTreeMap<&[u8], &
     let index = joint.keys.iter().find(is_index).filter(|_| joint.kind != Kind::Pipeline);
     let Some((hub, _)) = index else { return BTreeMap::new() };
     let derives_keys = joint.kind == Kind::Script && joint.keys.len() >= SCRIPT_KEYS_MIN;
-    let others = joint.keys.keys().filter(|key| !are_alike(key, hub));
-    let found = others.filter_map(|key| match is_hub(key) {
-        true => common_prefix(key, hub).filter(|_| derives_keys),
-        false => {
-            common_prefix(key, hub).or_else(|| Some(&key[..=key.iter().position(is_separator)?]))
-        }
+    let others = joint.keys.keys().filter(|key| shape(key).ne(shape(hub)));
+    // A common prefix may be that of a whole application, with its cache. Many kinds of keys in one operation show a library.
+    let is_library = || {
+        BTreeSet::from_iter(others.clone().map(|key| Vec::from_iter(shape(key)))).len() >= KINDS_MIN
+    };
+    let takes_common = derives_keys || is_library();
+    let found = others.filter_map(|key| match common_prefix(key, hub) {
+        Some(common) if takes_common => Some(common),
+        _ if is_hub(key) => None,
+        common => own_prefix(key, common.map_or(0, <[u8]>::len)),
     });
     found.map(|prefix| (prefix, hub)).collect()
 }
@@ -77,9 +89,14 @@ pub(super) fn find(joints: &Reservoir<Joint>, keys: &Reservoir<Bytes>) -> BTreeS
     let uses = Vec::from_iter(joints.iter().flat_map(|joint| prefixes(joint, is_hub)));
     let mut found = counts(uses.iter().map(|(prefix, _)| *prefix));
     found.retain(|prefix, count| {
+        let shares =
+            |joint: &Joint| joint.keys.keys().filter(|key| key.starts_with(prefix)).count();
+        let is_certain =
+            |joint: &Joint| joint.kind == Kind::Script && shares(joint) >= SCRIPT_KEYS_CERTAIN;
         let all = keys.iter().filter(|key| HashSlot::name(key).starts_with(prefix));
         *count >= SAMPLES_MIN
-            && joints.scale(*count) * OPERATIONS_PER_JOINT_MAX >= keys.scale(all.count())
+            && (joints.scale(*count) * OPERATIONS_PER_JOINT_MAX >= keys.scale(all.count())
+                || joints.iter().any(is_certain))
     });
     let widest = |name: &[u8]| {
         let prefix = found.keys().find(|prefix| name.starts_with(prefix));

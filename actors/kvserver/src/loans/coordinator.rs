@@ -280,6 +280,10 @@ impl Coordinator {
             self.with(number, turn, |_, _, _| Some(refusal));
             turn.scopes.retract(caller);
         }
+        // A retry must still wait for an earlier request of its session that is being executed.
+        for (number, Operation { caller, job, .. }) in &self.operations {
+            self.by_session.extend(session_of(job).map(|(id, _)| ((caller.scope, id), *number)));
+        }
     }
 
     /// The messages that have no answer yet. Any replica may send them again.

@@ -466,6 +466,10 @@ impl Roles<'_> {
         let (Roles { coordinator, lender, closing }, group) = (self, from.group);
         match step {
             Step::Lend { loan, round, settled_below, claim } => {
+                if claim.pinned.is_some() && round == 0 {
+                    // A change of the families would withdraw them anyway, and the store must not wait for their queue.
+                    coordinator.withdraw(|_| true, turn);
+                }
                 let is_closed =
                     |shard| is_closing(closing, shard) && !coordinator.has_any_in(shard);
                 lender.on_lend(from, (loan, round, settled_below), claim, is_closed, turn);

@@ -117,3 +117,21 @@ fn backup_takes_a_family_with_its_home() {
     let only_home = Plan { sources: vec![Some(1), None, None, None] };
     assert_eq!(decoder.next_block_for(&only_home).unwrap().unwrap().pairs.len(), store.keys.len());
 }
+
+#[test]
+fn change_does_not_wait_for_a_queue_of_operations() {
+    let mut store = Store::new();
+    let contended = op(&format!("mset {} 2 c:other 2", store.keys[0]));
+    for client in 2..50 {
+        assert_eq!(
+            store.groups.apply(1, (client, 1, 0), contended.clone().into()),
+            Reply::Deferred
+        );
+    }
+    assert!(store.gather(BORDER));
+    let replies = store.groups.completed.values();
+    assert_eq!(
+        replies.filter(|one| matches!(one, Reply::Error(why) if why.is_withdrawal())).count(),
+        48
+    );
+}
