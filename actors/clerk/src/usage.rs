@@ -191,6 +191,16 @@ mod tests {
     }
 
     #[test]
+    fn library_with_many_small_transactions_gets_its_whole_prefix() {
+        let program = [
+            "hset rq:job:# a 1 + zadd rq:wip 1 #",
+            "hset rq:worker:1 a 1 + zrem rq:wip #",
+            "xadd rq:results:# * a 1 + zadd rq:finished 1 #",
+        ];
+        assert_eq!(pairs(&program), ["rq:* rq:*"]);
+    }
+
+    #[test]
     fn keys_that_meet_by_chance_form_no_family() {
         for program in [
             &["mset cache:a 1 cache:b 1 cache:# 1"][..],

@@ -17,8 +17,8 @@ const SAMPLES_MIN: usize = 12;
 const OPERATIONS_PER_JOINT_MAX: u64 = 10;
 /// A script with this many keys probably derives further ones from their prefix.
 const SCRIPT_KEYS_MIN: usize = 3;
-/// An operation with this many kinds of keys beside its hub probably has further ones under their prefix.
-const KINDS_MIN: usize = 4;
+/// A prefix with this many kinds of keys probably has further ones.
+const KINDS_MIN: usize = 5;
 /// A script with this many keys of one prefix is very slow without a family, however rare it is.
 const SCRIPT_KEYS_CERTAIN: usize = 6;
 
@@ -60,20 +60,40 @@ fn common_prefix<'a>(key: &'a [u8], other: &[u8]) -> Option<&'a [u8]> {
     Some(&key[..=key[..common].iter().rposition(is_separator)?])
 }
 
+/// The prefixes under which many kinds of keys meet a hub. With only a few, the prefix may be that of a whole application,
+/// with its cache.
+fn libraries(joints: &Reservoir<Joint>, is_hub: impl Fn(&Bytes) -> bool) -> BTreeSet<&[u8]> {
+    let mut kinds = BTreeMap::<&[u8], Vec<&Bytes>>::new();
+    for joint in joints.iter().filter(|joint| joint.kind != Kind::Pipeline) {
+        let Some(hub) = joint.keys.keys().find(|key| is_hub(key)) else { continue };
+        for key in joint.keys.keys().filter(|key| *key != hub) {
+            let Some(common) = common_prefix(key, hub) else { continue };
+            let known = kinds.entry(common).or_default();
+            for key in [hub, key] {
+                if known.len() < KINDS_MIN && known.iter().all(|other| shape(other).ne(shape(key)))
+                {
+                    known.push(key);
+                }
+            }
+        }
+    }
+    kinds.retain(|_, known| known.len() >= KINDS_MIN);
+    kinds.into_keys().collect()
+}
+
 /// The prefixes that an operation uses, each with a hub.
-fn prefixes(joint: &Joint, is_hub: impl Fn(&Bytes) -> bool) -> BTreeMap<&[u8], &Bytes> {
+fn prefixes<'a>(
+    joint: &'a Joint,
+    is_hub: impl Fn(&Bytes) -> bool,
+    libraries: &BTreeSet<&[u8]>,
+) -> BTreeMap<&'a [u8], &'a Bytes> {
     let is_index = |(key, may_list): &(&Bytes, &bool)| **may_list && is_hub(key);
     let index = joint.keys.iter().find(is_index).filter(|_| joint.kind != Kind::Pipeline);
     let Some((hub, _)) = index else { return BTreeMap::new() };
     let derives_keys = joint.kind == Kind::Script && joint.keys.len() >= SCRIPT_KEYS_MIN;
     let others = joint.keys.keys().filter(|key| shape(key).ne(shape(hub)));
-    // A common prefix may be that of a whole application, with its cache. Many kinds of keys in one operation show a library.
-    let is_library = || {
-        BTreeSet::from_iter(others.clone().map(|key| Vec::from_iter(shape(key)))).len() >= KINDS_MIN
-    };
-    let takes_common = derives_keys || is_library();
     let found = others.filter_map(|key| match common_prefix(key, hub) {
-        Some(common) if takes_common => Some(common),
+        Some(common) if derives_keys || libraries.contains(common) => Some(common),
         _ if is_hub(key) => None,
         common => own_prefix(key, common.map_or(0, <[u8]>::len)),
     });
@@ -86,7 +106,8 @@ pub(super) fn find(joints: &Reservoir<Joint>, keys: &Reservoir<Bytes>) -> BTreeS
     hubs.retain(|_, count| *count >= SAMPLES_MIN);
     let is_hub = |key: &Bytes| hubs.contains_key(key);
 
-    let uses = Vec::from_iter(joints.iter().flat_map(|joint| prefixes(joint, is_hub)));
+    let libraries = libraries(joints, is_hub);
+    let uses = Vec::from_iter(joints.iter().flat_map(|joint| prefixes(joint, is_hub, &libraries)));
     let mut found = counts(uses.iter().map(|(prefix, _)| *prefix));
     found.retain(|prefix, count| {
         let shares =
