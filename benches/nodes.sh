@@ -25,7 +25,7 @@ for engine in ${ENGINES:-paxos raft}; do
   clients=${quorate_nodes[$engine]}
   first=${clients%%,*}
   nodes=("${quorate_pids[$engine,1]}" "${quorate_pids[$engine,2]}" "${quorate_pids[$engine,3]}")
-  until [[ $($quorate status --dir "$work/$engine" --json) == *'"feature_level":4'* ]]; do sleep 0.2; done
+  until [[ $($quorate status --dir "$work/$engine" --json) == *'"feature_level":'[4-9]* ]]; do sleep 0.2; done
   for count in 3 6 9; do
     while ((${#nodes[@]} < count)); do
       log=$work/$engine-$((${#nodes[@]} + 1)).log
