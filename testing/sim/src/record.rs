@@ -1,5 +1,7 @@
 //! Records client operations and checks the history for linearizability.
 
+mod floors;
+
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -107,6 +109,9 @@ impl Record {
             }
         }
         let mut history = History { ops: state.ops.iter().flatten().cloned().collect() };
+        if self.world.has_families() {
+            floors::subtract(&mut history, &state.maybes);
+        }
         resolve_maybes(&mut history, &state.maybes);
         leave_out_versions(&mut history);
         match check(&history) {

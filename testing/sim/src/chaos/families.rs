@@ -23,10 +23,17 @@ const FAMILIES: [&[&str]; 6] = [
 const OPERATIONS_PER_CHOICE: u64 = 12;
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Runs before the operation with this number, in the runs with odd seeds. A clerk hears of the families only now and then,
+impl World {
+    /// Whether the run changes families. Every second growing one does.
+    pub(crate) fn has_families(&self) -> bool {
+        self.options.growth.is_some() && !self.seed.is_multiple_of(2)
+    }
+}
+
+/// Runs before the operation with this number. A clerk hears of the families only now and then,
 /// and from any server, so it is often wrong.
 pub(super) fn stir(world: &World, client: &Client, number: u64) {
-    if world.options.growth.is_none() || world.seed.is_multiple_of(2) {
+    if !world.has_families() {
         return;
     }
     let mut chance = (number ^ world.seed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
