@@ -359,7 +359,7 @@ fn loan_model_detects_planted_bugs() {
         (Bug::WithdrawnWhileExecuting, 7, in_part),
         (Bug::FamilyForgetsSessions, 8, "an operation has two outcomes"),
         (Bug::FamiliesStayBehind, 8, "a key is lent or unserved for ever"),
-        (Bug::FamilyGathersMovingKeys, 9, in_part),
+        (Bug::FamilyGathersMovingKeys, 9, "a key is lent or unserved for ever"),
     ] {
         plant(Some(bug));
         assert_eq!(explore(&worlds()[world].1, states_max()), Err(violation), "{bug}");
