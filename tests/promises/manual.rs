@@ -172,6 +172,7 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
     ("docs/operate/packages.md", "cd ", "packaging/three-packages.sh is there"),
     ("docs/operate/packages.md", "sudo systemctl stop", "packaging/test.sh"),
     ("docs/operate/operating.md", "sudo quorate doctor", "tests/processes/doctor.rs"),
+    ("docs/use/families.md", "quorate shards family", "tests/processes/families.rs"),
     ("docs/use/own-service.md", "cargo run", "tests/processes/service.rs"),
     ("docs/internals/testing.md", "cargo ", "it runs tests"),
     ("docs/internals/testing.md", "QUORATE_", "it runs tests"),
