@@ -17,7 +17,7 @@ mod submission;
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched, commands};
+use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
 use self::{
@@ -239,7 +239,7 @@ impl Connection {
         }
         // Earlier commands of the pipeline may complete while the blocking one is in flight.
         if let Some(mut waiting) = self.may_wait.take_if(|_| may_block) {
-            if !self.ending && commands::goes_on_waiting(&mut waiting.call, &answer) {
+            if !self.ending && waiting.goes_on_after(&answer) {
                 return self.waiting = Some((seq, waiting));
             }
             self.awaits = false;

@@ -102,6 +102,11 @@ impl Actor for Clerk {
                 }
                 for (token, op, reply) in std::mem::take(&mut self.awaited) {
                     self.submit(vec![(token, op)], reply, ctx.name());
+                    if self.awaited.is_empty()
+                        && let Some(op) = OVERTAKING.take()
+                    {
+                        self.machine.apply(self.at, op.into());
+                    }
                 }
             }
             ToClerk::Wait { token, op, reply } => self.submit(vec![(token, op)], reply, ctx.name()),
@@ -129,6 +134,8 @@ impl Actor for Clerk {
 type Queries = Vec<(u64, Sender<Outcomes>)>;
 
 thread_local! {
+    /// A write that the clerk applies right after it has reported data for a blocked client.
+    pub(crate) static OVERTAKING: std::cell::Cell<Option<Op>> = const { std::cell::Cell::new(None) };
     /// While it is `Some`, the clerk puts the queries for the users here instead of answering them.
     static HELD: RefCell<Option<Queries>> = const { RefCell::new(None) };
     /// Whether the machine has little memory left.

@@ -1,12 +1,13 @@
 //! Blocked clients, with key type changes and CLIENT UNBLOCK.
 
+use quorate_kvserver::Op;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
 use crate::{
-    actor::{Scene, scene},
+    actor::{OVERTAKING, Scene, scene},
     common::request,
     differential::words::{bytes, split},
 };
@@ -71,6 +72,42 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type() {
             assert_eq!(waiting.complete_call().await, told, "{waits}");
         });
     }
+}
+
+#[test]
+fn blocked_client_keeps_waiting_when_its_key_changes_type_just_before_its_retry() {
+    for (waits, serves) in [
+        ("BLPOP q 0", "RPUSH q"),
+        ("BLMOVE q to LEFT LEFT 0", "RPUSH q"),
+        ("BZPOPMIN q 0", "ZADD q 1"),
+        ("XREAD BLOCK 0 STREAMS q $", "XADD q 1-1 field"),
+    ] {
+        scene(&[(1, 1)], async |mut scene| {
+            let mut waiting = connected(&scene).await;
+            waiting.send(waits).await;
+            wait_for(&mut scene, 1).await;
+            OVERTAKING.set(Some(Op::command(["set", "q", "text"])));
+            scene.command(&format!("{serves} first")).await;
+            while scene.command("TYPE q").await != "+string\r\n" {}
+            scene.command("DEL q").await;
+            scene.command(&format!("{serves} second")).await;
+            let reply = waiting.complete_call().await;
+            assert!(reply.contains("second"), "{waits}: {reply}");
+        });
+    }
+}
+
+#[test]
+fn blocked_move_fails_when_its_destination_has_another_type() {
+    scene(&[(1, 1)], async |mut scene| {
+        let mut waiting = connected(&scene).await;
+        waiting.send("BLMOVE q to LEFT LEFT 0").await;
+        wait_for(&mut scene, 1).await;
+        scene.command("SET to text").await;
+        scene.command("RPUSH q e").await;
+        assert!(waiting.complete_call().await.starts_with("-WRONGTYPE"));
+        assert_eq!(scene.command("LLEN q").await, ":1\r\n");
+    });
 }
 
 #[test]
