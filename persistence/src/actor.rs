@@ -459,7 +459,7 @@ impl JournalActor {
             shared.release(group);
         }
         if let Some(below) = stream.trim_below.take() {
-            stream.journal.trim(below)?;
+            stream.journal.begin_trim(below);
         }
         Ok(stream.journal.prepare(took)?)
     }
@@ -488,9 +488,21 @@ impl JournalActor {
         let is_settled = self.settle(group, ctx)?;
         let Some(stream) = self.streams.get_mut(&group) else { return Ok(()) };
         if is_settled || stream.appended == stream.reported {
-            return Ok(stream.journal.trim(below)?);
+            stream.journal.begin_trim(below);
+            ctx.request_flush();
+        } else {
+            stream.trim_below = stream.trim_below.max(Some(below));
         }
-        stream.trim_below = stream.trim_below.max(Some(below));
+        Ok(())
+    }
+
+    /// Takes the next step of each trim. The one after it follows the queued messages.
+    fn continue_trims(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        for stream in self.streams.values_mut() {
+            if stream.journal.trim_step()? {
+                ctx.request_flush();
+            }
+        }
         Ok(())
     }
 
@@ -575,6 +587,7 @@ impl Actor for JournalActor {
     fn flush(&mut self, ctx: &mut Context<Self>) {
         self.attempt(ctx, |actor, ctx| {
             actor.write(ctx)?;
+            actor.continue_trims(ctx)?;
             actor.check_free_space(ctx)
         });
     }

@@ -359,6 +359,12 @@ impl Journal {
         Some((first, written.next_back().map_or(first, |last| last.first_sequence)))
     }
 
+    /// The highest mark in the first `count` segments, if more than one segment follows them.
+    pub(crate) fn mark_of_first(&self, count: usize) -> Option<u64> {
+        self.segments.get(count + 1)?;
+        self.segments.iter().take(count).map(|segment| segment.mark).max()
+    }
+
     /// The first segment that `trim` would leave.
     pub(crate) fn first_after_trim(&self, through: u64) -> Option<u64> {
         let nexts = self.segments.iter().skip(1);

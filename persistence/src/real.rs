@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fs4::fs_std::FileExt;
 use tempfile::NamedTempFile;
@@ -18,20 +18,35 @@ pub const LOCK_FILE: &str = "lock";
 
 /// Bytes of an unlinked file to free per step.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
+/// Files above this size, such as journal segments, are freed in the background.
+const SMALL_BYTES_MAX: u64 = 2 * 1024 * 1024;
+/// The pause after a step, as a multiple of the time that it took.
+const PAUSE_FACTOR: u32 = 3;
+/// Maximum number of files that wait to be freed. Each holds a descriptor.
+const WAITING_MAX: usize = 32;
 
-/// Frees an unlinked file's blocks in the background. Freeing hundreds of megabytes at once would
-/// stall journal syncs for much of a second.
+/// Frees an unlinked file's blocks in the background. A file system that discards freed blocks
+/// makes journal syncs wait for that, which takes much of a second for a few hundred megabytes.
 fn free_slowly(file: File) {
-    static FILES: OnceLock<Option<mpsc::Sender<File>>> = OnceLock::new();
+    static FILES: OnceLock<Option<mpsc::SyncSender<File>>> = OnceLock::new();
     let files = FILES.get_or_init(|| {
-        let (files, removed) = mpsc::channel();
+        let (files, removed) = mpsc::sync_channel(WAITING_MAX);
         let work = move || removed.into_iter().for_each(free);
         thread::Builder::new().name("removed".into()).spawn(work).ok().map(|_| files)
     });
     if let Some(files) = files {
         // If the send fails, the file is dropped and freed on this thread.
-        let _ = files.send(file);
+        let _ = files.try_send(file);
     }
+}
+
+/// Runs a step, and then leaves the disk to others.
+#[expect(clippy::disallowed_methods, reason = "it paces the real disk on a thread of its own")]
+fn paced<T>(step: impl FnOnce() -> T) -> T {
+    let begun = Instant::now();
+    let result = step();
+    thread::sleep(PAUSE_FACTOR * begun.elapsed());
+    result
 }
 
 fn free(file: File) {
@@ -43,10 +58,11 @@ fn free(file: File) {
     let mut len = metadata.len();
     while len > STEP_BYTES {
         len -= STEP_BYTES;
-        if file.set_len(len).is_err() {
+        if paced(|| file.set_len(len)).is_err() {
             return;
         }
     }
+    paced(|| drop(file));
 }
 
 /// The file system of the machine.
@@ -156,7 +172,7 @@ impl Disk for RealDisk {
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         // Keep a large file open, so that unlinking does not free its blocks yet.
         let large = OpenOptions::new().write(true).open(path).ok();
-        let large = large.filter(|file| file.metadata().is_ok_and(|m| m.len() > STEP_BYTES));
+        let large = large.filter(|file| file.metadata().is_ok_and(|m| m.len() > SMALL_BYTES_MAX));
         with_context("remove", path, fs::remove_file(path))?;
         if let Some(file) = large {
             free_slowly(file);

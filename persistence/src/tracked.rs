@@ -18,6 +18,10 @@ const PREPARE_BYTES: usize = 128 * 1024;
 /// segment at once delays fewer commits.
 const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
 
+/// The segments that one step of a trim drops. Each costs a sync, for which all commits wait. A
+/// commit adds at most one segment, so trimming keeps up.
+const TRIM_SEGMENTS: usize = 2;
+
 /// A record, and the highest slot that it refers to.
 pub(crate) type Marked = (Bytes, u64);
 
@@ -25,6 +29,8 @@ pub(crate) type Marked = (Bytes, u64);
 pub(crate) struct TrackedJournal {
     journal: Journal,
     extent: Extent,
+    /// The bound of the trim that is under way.
+    trims_below: Option<u64>,
 }
 
 impl TrackedJournal {
@@ -39,7 +45,7 @@ impl TrackedJournal {
         let extent = Extent::open(disk.clone(), home, owner, dir)?;
         let (mut journal, records) = Journal::open(disk.clone(), dir, options)?;
         journal.continue_at(extent.sequence_min());
-        Ok((TrackedJournal { journal, extent }, records))
+        Ok((TrackedJournal { journal, extent, trims_below: None }, records))
     }
 
     pub(crate) fn commits(&self) -> u64 {
@@ -83,6 +89,22 @@ impl TrackedJournal {
     /// Preallocates a part of the next segment, after a sync that `took` this long.
     pub(crate) fn prepare(&mut self, took: Duration) -> Result<(), JournalError> {
         if took < PREPARE_SYNC_MAX { self.journal.prepare(PREPARE_BYTES) } else { Ok(()) }
+    }
+
+    /// Begins a trim, which [`TrackedJournal::trim_step`] carries out between commits.
+    pub(crate) fn begin_trim(&mut self, below: u64) {
+        self.trims_below = self.trims_below.max(Some(below));
+    }
+
+    /// Drops a few segments if a trim is under way. Returns whether it needs another step.
+    pub(crate) fn trim_step(&mut self) -> Result<bool, JournalError> {
+        let Some(below) = self.trims_below else { return Ok(false) };
+        let mark = self.journal.mark_of_first(TRIM_SEGMENTS);
+        let (step, before) =
+            (mark.map_or(below, |mark| below.min(mark.saturating_add(1))), self.journal.extent());
+        self.trim(step)?;
+        self.trims_below.take_if(|_| step == below || self.journal.extent() == before);
+        Ok(self.trims_below.is_some())
     }
 
     /// Drops leading segments whose marks are all below `below`.

@@ -13,8 +13,8 @@ use quorate_persistence::{
     Disk, JournalActor, JournalEvent, JournalMessage, JournalOptions, JournalSubscribers, SimDisk,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_runtime::{Limits, Node, PendingActor, Sender};
-use tokio::task::LocalSet;
+use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
+use tokio::task::{AbortHandle, LocalSet};
 
 use crate::segments;
 
@@ -39,34 +39,49 @@ struct RunReport {
     fatals: Vec<String>,
 }
 
+fn simulate<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = { runtime }.enable_time().start_paused(true).build().unwrap();
+    LocalSet::new().block_on(&runtime, test)
+}
+
+fn spawn(
+    disk: &SimDisk,
+    on_fatal: impl Fn(Fatal) + Send + Sync + 'static,
+) -> (Mailbox<JournalMessage>, AbortHandle) {
+    let ctx = Node::new(NodeId(1), 0, 1, Limits::default(), on_fatal, None);
+    let pending = PendingActor::<JournalActor>::new(&ctx, Name::of_node(NodeId(1), Role::Journal));
+    let actor = pending.mailbox();
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let handle = pending.spawn(move |_| {
+        let home = PathBuf::from("/data");
+        JournalActor::new(
+            disk.clone(),
+            home,
+            journal,
+            OPTIONS,
+            JournalSubscribers::default(),
+            false,
+        )
+    });
+    (actor, handle)
+}
+
+fn append(number: u64) -> JournalMessage {
+    let record = [&number.to_le_bytes()[..], &[7; 200]].concat().into();
+    let (records, hard_state) = (vec![(record, number)], Bytes::from_static(b"standing"));
+    JournalMessage::Append { group: GROUP, number, records, hard_state }
+}
+
 /// Runs the actor once. Trims below `trimmed` and appends the records in `numbers`. After every
 /// fourth record, trims all but the last four.
 fn run_actor(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> RunReport {
-    let runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = { runtime }.enable_time().start_paused(true).build().unwrap();
-    LocalSet::new().block_on(&runtime, async {
+    simulate(async {
         let report = RunReport { from: *numbers.start(), trimmed, ..RunReport::default() };
         let report = Arc::new(Mutex::new(report));
         let told = report.clone();
-        let on_fatal = move |fatal: quorate_runtime::Fatal| {
-            told.lock().unwrap().fatals.push(fatal.to_string())
-        };
-        let ctx = Node::new(NodeId(1), 0, 1, Limits::default(), on_fatal, None);
-        let pending =
-            PendingActor::<JournalActor>::new(&ctx, Name::of_node(NodeId(1), Role::Journal));
-        let actor = pending.mailbox();
-        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let handle = pending.spawn(move |_| {
-            let home = PathBuf::from("/data");
-            JournalActor::new(
-                disk.clone(),
-                home,
-                journal,
-                OPTIONS,
-                JournalSubscribers::default(),
-                false,
-            )
-        });
+        let on_fatal = move |fatal: Fatal| told.lock().unwrap().fatals.push(fatal.to_string());
+        let (actor, handle) = spawn(disk, on_fatal);
         let (told, me) = (report.clone(), Name::of_node(NodeId(1), Role::Outside));
         let reply = Sender::from_fn(move |_, event| {
             let mut report = told.lock().unwrap();
@@ -88,9 +103,7 @@ fn run_actor(disk: &SimDisk, trimmed: u64, numbers: RangeInclusive<u64>) -> RunR
             if !report.lock().unwrap().fatals.is_empty() {
                 break;
             }
-            let record = [&number.to_le_bytes()[..], &[7; 200]].concat().into();
-            let (records, hard_state) = (vec![(record, number)], Bytes::from_static(b"standing"));
-            actor.send(me, JournalMessage::Append { group: GROUP, number, records, hard_state });
+            actor.send(me, append(number));
             tokio::time::sleep(Duration::from_millis(1)).await;
             if number % 4 == 0 && report.lock().unwrap().durable == number {
                 let below = number.saturating_sub(4);
@@ -189,4 +202,31 @@ fn disk_full_error_at_sync_time_loses_no_durable_record() {
         holds(&run_actor(&disk, 0, 21..=24), &[&one], &format!("the {syncs}. sync fails"));
     }
     assert!(ended > 10 && went_on > 0, "{ended} ended, {went_on} went on");
+}
+
+#[test]
+fn commit_does_not_wait_for_a_long_trim() {
+    simulate(async {
+        let (disk, me) = (SimDisk::new(1), Name::of_node(NodeId(1), Role::Outside));
+        let (actor, handle) = spawn(&disk, |fatal| panic!("{fatal}"));
+        let count = move || segments(&disk).len();
+        let at_commits = Arc::new(Mutex::new(vec![]));
+        let (seen, counted) = (at_commits.clone(), count.clone());
+        let reply = Sender::from_fn(move |_, event| {
+            if let JournalEvent::Durable(_) = event {
+                seen.lock().unwrap().push(counted());
+            }
+        });
+        actor.send(me, JournalMessage::Open { group: GROUP, reply });
+        for number in 1..=100 {
+            if number == 100 {
+                actor.send(me, JournalMessage::Trim { group: GROUP, below: 99 });
+            }
+            actor.send(me, append(number));
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let during = at_commits.lock().unwrap()[99];
+        assert!(during > 25 && count() <= 2, "{during} segments at the commit, then {}", count());
+        handle.abort();
+    });
 }
