@@ -1,7 +1,8 @@
 //! Checks that elections terminate after all faults are healed.
 //!
 //! Dueling candidates usually stop by chance, long before a client gives up. The check therefore
-//! counts campaigns.
+//! counts campaigns. A removed Paxos node may campaign at each start, before it hears of its removal.
+//! Such a campaign counts once a member promises it, because only then can it depose a leader.
 
 use quorate_protocol::log::Index;
 

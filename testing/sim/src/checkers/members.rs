@@ -149,6 +149,11 @@ impl Members {
         self.ended.get(&node).is_none_or(|(end, _)| at <= *end)
     }
 
+    /// Whether a configuration without this member is chosen.
+    pub(super) fn is_former(&self, node: NodeId) -> bool {
+        self.ended.contains_key(&node)
+    }
+
     /// Whether a member's vote counts in a term.
     pub(super) fn counts_in(&self, node: NodeId, term: Term) -> bool {
         self.ended.get(&node).is_none_or(|(_, end)| term < *end)

@@ -164,7 +164,14 @@ impl Checkers {
         };
         if let Some(outbound) = outbound.downcast_ref::<acceptor::Outbound>() {
             match outbound {
-                acceptor::Outbound::Answer(_, answer) => paxos.on_answer(node, answer),
+                acceptor::Outbound::Answer(_, answer) => {
+                    if let acceptor::Answer::Promise { ballot, .. } = answer
+                        && !members.is_former(node)
+                    {
+                        elections.on_campaign(ballot.round)?;
+                    }
+                    paxos.on_answer(node, answer)
+                }
                 acceptor::Outbound::Report(acceptor::Report::Voted { ballot, entries, .. }) => {
                     paxos.on_vote(node, *ballot, entries, members)
                 }
@@ -173,7 +180,9 @@ impl Checkers {
         } else if let Some(outbound) = outbound.downcast_ref::<proposer::Outbound>() {
             match outbound {
                 proposer::Outbound::Acceptors(_, message) => {
-                    if let acceptor::Message::Prepare { ballot, .. } = message {
+                    if let acceptor::Message::Prepare { ballot, .. } = message
+                        && !members.is_former(node)
+                    {
                         elections.on_campaign(ballot.round)?;
                     }
                     paxos.on_proposal(node, message)
