@@ -10,6 +10,7 @@ import contextlib
 import importlib
 import json
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import tempfile
 import time
 import uuid
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -69,70 +71,87 @@ def multiply(store: Any, library: str, backlog: int) -> None:
         pipeline.rpush(waiting, *ids).execute()
 
 
+@dataclass
+class Worker:
+    """A worker's process group, the nodes of its store, and the file whose length counts its jobs."""
+
+    group: int
+    nodes: list[str]
+    done: Path
+
+    def signal(self, number: int) -> None:
+        """Signals all processes of the worker."""
+        os.killpg(self.group, number)
+
+    def take_turn(self) -> tuple[float, float]:
+        """Works briefly, and stops. Returns the jobs per second, and all nodes' CPU ticks per job."""
+        ids = [redis.from_url(f"redis://{node}").info("server")["process_id"] for node in self.nodes]
+
+        def counters() -> tuple[float, int, int]:
+            ticks = (int(part) for one in ids for part in Path(f"/proc/{one}/stat").read_text().split()[13:15])
+            return time.monotonic(), self.done.stat().st_size, sum(ticks)
+
+        self.signal(signal.SIGCONT)
+        before = counters()
+        time.sleep(0.5)
+        seconds, jobs, ticks = (now - then for now, then in zip(counters(), before, strict=True))
+        self.signal(signal.SIGSTOP)
+        return max(1, jobs) / seconds, max(1, ticks) / max(1, jobs)
+
+
 @contextlib.contextmanager
-def working(library: str, node: str, backlog: int) -> Iterator[Path]:
-    """Runs a worker on a backlog. Yields the file whose length counts the jobs."""
+def working(library: str, nodes: list[str], args: argparse.Namespace) -> Iterator[Worker]:
+    """Runs a worker on a backlog, and checks afterwards that no job is lost."""
+    node, backlog = nodes[args.via], args.backlog
     with tempfile.TemporaryDirectory() as name:
         done, store = Path(name, "done"), redis.from_url(f"redis://{node}")
         done.touch()
         env = {**os.environ, "REDIS_URL": f"redis://{node}", "JOBS_FILE": str(done)}
         subprocess.run(command(library, "put", done.parent), env=env, check=True)
         multiply(store, library, backlog)
-        with subprocess.Popen(command(library, "work", done.parent), env=env) as worker:
+        with subprocess.Popen(command(library, "work", done.parent), env=env, start_new_session=True) as worker:
             try:
                 while not done.stat().st_size and worker.poll() is None:
                     time.sleep(0.1)
-                yield done
+                yield Worker(worker.pid, nodes, done)
             finally:
+                os.killpg(worker.pid, signal.SIGCONT)
                 worker.terminate()
         # An RQ worker that stops may leave a job in this second list, for its successor.
         if (left := sum(store.llen(KEYS[library][0] + end) for end in ("", ":intermediate"))) != backlog:
             sys.exit(f"{library} has {left} of {backlog} jobs left")
 
 
-def measure(nodes: list[str], done: Path, seconds: int) -> tuple[float, float]:
-    """Returns the median of the jobs in each second, and the milliseconds of all nodes' CPU for a job."""
-    ids = [redis.from_url(f"redis://{node}").info("server")["process_id"] for node in nodes]
-
-    def cpu_ms() -> float:
-        ticks = [Path(f"/proc/{one}/stat").read_text().split()[13:15] for one in ids]
-        return sum(int(user) + int(system) for user, system in ticks) * 1000 / os.sysconf("SC_CLK_TCK")
-
-    before, rates = cpu_ms(), []
-    for _ in range(seconds):
-        count = done.stat().st_size
-        time.sleep(1)
-        rates.append(done.stat().st_size - count)
-    return statistics.median(rates), (cpu_ms() - before) / max(1, sum(rates))
-
-
 def compare(library: str, args: argparse.Namespace) -> None:
-    """Prints a line for each size of the store."""
+    """Prints a line for each size of the store. It takes turns with a store of three nodes, since a machine's speed drifts."""
 
-    def report(case: str) -> None:
-        rate, cost = measure(nodes, done, args.seconds)
-        now = shards(args.binary, nodes[0])
+    def report(case: str, worker: Worker) -> None:
+        worker.signal(signal.SIGSTOP)
+        turns = [(base.take_turn(), worker.take_turn()) for _ in range(args.turns)]
+        worker.signal(signal.SIGCONT)
+        rate = statistics.median(three[0] for three, _ in turns)
+        jobs, cpu = (statistics.median(grown[at] / three[at] for three, grown in turns) for at in (0, 1))
+        now = shards(args.binary, worker.nodes[0])
         families = [(one["patterns"], one["state"], one["group"]) for one in now["families"]]
         counts = [group["shards"] for group in now["groups"]]
-        print(f"{library}, {case}: {rate / base[0]:.2f} of the jobs, {cost / base[1]:.2f} of the CPU", families, counts)
+        print(f"{library}, {case}: {jobs:.2f} of {rate:.0f} jobs/s, {cpu:.2f} of the CPU", families, counts)
 
-    with contextlib.ExitStack() as stack:
-        nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
-        with working(library, nodes[args.via], args.backlog) as done:
-            time.sleep(3)
-            base = measure(nodes, done, args.seconds)
-            print(f"{library}, 3 nodes: {base[0]:.0f} jobs/s, {base[1]:.2f} ms of CPU each")
-            for count in (4, 6):
-                grow(stack, args.binary, nodes, count)
-                report(f"{count} nodes")
-    with contextlib.ExitStack() as stack:
-        nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
-        grow(stack, args.binary, nodes, 6)
-        with working(library, nodes[args.via], args.backlog) as done:
-            begun = time.monotonic()
-            time.sleep(6)
-            shards(args.binary, nodes[0], "status", "--wait")
-            report(f"{time.monotonic() - begun:.0f} s after a start on 6 nodes")
+    with contextlib.ExitStack() as outer:
+        base = outer.enter_context(working(library, start(outer, args.binary, args.engine, 3, args.cache_keys), args))
+        base.take_turn()
+        with contextlib.ExitStack() as stack:
+            nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
+            with working(library, nodes, args) as worker:
+                time.sleep(10)
+                for count in (4, 6):
+                    grow(stack, args.binary, nodes, count)
+                    report(f"{count} nodes", worker)
+        with contextlib.ExitStack() as stack:
+            nodes = start(stack, args.binary, args.engine, 3, args.cache_keys)
+            grow(stack, args.binary, nodes, 6)
+            with working(library, nodes, args) as worker:
+                time.sleep(args.settle)
+                report(f"{args.settle} s after a start on 6 nodes", worker)
 
 
 def main() -> None:
@@ -143,7 +162,8 @@ def main() -> None:
     parser.add_argument("--engine", default="raft")
     parser.add_argument("--backlog", type=int, default=200_000)
     parser.add_argument("--cache-keys", type=int, default=1000)
-    parser.add_argument("--seconds", type=int, default=9)
+    parser.add_argument("--turns", type=int, default=13)
+    parser.add_argument("--settle", type=int, default=45, help="the seconds that a queue gets on a store that has grown")
     parser.add_argument("--via", type=int, default=0, help="the worker's node, from 0")
     args = parser.parse_args()
     for library in args.libraries.split(","):
