@@ -260,6 +260,12 @@ impl Attempts {
     ) -> Decision {
         let (is_last, has_rival) = (self.is_last(token), self.is_earlier_in_doubt);
         let outcome = match answer {
+            // The group dropped a long reply when it copied its sessions.
+            Answer::Done(Reply::Error(KvError::AnswerNotKept))
+                if !matches!(case.op, Op::Once { .. }) =>
+            {
+                Outcome::Unknown
+            }
             Answer::Done(reply) => return self.on_reply(is_last, reply, case),
             Answer::Early if is_last => return self.on_refusal(DETOUR),
             Answer::Early => return Decision::Wait,

@@ -128,6 +128,15 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
+    /// Replaces a scope's long replies with `stub`. Their commands still count as applied.
+    pub fn abridge(&mut self, scope: u16, is_long: impl Fn(&R) -> bool, stub: &R) {
+        let sessions = self.0.get_mut(&scope).into_iter().flat_map(|of| of.clients.values_mut());
+        for session in sessions.filter(|session| session.replies.values().any(&is_long)) {
+            let replies = Arc::make_mut(session).replies.values_mut();
+            replies.filter(|reply| is_long(reply)).for_each(|reply| *reply = stub.clone());
+        }
+    }
+
     /// Removes the reply of a command from a scope that it does not belong to.
     pub fn retract(&mut self, Caller { scope, client_id, serial, .. }: Caller) {
         if let Some(session) = self.0.get_mut(&scope).and_then(|of| of.clients.get_mut(&client_id))

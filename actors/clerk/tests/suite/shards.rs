@@ -382,6 +382,7 @@ fn partly_executed_multi_shard_operation_has_an_unknown_outcome() {
             (Answer::Busy, Answer::Busy, busy),
             (Answer::Forgotten, Answer::Done(stored(1)), Outcome::Unknown),
             (Answer::Forgotten, Answer::Busy, Outcome::Unknown),
+            (Answer::Done(Reply::Error(KvError::AnswerNotKept)), Answer::Busy, Outcome::Unknown),
         ] {
             let sent = scene.split(2, put_many()).await;
             scene.answer(&sent[&0], first).await;

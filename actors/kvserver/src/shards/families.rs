@@ -14,7 +14,7 @@ use quorate_rsm::{Scopes, StateMachine};
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{Chunk, Machine, table::ShardState};
-use crate::{Reply, loans::Parts};
+use crate::{Reply, loans::Parts, once};
 
 impl Machine {
     /// Moves the keys and sessions, if the entry has committed a change of the families.
@@ -28,7 +28,10 @@ impl Machine {
         let shard = |slot| ShardId::of_slot(slot, table.shards()).0;
         let transfers = table.families.transfers(&next).into_iter();
         let ways = transfers.map(|way| (way.is_gathering, shard(way.from), shard(way.to)));
-        for (_, from, to) in BTreeSet::from_iter(ways) {
+        for (is_gathering, from, to) in BTreeSet::from_iter(ways) {
+            if !is_gathering {
+                once::drop_long_replies(scopes, from, once::KEPT_ANSWER_BYTES_MAX);
+            }
             if !is_planted(Bug::FamilyForgetsSessions) {
                 scopes.copy(from, to, Machine::is_deferred);
             }

@@ -4,13 +4,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, HashSlot, Need, Op, RedisCall, Reply, Value,
+    Command, HashSlot, KvError, Need, Op, RedisCall, Reply, Value,
     backup::{Decoder, Heading, plan::Plan},
 };
 use quorate_protocol::families::{Families, Pattern, Rule};
-use quorate_rsm::StateMachine;
+use quorate_rsm::{StateMachine, Verdict};
 
-use crate::{groups::Groups, loans::op};
+use crate::{
+    groups::{Groups, configuration},
+    loans::op,
+};
 
 /// Group 1 has the hash slots below this one, in two shards.
 const BORDER: u16 = 8192;
@@ -64,6 +67,27 @@ fn family_gathers_and_spreads_only_within_its_group() {
         for key in store.keys.clone() {
             assert_eq!(store.ask(&format!("incr {key}")), Reply::Redis(Value::count(epoch + 1)));
         }
+    }
+}
+
+#[test]
+fn spreading_and_splitting_copy_only_short_replies() {
+    for (is_split, long_bytes) in [(false, 5000), (true, 1 << 20)] {
+        let mut store = Store::new();
+        assert!(store.gather(BORDER));
+        let key = store.keys[0].clone();
+        let swap = |bytes| op(&format!("getset {key} {}", "x".repeat(bytes))).into();
+        let short = store.groups.run(1, (7, 1, 0), swap(long_bytes));
+        assert!(store.groups.run(1, (8, 1, 0), swap(1)).weight() >= long_bytes);
+        if is_split {
+            let owners = [1, 1, 2, 3].map(|group| [group; 64]).concat();
+            store.run(Command::Configure(configuration(2, &owners)));
+        } else {
+            assert!(store.gather(0));
+        }
+        let copies = store.groups.group(1).scopes.get(1).unwrap();
+        assert_eq!(copies.check(7, 1), Verdict::Replay(short));
+        assert!(copies.check(8, 1) == Verdict::Replay(Reply::Error(KvError::AnswerNotKept)));
     }
 }
 
