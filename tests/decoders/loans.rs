@@ -1,9 +1,13 @@
-//! Samples of loan messages and of open loans, from a real operation on the keys of two groups.
+//! Samples of loan messages, open loans and families, from real operations on two groups.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use quorate_kvserver::{Command, Envelope, Machine, Message, Op, Peer};
-use quorate_protocol::{FeatureLevel, GroupId, NodeId, decode, encode, log::Index};
+use quorate_protocol::{
+    FeatureLevel, GroupId, NodeId, decode, encode,
+    families::{Choice, Families, Pattern, Rule, Wishes},
+    log::Index,
+};
 use quorate_rsm::{At, Caller, Scopes, StateMachine};
 use quorate_shardmaster::Configuration;
 
@@ -24,9 +28,14 @@ pub(super) fn exchange() -> Exchange {
 
     // The keys `b` and `c` are in the first shard, and `a` and `d` in the second.
     let command = |line: &str| Command::from(Op::command(line.split(' ').map(str::to_owned)));
+    let (jobs, mut wishes) = ([Pattern::prefix(b"job:")], Wishes::default());
+    assert!(wishes.choose(Choice::Add, &jobs, 9));
+    let families = Families::default().next(Rule::new(jobs[0].clone(), 0, |slot| slot < 9)).into();
     let steps = [
         (0, Command::Configure(configuration.clone())),
         (1, Command::Configure(configuration)),
+        (0, Command::Wish(wishes.into())),
+        (0, Command::Regroup { number: 1, families }),
         (0, command("sadd b one two")),
         (1, command("sadd a two three")),
         (0, command("acl setuser reader on +get")),
@@ -54,5 +63,6 @@ pub(super) fn exchange() -> Exchange {
             }
         }
     }
+    assert_eq!(machines[1].store().families().epoch(), 1);
     Exchange { messages, midway: midway.expect("the keys were lent and returned") }
 }

@@ -82,6 +82,7 @@ fn web_page_shows_paused_moves_and_resumes_them() {
     growth::await_level(cluster.debug(0));
     let _four = growth::join(&cluster, home, &["four"]);
     growth::settled(home, 4);
+    growth::operate(home, &["shards", "family", "forbid", "<b>cache:*"]);
     growth::operate(home, &["shards", "pause"]);
     std::thread::scope(|scope| {
         scope.spawn(|| growth::operate(home, &["members", "remove", "3"]));

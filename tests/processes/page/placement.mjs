@@ -11,6 +11,7 @@ await withBrowser(async (open) => {
     await waitForText(view.page, "#moves li", "n3 gives away its replicas, since it was removed");
     await waitForText(view.page, "#moving", "Further moves are paused.");
     assert.equal(await view.page.locator("#groups tr").count(), 4);
+    await waitForText(view.page, "#families li", "<b>cache:*: forbidden, since an operator has forbidden it");
     await check(view, "shards");
   }
   await pressByKeyboard(view, "Resume");

@@ -62,3 +62,31 @@ fn lower(op: &mut Operation, floor: u64) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges a client that writes a key, and then reads it at the next of these versions.
+    fn is_accepted(versions: &[u64]) -> bool {
+        let steps = versions.iter().flat_map(|version| {
+            let read = Output::Value { value: Blob::from(*b"v"), version: Some(*version) };
+            [(Input::Put { value: Blob::from(*b"v") }, Output::Done), (Input::Get, read)]
+        });
+        let ops = steps.zip((0..).step_by(2)).map(|((input, output), invoked)| {
+            let outcome = Outcome::Returned { at: invoked + 1, output };
+            Operation { client: 1, key: Blob::from(*b"k"), input, invoked, outcome }
+        });
+        let mut history = History { ops: ops.collect() };
+        subtract(&mut history, &BTreeSet::new());
+        matches!(check(&history), Verdict::Linearizable)
+    }
+
+    #[test]
+    fn floor_hides_neither_a_lost_write_nor_a_repeated_one() {
+        assert!(is_accepted(&[7, 8, 9]));
+        assert!(!is_accepted(&[7, 8, 8]));
+        assert!(!is_accepted(&[7, 8, 10]));
+        assert!(!is_accepted(&[7, 8, 1]));
+    }
+}
