@@ -101,7 +101,9 @@ impl World {
     pub fn can_lose(&self, node: NodeId) -> bool {
         if self.options.growth.is_some() {
             // The membership changes during such a run, so allow only one lost disk at a time.
-            return !self.is_recovering.get() || self.has_recovered();
+            // A learner's promotion may be chosen after it has lost its disk.
+            let is_whole = !self.is_recovering.get() || self.has_recovered();
+            return is_whole && !self.trace.has_lost_member_beside(node);
         }
         let keeps = |group: GroupId| {
             let members = self.members(group);

@@ -232,6 +232,11 @@ impl Trace {
         self.state().checkers.is_intact(node, group)
     }
 
+    /// Whether a group has a voter or learner on another server whose disk is lost.
+    pub(crate) fn has_lost_member_beside(&self, node: NodeId) -> bool {
+        self.state().checkers.lost_members().any(|member| member.machine() != node)
+    }
+
     fn hold(&self, check: impl FnOnce(&mut Checkers) -> Result<(), Violation>) {
         let checked = check(&mut self.state().checkers);
         if let Err(violation) = checked {

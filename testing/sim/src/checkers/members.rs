@@ -74,7 +74,7 @@ impl Members {
 
     /// Whether a member id belongs to a directory, in any of its replica epochs. `incarnation` is
     /// `None` for a founder's directory.
-    fn is_of(&self, node: NodeId, incarnation: Option<Incarnation>) -> bool {
+    pub(super) fn is_of(&self, node: NodeId, incarnation: Option<Incarnation>) -> bool {
         let directory = incarnation.map_or(node.machine().0.into(), |incarnation| incarnation.0);
         match node.generation() {
             0 => incarnation.is_none(),

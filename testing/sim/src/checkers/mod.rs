@@ -348,6 +348,16 @@ impl Checkers {
         }
     }
 
+    /// The voters and learners whose directories no longer exist.
+    pub(crate) fn lost_members(&self) -> impl Iterator<Item = NodeId> {
+        self.members().into_iter().flat_map(move |(group, now)| {
+            now.members().into_iter().filter(move |member| {
+                let incarnation = self.incarnations.get(&member.machine()).copied();
+                !self.groups[&group].members.is_of(*member, incarnation)
+            })
+        })
+    }
+
     /// Whether the server is a voter of a group in its present incarnation.
     pub(crate) fn is_intact(&self, node: NodeId, group: GroupId) -> bool {
         let incarnation = self.incarnations.get(&node).copied();
