@@ -78,7 +78,7 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type() {
 fn blocked_client_keeps_waiting_when_its_key_changes_type_just_before_its_retry() {
     for (waits, serves) in [
         ("BLPOP q 0", "RPUSH q"),
-        ("BLMOVE q to LEFT LEFT 0", "RPUSH q"),
+        ("BLMOVE q {q}to LEFT LEFT 0", "RPUSH q"),
         ("BZPOPMIN q 0", "ZADD q 1"),
         ("XREAD BLOCK 0 STREAMS q $", "XADD q 1-1 field"),
     ] {
@@ -101,9 +101,9 @@ fn blocked_client_keeps_waiting_when_its_key_changes_type_just_before_its_retry(
 fn blocked_move_fails_when_its_destination_has_another_type() {
     scene(&[(1, 1)], async |mut scene| {
         let mut waiting = connected(&scene).await;
-        waiting.send("BLMOVE q to LEFT LEFT 0").await;
+        waiting.send("BLMOVE q {q}to LEFT LEFT 0").await;
         wait_for(&mut scene, 1).await;
-        scene.command("SET to text").await;
+        scene.command("SET {q}to text").await;
         scene.command("RPUSH q e").await;
         assert!(waiting.complete_call().await.starts_with("-WRONGTYPE"));
         assert_eq!(scene.command("LLEN q").await, ":1\r\n");
