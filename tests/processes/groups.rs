@@ -3,6 +3,7 @@
 
 use std::{
     env,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -25,6 +26,9 @@ pub(crate) const GROUPS: u32 = 4;
 pub(crate) const SHARDS: u16 = 256;
 const CLIENTS: u64 = 64;
 const KEYS: u64 = 100_000;
+/// How many configurations may wait for the groups. Without a bound, a slow machine is left with minutes of moves.
+const BACKLOG_MAX: u64 = 10;
+const CHANGES_MIN: u64 = 15;
 /// How often a node is killed.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 
@@ -75,13 +79,20 @@ fn latencies(load: &Load, from: u64, to: u64) -> (f64, f64, usize) {
 }
 
 /// Requests shard changes at random nodes, at most `pause_ms` apart, until `stop` is set. Returns how many succeeded.
-pub(crate) fn change(
-    nodes: Vec<std::net::SocketAddr>,
+pub(crate) fn change(nodes: Vec<SocketAddr>, pace: (Arc<AtomicBool>, u64), seed: u64) -> u64 {
+    let mut made = 0;
+    change_and(nodes, pace, seed, |_| made += 1);
+    made
+}
+
+/// Like [`change`], but calls `then` with the number of each new configuration.
+fn change_and(
+    nodes: Vec<SocketAddr>,
     (stop, pause_ms): (Arc<AtomicBool>, u64),
     seed: u64,
-) -> u64 {
+    mut then: impl FnMut(u64),
+) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut made = 0;
     while !stop.load(SeqCst) {
         let group = format!("g{}", rng.random_range(1..=GROUPS));
         let mut command = redis::cmd("SHARDS");
@@ -97,10 +108,20 @@ pub(crate) fn change(
         let node = nodes[rng.random_range(0..nodes.len())];
         // The change may be invalid, or the node may be dead.
         let done = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
-        made += u64::from(done.is_ok());
+        done.into_iter().for_each(&mut then);
         pause(rng.random_range(pause_ms / 10..pause_ms));
     }
-    made
+}
+
+/// The configuration of the slowest group at a node.
+fn adopted(debug: SocketAddr) -> Option<u64> {
+    let status: serde_json::Value =
+        serde_json::from_str(&http_get(debug, "/debug/status")?).ok()?;
+    status["groups"]
+        .as_array()?
+        .iter()
+        .filter_map(|group| group["shards"]["configuration"].as_u64())
+        .min()
 }
 
 /// Waits until every group has applied the latest configuration and no shard is migrating.
@@ -150,7 +171,14 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let changes = Arc::new(AtomicU64::new(0));
     let changer = {
         let (nodes, stop, changes) = (nodes.clone(), stop.clone(), changes.clone());
-        thread::spawn(move || changes.store(change(nodes, (stop, 200), seed), SeqCst))
+        let debugs: Vec<_> = (0..NODES).map(|node| cluster.debug(node)).collect();
+        let await_groups = move |number| {
+            changes.fetch_add(1, SeqCst);
+            wait_until("the groups follow the configurations", || {
+                debugs.iter().copied().filter_map(adopted).find(|at| at + BACKLOG_MAX >= number)
+            });
+        };
+        thread::spawn(move || change_and(nodes, (stop, 200), seed, await_groups))
     };
     pause(moves.as_millis() as u64 / 4);
     let killing = load.micros();
@@ -167,6 +195,8 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
         }
     }
     let ended = load.micros();
+    // A request may have waited for a node that was recovering.
+    wait_until("shards have moved", || (changes.load(SeqCst) >= CHANGES_MIN).then_some(()));
     stop.store(true, SeqCst);
     changer.join().unwrap();
     cluster.wait_ready();
@@ -193,7 +223,6 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let (refused, unknown) =
         (load.refused.lock().unwrap().clone(), load.unknown.lock().unwrap().clone());
     println!("errors that a client retries: {refused:?}; outcomes unknown: {unknown:?}");
-    assert!(changes.load(SeqCst) > 10, "shards have moved");
     assert!(rest_ops > 500 && move_ops > 500 && kill_ops > 500, "clients were served");
     // Only a lost connection may cause an unknown outcome, and no command gets ERR.
     assert!(!refused.contains_key("ERR"), "{refused:?}");
