@@ -8,6 +8,7 @@ mod idle;
 mod loader;
 pub(crate) mod mailbox;
 mod ports;
+mod retention;
 mod shell;
 pub(crate) mod stages;
 

@@ -29,7 +29,8 @@
 //! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between
 //!     the last two checkpoints, is kept for replicas that lag slightly. It is also discarded when
 //!     the group is idle, or when the log would exceed `log_bytes_max`. While another replica
-//!     fetches and loads a large checkpoint, the log may grow to the size of that checkpoint.
+//!     fetches and loads a large checkpoint, the log may grow to the size of that checkpoint, and
+//!     beyond it if that was not enough.
 //! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is
 //!     named by its part and the last entry that changed it, and the name determines its bytes. So
 //!     a replica never writes or fetches an image twice. An installed checkpoint is ahead of the

@@ -84,6 +84,8 @@ pub struct SnapshotTransfer {
     pub(crate) fetch: Option<Fetch>,
     /// The checkpoint that each node is fetching.
     pub(crate) pins: BTreeMap<NodeId, Pin>,
+    /// The newest checkpoint that another node has fetched, or 0.
+    pub(crate) newest_pinned: u64,
     /// The second newest checkpoint at startup. It is kept because a node may still be fetching it,
     /// unaware of the restart.
     pub(crate) former: Option<u64>,
@@ -112,6 +114,7 @@ impl SnapshotTransfer {
             former: None,
             serving: BTreeMap::new(),
             pins_armed: false,
+            newest_pinned: 0,
             last_number: first,
             last_task: first,
         }

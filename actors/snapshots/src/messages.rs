@@ -127,7 +127,7 @@ pub enum Event {
         index: Index,
     },
     /// Whether other nodes are fetching checkpoints from this node, or did recently. They will need
-    /// the log after those checkpoints.
+    /// the log after those checkpoints. `true` is repeated when the fetch of a newer checkpoint begins.
     Served(bool),
     /// Writing to the disk failed. The transfer restarts from the beginning later.
     Failed {

@@ -88,6 +88,10 @@ impl SnapshotTransfer {
         out: &mut Out<Self>,
     ) {
         self.pins.insert(asker, Pin { index, number, fresh: true });
+        if index > self.newest_pinned && self.pins_armed && self.newest_pinned > 0 {
+            self.report_serving(out);
+        }
+        self.newest_pinned = self.newest_pinned.max(index);
         self.arm_pins(out);
     }
 

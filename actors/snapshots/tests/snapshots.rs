@@ -738,3 +738,19 @@ fn cancelled_fetch_stops_and_releases_its_files() {
         assert_eq!(world.files(N3), ["checkpoint-80"], "what was half there is older");
     });
 }
+
+#[test]
+fn source_reports_each_fetch_of_a_newer_checkpoint_once() {
+    World::run(9, async |world| {
+        for index in [70, 80, 90] {
+            world.keep(N1, index, &content(index));
+            assert_eq!(world.until_fetched(N1, index).await, index);
+            let events = std::mem::take(&mut *world.events.lock().unwrap());
+            let reports = events.iter().filter(|event| matches!(event, (N1, Event::Served(true))));
+            assert_eq!(reports.count(), 1, "checkpoint {index}");
+            world.tell(N3, Message::Kept { index: Index(index) });
+            world.sleep_ms(20).await;
+            world.events.lock().unwrap().clear();
+        }
+    });
+}

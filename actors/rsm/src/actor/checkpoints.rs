@@ -9,7 +9,7 @@ use quorate_protocol::{
 };
 use quorate_snapshots::Message as ToSnapshots;
 
-use super::ports::Ports;
+use super::{ports::Ports, retention::Retention};
 use crate::{
     checkpoint::{self, Metadata},
     machine::{Layout, Part, ReplicatedMachine, Section},
@@ -17,12 +17,6 @@ use crate::{
     replica::Replica,
     sessions::Scopes,
 };
-
-/// The time allowed for a replica to load a fetched checkpoint and request the log after it.
-const LOADING: Duration = Duration::from_secs(30);
-
-/// A checkpoint below this size is fetched and loaded within a few round trips.
-const QUICK_BYTES_MAX: u64 = 1 << 20;
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
@@ -46,10 +40,7 @@ pub(crate) struct Checkpoints {
     kept_from: Index,
     /// Discard all of the log that the last checkpoint, or the one being written, covers.
     discards_log: bool,
-    /// Other replicas are fetching a checkpoint and will need the log after it.
-    is_fetched: bool,
-    /// Node uptime until which those replicas may still be loading the checkpoint.
-    loaded_by: Duration,
+    retention: Retention,
     /// Number of checkpoints taken locally.
     taken: u64,
 }
@@ -67,8 +58,7 @@ impl Default for Checkpoints {
             written_bytes: 0,
             kept_from: Index(1),
             discards_log: false,
-            is_fetched: false,
-            loaded_by: Duration::ZERO,
+            retention: Retention::default(),
             taken: 0,
         }
     }
@@ -96,23 +86,17 @@ impl Checkpoints {
 
     /// Whether a checkpoint is being written, or fetched by a replica that will need the log too.
     pub(crate) fn is_busy(&self) -> bool {
-        self.saving.is_some() || self.is_fetched
+        self.saving.is_some() || self.retention.is_fetched()
     }
 
     pub(crate) fn set_fetched(&mut self, is_fetched: bool, now: Duration) {
-        if std::mem::replace(&mut self.is_fetched, is_fetched) {
-            self.loaded_by = now + LOADING;
-        }
+        self.retention.set_fetched(is_fetched, now);
     }
 
-    /// The log bytes to keep (RSM-5). A replica that fetches a checkpoint needs the log after it,
-    /// or it would have to fetch checkpoints forever. A log larger than the state is not worth
-    /// keeping.
+    /// The log bytes to keep (RSM-5).
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
-        let is_awaited = self.is_fetched || now < self.loaded_by;
         let state = self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum());
-        let is_kept = is_awaited && state >= QUICK_BYTES_MAX;
-        ports.config.log_bytes_max.max(if is_kept { state } else { 0 })
+        self.retention.bytes_max(ports.config.log_bytes_max, state, now)
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
