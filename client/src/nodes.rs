@@ -151,7 +151,12 @@ impl Nodes {
         if let Some(open) = shared.as_ref().filter(|connection| connection.is_open()) {
             return Ok(open.clone());
         }
-        Ok(shared.insert(self.log_in(&node.address).await?).clone())
+        let connection = self.log_in(&node.address).await?;
+        // The callers are independent, and need not wait for each other's groups. A node that refuses this is only slower.
+        let mut command = vec![];
+        crate::encode(&[b"QUORATE.ORDER", b"OFF"], &mut command);
+        connection.send(command.into()).await?;
+        Ok(shared.insert(connection).clone())
     }
 
     /// Opens a dedicated connection to a node.

@@ -368,3 +368,26 @@ fn lock_is_renewed_while_held_and_reports_its_loss() {
         cluster.freeze(0, false);
     });
 }
+
+/// In the order of their connection, these writes would take a round of consensus for each change of group.
+#[test]
+#[ignore = "long"]
+fn concurrent_writes_of_one_client_share_rounds_on_several_groups() {
+    const WRITES: usize = 3000;
+    let cluster = Cluster::new(3).sharded(3, 16).ready();
+    run(async {
+        let client = connected(&nodes(&cluster)).await;
+        let mut tasks = tokio::task::JoinSet::new();
+        for task in 0..100 {
+            let client = client.clone();
+            tasks.spawn(async move {
+                for key in (task..WRITES).step_by(100) {
+                    assert_eq!(client.incr(key.to_string(), 1).await, Ok(1));
+                }
+            });
+        }
+        tasks.join_all().await;
+    });
+    let entries = cluster.entries(0);
+    assert!(entries < WRITES / 3, "{entries} entries");
+}

@@ -360,6 +360,22 @@ fn redis_cluster_is_imported_into_a_sharded_store() {
 
 #[test]
 #[ignore = "long"]
+fn import_into_several_groups_writes_many_keys_in_a_round() {
+    const KEYS: usize = 5000;
+    let Some(redis) = Redis::start() else { return };
+    let cluster = Cluster::new(3).sharded(3, 16).ready();
+    call::<()>(
+        &mut redis.connect(),
+        &format!("EVAL for\ti=1,{KEYS}\tdo\tredis.call('set',i,i)end 0"),
+    );
+    ends(import(url(redis.address), &cluster).arg("--switch"), 0, "Now: ");
+    assert_eq!(ask::<usize>(&cluster, 0, &["DBSIZE"]), KEYS);
+    let entries = cluster.entries(0);
+    assert!(entries < KEYS / 5, "{entries} entries");
+}
+
+#[test]
+#[ignore = "long"]
 fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());

@@ -78,3 +78,4 @@ pub use crate::core::Timer;
 pub use actor::{Clerk, Layout, Message, Servers};
 pub use config::Config;
 pub use messages::*;
+pub use submission::UNORDERED;

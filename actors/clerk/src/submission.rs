@@ -8,7 +8,7 @@ use quorate_protocol::{GroupId, NodeId};
 use crate::messages::{Outbound, Outcome, Stream};
 
 /// The stream whose writes are ordered only within each shard.
-pub(crate) const UNORDERED: Stream = 0;
+pub const UNORDERED: Stream = 0;
 
 /// The kvserver of a group on a node.
 pub(crate) type Server = (GroupId, NodeId);

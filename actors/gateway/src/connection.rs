@@ -478,6 +478,7 @@ impl Connection {
         let begun = self.again_since.take();
         let mut begun = begun.unwrap_or_else(|| CommandStart::new(&args, node));
         let released = self.session.outbox.published.len();
+        self.session.has_outstanding = self.replies.has_outstanding();
         let action = cmd::read(args, &mut self.session, node);
         let published = self.session.outbox.published.drain(released..).collect();
         self.replies.hold_messages(self.replies.next_seq(), published);

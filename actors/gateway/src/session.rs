@@ -69,6 +69,10 @@ pub struct Session {
     pub watched: WatchList,
     /// Whether the client accepts reads from replicas (READONLY).
     pub reads_replicas: bool,
+    /// Whether its commands keep their order across shards (QUORATE.ORDER).
+    pub(crate) is_ordered: bool,
+    /// Whether a request before the current one has no outcome yet.
+    pub(crate) has_outstanding: bool,
     /// The name it has given itself; may be empty.
     pub name: Bytes,
     /// The client library and its version, if the client reported them.
@@ -137,6 +141,8 @@ impl Session {
             transaction: None,
             watched: WatchList::default(),
             reads_replicas: false,
+            is_ordered: true,
+            has_outstanding: false,
             name: Bytes::new(),
             lib_name: Bytes::new(),
             lib_version: Bytes::new(),
@@ -198,6 +204,7 @@ impl Session {
         self.database = Database::FIRST;
         (self.transaction, self.watched) = (None, WatchList::default());
         self.reads_replicas = false;
+        self.is_ordered = true;
         self.name = Bytes::new();
         self.identity = Identity::default();
         self.subscriptions.clear();

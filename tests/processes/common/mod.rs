@@ -339,6 +339,18 @@ impl Cluster {
         self.configs[i].listen_debug
     }
 
+    /// The number of log entries that a node has applied, in all its groups.
+    pub fn entries(&self, i: usize) -> usize {
+        let status = http_get(self.debug(i), "/debug/status").unwrap();
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        status["groups"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|group| group["applied"].as_u64().unwrap() as usize)
+            .sum()
+    }
+
     /// Connects a Redis client to a node, retrying until it succeeds.
     pub fn connect(&self, i: usize) -> redis::Connection {
         wait_until("a connection", || connect(self.resp(i)).ok())

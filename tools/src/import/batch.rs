@@ -47,6 +47,11 @@ impl Batch {
         &self.commands
     }
 
+    /// Whether commands on different keys depend on each other.
+    pub(super) fn needs_order(&self) -> bool {
+        self.commands.iter().any(|command| command.args[0].starts_with(b"FLUSH"))
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }

@@ -221,6 +221,10 @@ pub(super) enum Fatal {
     )]
     KeyDiffers { database: Database, key: Bytes },
     #[error(
+        "Quorate did not catch up while Redis paused for {0:?}; switch when there are fewer writes"
+    )]
+    PauseEnded(Duration),
+    #[error(
         "database {} has {keys} keys in Redis and {count} in Quorate; remove what other programs have written to Quorate",
         .database.number()
     )]

@@ -146,8 +146,17 @@ impl Fence {
     }
 
     fn stop_writes(&mut self, follower: &mut Follower<'_>) -> Result<u64, Stop> {
+        let start = clock::now();
         self.masters.iter_mut().try_for_each(|master| master.pause(PAUSE))?;
-        follower.conclude()?;
+        follower.conclude().map_err(|stop| match stop {
+            // Redis takes writes again, so a difference is no sign of damage.
+            Stop::Fatal(Fatal::KeyDiffers { .. } | Fatal::CountDiffers { .. })
+                if start.elapsed() >= PAUSE =>
+            {
+                Fatal::PauseEnded(PAUSE).into()
+            }
+            stop => stop,
+        })?;
         let is_redis_7 = follower.source().is_redis_7();
         for server in self.servers() {
             for (name, value) in FENCE {

@@ -1,7 +1,8 @@
 //! The store that an import writes to, and the marker key that holds its progress.
 //!
 //! All writes share one `QUORATE.ONCE` session, and a retry uses new serials. So a delayed write
-//! from a frozen node or a killed import can never overwrite a newer one.
+//! from a frozen node or a killed import can never overwrite a newer one. Nor can a write that was overtaken, so the import
+//! lets the groups work side by side (`QUORATE.ORDER OFF`).
 
 use std::time::Duration;
 
@@ -40,6 +41,8 @@ pub(super) struct Target {
     /// The store's addresses. The first one is in use.
     nodes: Vec<String>,
     client: Option<Client>,
+    /// The connection's last `QUORATE.ORDER`.
+    is_ordered: bool,
     patience: Duration,
     marker: Marker,
     writes: u64,
@@ -58,8 +61,15 @@ impl Target {
             run: 0,
             positions: vec![],
         };
-        let mut target =
-            Target { nodes, client: None, patience, marker, writes: 0, is_unfinished: false };
+        let mut target = Target {
+            nodes,
+            client: None,
+            is_ordered: true,
+            patience,
+            marker,
+            writes: 0,
+            is_unfinished: false,
+        };
         target.check_node()?;
         let mut probe = Batch::default();
         // Probe for feature level 2, which the import needs. VGET outside the first database fails
@@ -225,6 +235,7 @@ impl Target {
         batch: &Batch,
         is_retry: bool,
     ) -> Result<Vec<Value>, TargetError> {
+        self.set_order(batch.needs_order()).inspect_err(|_| self.turn())?;
         let (mut replies, mut requests, mut is_select, mut selected) =
             (vec![], vec![], vec![], None);
         let mut commands = batch
@@ -266,6 +277,16 @@ impl Target {
         Ok(replies)
     }
 
+    fn set_order(&mut self, is_ordered: bool) -> Result<(), RequestError> {
+        if std::mem::replace(&mut self.is_ordered, is_ordered) == is_ordered {
+            return Ok(());
+        }
+        let mut request = vec![];
+        encode(&[b"QUORATE.ORDER", if is_ordered { b"ON" } else { b"OFF" }], &mut request);
+        // A node that refuses this is only slower.
+        self.exchange(&request, 1).map(drop)
+    }
+
     fn exchange(&mut self, requests: &[u8], count: usize) -> Result<Vec<Value>, RequestError> {
         let client =
             self.client.take().map_or_else(|| Client::connect(&self.nodes[0], TIMEOUT), Ok)?;
@@ -273,7 +294,7 @@ impl Target {
     }
 
     fn turn(&mut self) {
-        self.client = None;
+        (self.client, self.is_ordered) = (None, true);
         self.nodes.rotate_left(1);
     }
 }

@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use quorate_clerk::{MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream};
+use quorate_clerk::{
+    MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
+};
 use quorate_kvserver::{KvError, Op, Reply};
 use quorate_runtime::{Actor, Context, Sender};
 
@@ -43,8 +45,13 @@ impl Requests {
         ctx: &mut Context<impl Actor<Message = Message>>,
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
         let (mut own_calls, mut calls, mut has_refused) = (vec![], vec![], false);
-        let stream = if node.replicas.are_one_store() { id.0 | MAY_BUNDLE } else { id.0 };
-        for Submission { seq, work } in client.connection.advance(node) {
+        let submissions = client.connection.advance(node);
+        let stream = match client.connection.session().is_ordered {
+            false => UNORDERED,
+            true if node.replicas.are_one_store() => id.0 | MAY_BUNDLE,
+            true => id.0,
+        };
+        for Submission { seq, work } in submissions {
             match work {
                 Work::Operate(op) => match refusal(&op, node) {
                     None => self.push_in(stream, (id, seq), op, ctx),

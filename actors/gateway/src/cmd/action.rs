@@ -31,7 +31,7 @@ pub enum Action {
     Gateway(GatewayCall),
     /// Fetch the latest users from the store, then retry this request.
     AskUsers(Vec<Bytes>),
-    /// Wait until CLIENT PAUSE ends, then retry this request.
+    /// Wait until CLIENT PAUSE or an earlier request ends, then retry this request.
     Hold(Vec<Bytes>),
     /// No answer (CLIENT REPLY).
     Silence,

@@ -27,6 +27,10 @@ pub(super) const COMMANDS: &[Spec] = &[
     connection("quit", -1, quit)
         .flags("noscript loading stale fast no_auth allow_busy")
         .says("", "Ends the connection"),
+    connection("quorate.order", 2, order).flags("noscript loading stale fast").since("0.1.1").says(
+        "ON|OFF",
+        "With OFF, the connection's pipelined commands may run in any order, which is faster on several groups",
+    ),
     connection("reset", 1, reset)
         .flags("noscript loading stale fast no_auth allow_busy")
         .since("6.2.0")
@@ -64,6 +68,18 @@ fn quit(_: &mut Call<'_>) -> ParseResult {
 fn reset(call: &mut Call<'_>) -> ParseResult {
     call.session.reset();
     Ok(Action::Answer(Value::simple("RESET")))
+}
+
+fn order(call: &mut Call<'_>) -> ParseResult {
+    if !call.is(1, "ON") && !call.is(1, "OFF") {
+        return Err(error::fixed(error::SYNTAX));
+    }
+    // Earlier commands keep the setting that they were sent with, and no later one overtakes them.
+    if call.session.has_outstanding {
+        return Ok(Action::Hold(std::mem::take(&mut call.args)));
+    }
+    call.session.is_ordered = call.is(1, "ON");
+    Ok(Action::Answer(Value::OK))
 }
 
 fn auth(call: &mut Call<'_>) -> ParseResult {

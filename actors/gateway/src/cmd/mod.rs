@@ -64,7 +64,7 @@ pub type Managed = MembershipOutcome;
 pub type Watching = WatchList;
 
 /// Commands that affect more than the store and are not allowed in a transaction.
-const ALONE: [&str; 17] = [
+const ALONE: [&str; 18] = [
     "acl",
     "psubscribe",
     "punsubscribe",
@@ -81,6 +81,7 @@ const ALONE: [&str; 17] = [
     "latency",
     "monitor",
     "quorate.once",
+    "quorate.order",
     "slowlog",
 ];
 
@@ -145,6 +146,6 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
     session
         .outbox
         .monitor_lines
-        .extend(monitor_lines.filter(|_| !matches!(action, Action::AskUsers(_))));
+        .extend(monitor_lines.filter(|_| !matches!(action, Action::AskUsers(_) | Action::Hold(_))));
     action
 }

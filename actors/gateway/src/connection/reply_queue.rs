@@ -338,6 +338,10 @@ impl ReplyQueue {
         (open > 0).then(|| Seq(self.first.0 + open - 1))
     }
 
+    pub(super) fn has_outstanding(&self) -> bool {
+        self.answers.iter().any(|answer| matches!(answer, Answer::Pending(_)))
+    }
+
     pub(super) fn outstanding(&self) -> usize {
         self.answers.iter().filter(|answer| matches!(answer, Answer::Pending(_))).count()
     }

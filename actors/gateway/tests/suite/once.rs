@@ -1,4 +1,4 @@
-//! The commands that QUORATE.ONCE submits and rejects.
+//! The commands that QUORATE.ONCE submits and rejects, and QUORATE.ORDER.
 
 use quorate_gateway::Work;
 use quorate_kvserver::{Op, client_id};
@@ -107,4 +107,27 @@ fn once_command_enforces_the_acl_of_the_wrapped_command() {
     let Ok(Op::Once { client_id: id, op, .. }) = op else { panic!("{op:?}") };
     assert_eq!(id, client_id(b"ann", b"s"));
     assert!(matches!(&*op, Op::Redis(call) if call.user == "ann"), "its commands keep her rules");
+}
+
+#[test]
+fn order_command_takes_on_or_off_outside_transactions() {
+    Server::new().transcript(&[
+        ("QUORATE.ORDER off", "+OK\n"),
+        ("QUORATE.ORDER ON", "+OK\n"),
+        ("QUORATE.ORDER maybe", "-ERR syntax error\n"),
+        ("MULTI", "+OK\n"),
+        ("QUORATE.ORDER OFF", "-ERR Command not allowed inside a transaction\n"),
+    ]);
+}
+
+#[test]
+fn order_command_waits_for_earlier_commands() {
+    let Server { connection, node, .. } = &mut Server::new();
+    for words in [["INCR", "a"], ["QUORATE.ORDER", "OFF"], ["INCR", "b"]] {
+        connection.feed(&request(&words));
+    }
+    let first = connection.advance(node);
+    assert_eq!((first.len(), connection.advance(node).len()), (1, 0));
+    connection.complete(first[0].seq, quorate_clerk::Outcome::Unknown);
+    assert_eq!(connection.advance(node).len(), 1);
 }
