@@ -34,7 +34,12 @@ impl Scene {
 
 /// Waits until `count` clients are blocked.
 async fn wait_for(scene: &mut Scene, count: u32) {
-    while !scene.command("INFO clients").await.contains(&format!("blocked_clients:{count}\r\n")) {}
+    for _ in 0..100_000 {
+        if scene.command("INFO clients").await.contains(&format!("blocked_clients:{count}\r\n")) {
+            return;
+        }
+    }
+    panic!("{count} clients should be blocked");
 }
 
 #[test]
