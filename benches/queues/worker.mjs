@@ -16,6 +16,7 @@ if (process.argv[2] === "put") {
   await queue.add("job", {});
   await queue.close();
 } else {
-  const worker = new Worker("mail", job, { connection, concurrency: 8 });
+  // The benchmark suspends a worker for minutes. If its locks expired, its jobs would run twice.
+  const worker = new Worker("mail", job, { connection, concurrency: 8, lockDuration: 3_600_000 });
   process.on("SIGTERM", () => worker.close().then(() => queue.close()));
 }
