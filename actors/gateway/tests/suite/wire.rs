@@ -563,7 +563,7 @@ fn command_introspection_reflects_the_command_table() {
         $5\nindex\n$4\nspec\n*2\n$5\nindex\n:1\n$9\nfind_keys\n*4\n$4\ntype\n$5\nrange\n$4\nspec\n\
         *6\n$7\nlastkey\n:0\n$7\nkeystep\n:1\n$5\nlimit\n:0\n*0\n";
     server.transcript(&[
-        ("COMMAND COUNT", ":241\n"),
+        ("COMMAND COUNT", ":242\n"),
         ("COMMAND INFO get none", &format!("*2\n{GET}$-1\n")),
         ("COMMAND FOO", "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\n"),
         ("COMMAND COUNT x", "-ERR wrong number of arguments for 'command|count' command\n"),
@@ -588,7 +588,7 @@ fn command_introspection_reflects_the_command_table() {
              $3\nkey\n$4\ntype\n$3\nkey\n$14\nkey_spec_index\n:0\n",
         ),
     ]);
-    assert!(server.command("COMMAND").starts_with("*241\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND").starts_with("*242\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
     assert_eq!(server.command("COMMAND"), server.command("COMMAND INFO"));
     assert!(server.command("COMMAND LIST").starts_with("*373\\r\\n$3\\r\\nacl\\r\\n"));
     assert!(server.command("COMMAND DOCS").starts_with("*482\\r\\n$3\\r\\nacl\\r\\n"));
