@@ -260,7 +260,7 @@ impl Attempts {
     ) -> Decision {
         let (is_last, has_rival) = (self.is_last(token), self.is_earlier_in_doubt);
         let outcome = match answer {
-            // The group dropped a long reply when it copied its sessions.
+            // The command was applied, but this copy of the session lacks its reply.
             Answer::Done(Reply::Error(KvError::AnswerNotKept))
                 if !matches!(case.op, Op::Once { .. }) =>
             {

@@ -57,6 +57,7 @@ mod bundle;
 mod deprecated;
 mod encoding;
 mod loans;
+mod long_replies;
 mod messages;
 mod once;
 mod op;

@@ -43,17 +43,6 @@ pub(crate) fn check(
     (!has_room).then_some(Reply::Error(KvError::TooManySessions))
 }
 
-/// Drops a scope's replies above `bytes_max`, before many shards get a copy of its sessions. Each copy would be in
-/// every checkpoint and every move.
-pub(crate) fn drop_long_replies(scopes: &mut Scopes<Reply>, scope: u16, bytes_max: usize) {
-    let bytes_max = bytes_max.max(KEPT_ANSWER_BYTES_MAX) + Value::HEAD_BYTES;
-    scopes.abridge(
-        scope,
-        |reply| reply.weight() > bytes_max,
-        &Reply::Error(KvError::AnswerNotKept),
-    );
-}
-
 /// Keeps the reply of an executed command for its retries.
 pub(crate) fn record(
     scopes: &mut Scopes<Reply>,

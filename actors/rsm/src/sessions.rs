@@ -7,7 +7,8 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use serde::{Deserialize, Serialize};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeStruct};
 
 /// Maximum number of cached replies per client. Beyond it, the oldest is dropped and its command
 /// still counts as applied.
@@ -32,15 +33,43 @@ pub struct Caller {
 }
 
 /// One client's session.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Session<R> {
     /// The client has acknowledged the replies to all lower serials.
     acked_below: u64,
     replies: BTreeMap<u64, R>,
     last_ms: u64,
     /// Whether the session was copied from another scope, and its client has not used it since.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     is_copy: bool,
+    /// The keys of some replies, by serial; see [`Scopes::note_key`].
+    #[serde(default)]
+    keys: BTreeMap<u64, Bytes>,
+}
+
+impl<R> Default for Session<R> {
+    fn default() -> Self {
+        let (replies, keys) = Default::default();
+        Session { acked_below: 0, replies, last_ms: 0, is_copy: false, keys }
+    }
+}
+
+/// Older versions lack the last two fields. Fields are encoded by position, so only unused ones at the end can be left out.
+impl<R: Serialize> Serialize for Session<R> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let newer = if self.keys.is_empty() { usize::from(self.is_copy) } else { 2 };
+        let mut fields = serializer.serialize_struct("Session", 3 + newer)?;
+        fields.serialize_field("acked_below", &self.acked_below)?;
+        fields.serialize_field("replies", &self.replies)?;
+        fields.serialize_field("last_ms", &self.last_ms)?;
+        if newer > 0 {
+            fields.serialize_field("is_copy", &self.is_copy)?;
+        }
+        if newer > 1 {
+            fields.serialize_field("keys", &self.keys)?;
+        }
+        fields.end()
+    }
 }
 
 impl<R: Clone> Session<R> {
@@ -99,7 +128,7 @@ impl<R: Clone> Scopes<R> {
     }
 
     /// Splits each scope below `count` into `parts` scopes, numbered from `scope * parts`. Each new
-    /// scope gets all sessions, because a session does not record which keys its commands accessed.
+    /// scope gets all sessions, because a session does not record the keys of most commands.
     pub fn split(&mut self, count: u16, parts: u16) {
         let others = self.0.split_off(&count);
         for (scope, sessions) in std::mem::replace(&mut self.0, others) {
@@ -114,8 +143,7 @@ impl<R: Clone> Scopes<R> {
     pub fn copy(&mut self, from: u16, to: u16, is_deferred: fn(&R) -> bool) {
         let Some(sessions) = self.0.get(&from).filter(|_| from != to).cloned() else { return };
         for (client_id, other) in sessions.clients {
-            let new =
-                || Session { acked_below: 0, replies: BTreeMap::new(), last_ms: 0, is_copy: true };
+            let new = || Session { is_copy: true, ..Session::default() };
             let own = self.get_mut(to).clients.entry(client_id).or_insert_with(|| Arc::new(new()));
             let own = Arc::make_mut(own);
             own.acked_below = own.acked_below.max(other.acked_below);
@@ -128,12 +156,38 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
-    /// Replaces a scope's long replies with `stub`. Their commands still count as applied.
-    pub fn abridge(&mut self, scope: u16, is_long: impl Fn(&R) -> bool, stub: &R) {
-        let sessions = self.0.get_mut(&scope).into_iter().flat_map(|of| of.clients.values_mut());
-        for session in sessions.filter(|session| session.replies.values().any(&is_long)) {
-            let replies = Arc::make_mut(session).replies.values_mut();
-            replies.filter(|reply| is_long(reply)).for_each(|reply| *reply = stub.clone());
+    /// Records the key that decides a command's scope, for [`Scopes::redistribute`].
+    pub fn note_key(&mut self, caller: Caller, key: &[u8]) {
+        let session = self.get_mut(caller.scope).clients.entry(caller.client_id).or_default();
+        Arc::make_mut(session).keys.insert(caller.serial, Bytes::copy_from_slice(key));
+    }
+
+    /// Runs `change`, which splits or copies scopes. A reply with a noted key goes only to that key's new scope. Other copies of its
+    /// session get `stub`, so the command counts as applied there too.
+    pub fn redistribute(
+        &mut self,
+        stub: &R,
+        scope_of: impl Fn(&Bytes) -> u16,
+        change: impl FnOnce(&mut Self),
+    ) {
+        let (sessions, mut lifted) = (self.0.values_mut().flat_map(|of| &mut of.clients), vec![]);
+        for (client_id, session) in sessions.filter(|(_, session)| !session.keys.is_empty()) {
+            let session = Arc::make_mut(session);
+            for (serial, key) in std::mem::take(&mut session.keys) {
+                if let Some(reply) = session.replies.get_mut(&serial) {
+                    lifted.push((*client_id, serial, key, std::mem::replace(reply, stub.clone())));
+                }
+            }
+        }
+        change(self);
+        for (client_id, serial, key, reply) in lifted {
+            let session =
+                self.0.get_mut(&scope_of(&key)).and_then(|of| of.clients.get_mut(&client_id));
+            if let Some(session) = session.filter(|session| session.replies.contains_key(&serial)) {
+                let session = Arc::make_mut(session);
+                session.replies.insert(serial, reply);
+                session.keys.insert(serial, key);
+            }
         }
     }
 
@@ -225,7 +279,7 @@ pub struct SessionImage<R>(Arc<Session<R>>);
 impl<R> SessionImage<R> {
     /// Approximate size in bytes, assuming short replies.
     pub fn weight(&self) -> usize {
-        32 + 32 * self.0.replies.len()
+        32 + 32 * self.0.replies.len() + self.0.keys.values().map(Bytes::len).sum::<usize>()
     }
 
     /// Its replies.
@@ -267,13 +321,7 @@ impl<R: Clone> Sessions<R> {
         reply: R,
         time_ms: u64,
     ) {
-        let new = || Session {
-            acked_below: 0,
-            replies: BTreeMap::new(),
-            last_ms: time_ms,
-            is_copy: false,
-        };
-        let session = self.clients.entry(client_id).or_insert_with(|| Arc::new(new()));
+        let session = self.clients.entry(client_id).or_default();
         let session = Arc::make_mut(session);
         (session.last_ms, session.is_copy) = (time_ms, false);
         session.replies.insert(serial, reply);
@@ -285,6 +333,9 @@ impl<R: Clone> Sessions<R> {
             if let Some((serial, _)) = session.replies.pop_first() {
                 session.acked_below = serial + 1;
             }
+        }
+        if !session.keys.is_empty() {
+            session.keys = session.keys.split_off(&session.acked_below);
         }
         self.sweep(time_ms);
     }
@@ -393,6 +444,22 @@ mod tests {
         assert!(scopes.admits(0, 9, 3, 0) && !scopes.admits(0, 9, 2, 0));
         scopes.get_mut(4).applied(7, 2, 2, "two", 0);
         assert!(!scopes.admits(0, 9, 3, 0), "a copy counts once it is used");
+    }
+
+    #[test]
+    fn noted_key_survives_encoding_and_goes_with_its_reply() {
+        let mut scopes = Scopes::default();
+        scopes.note_key(Caller { scope: 0, client_id: 7, serial: 1, after: 0 }, b"k");
+        scopes.get_mut(0).applied(7, 1, 1, 'a', 0);
+        let mut read: Sessions<char> =
+            rmp_serde::from_slice(&rmp_serde::to_vec(&scopes.take(0)).unwrap()).unwrap();
+        assert!(read.clients[&7].keys[&1] == "k" && !read.clients[&7].is_copy);
+        read.applied(7, 2, 2, 'b', 0);
+        let oldest_format = (2, BTreeMap::from([(2, 'b')]), 0);
+        assert_eq!(
+            rmp_serde::to_vec(&read.clients[&7]).unwrap(),
+            rmp_serde::to_vec(&oldest_format).unwrap()
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ use super::{
     operation::{Loan, LoanState, Operation, Phase},
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, once, shards::table::Table};
+use crate::{KvError, Op, Reply, long_replies, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
@@ -482,6 +482,12 @@ impl Coordinator {
             }
         }
         turn.scopes.complete(caller, &reply);
+        if let Some(op) = job.op()
+            && turn.sharing.is_enabled
+            && turn.table.serves(ShardId(caller.scope)).is_ok()
+        {
+            long_replies::note(turn.scopes, caller, op, &reply);
+        }
         turn.outputs.completed.push((caller, reply));
     }
 

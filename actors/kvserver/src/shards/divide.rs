@@ -15,10 +15,7 @@ use super::{
     table::{ShardState, Table},
     view::Holdings,
 };
-use crate::{Op, Reply, once};
-
-/// The most bytes that the copies of one reply may have after a split.
-const COPIES_BYTES_MAX: usize = 16 * 1024 * 1024;
+use crate::{Op, Reply, long_replies};
 
 impl Machine {
     /// Splits the shards to match the next configuration, if it has more shards and can be adopted
@@ -44,13 +41,9 @@ impl Machine {
         table.configuration = Arc::new(configuration.split(parts));
         let states = std::mem::take(&mut table.states).into_iter();
         table.states = states.flat_map(|state| std::iter::repeat_n(state, parts.into())).collect();
-        if self.store.level() >= FeatureLevel::ONE_STORE {
-            let bytes_max = COPIES_BYTES_MAX / usize::from(parts);
-            (0..before).for_each(|scope| once::drop_long_replies(scopes, scope, bytes_max));
-        }
         match is_planted(Bug::SplitForgetsSessions) {
             true => (0..before).for_each(|scope| _ = scopes.take(scope)),
-            false => scopes.split(before, parts),
+            false => long_replies::follow(scopes, table, |scopes| scopes.split(before, parts)),
         }
         self.loans.split(parts, table, scopes);
     }

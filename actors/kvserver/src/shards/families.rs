@@ -14,7 +14,7 @@ use quorate_rsm::{Scopes, StateMachine};
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{Chunk, Machine, table::ShardState};
-use crate::{Reply, loans::Parts, once};
+use crate::{Reply, loans::Parts, long_replies};
 
 impl Machine {
     /// Moves the keys and sessions, if the entry has committed a change of the families.
@@ -28,16 +28,12 @@ impl Machine {
         let shard = |slot| ShardId::of_slot(slot, table.shards()).0;
         let transfers = table.families.transfers(&next).into_iter();
         let ways = transfers.map(|way| (way.is_gathering, shard(way.from), shard(way.to)));
-        for (is_gathering, from, to) in BTreeSet::from_iter(ways) {
-            if !is_gathering {
-                once::drop_long_replies(scopes, from, once::KEPT_ANSWER_BYTES_MAX);
-            }
-            if !is_planted(Bug::FamilyForgetsSessions) {
-                scopes.copy(from, to, Machine::is_deferred);
-            }
-        }
+        let ways = BTreeSet::from_iter(ways.filter(|_| !is_planted(Bug::FamilyForgetsSessions)));
         store.regroup(next.clone());
         table.families = next;
+        long_replies::follow(scopes, table, |scopes| {
+            ways.into_iter().for_each(|(_, from, to)| scopes.copy(from, to, Machine::is_deferred));
+        });
     }
 
     /// Adopts the families that come with an awaited shard. A group without shards may have missed changes. Returns

@@ -1,12 +1,12 @@
 //! Decides whether a group refuses a client's operation, executes it at once, or defers it.
 
-use quorate_protocol::GroupId;
+use quorate_protocol::{FeatureLevel, GroupId};
 use quorate_redis::Access;
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{Machine, table::Table};
-use crate::{KvError, Op, RedisCall, Reply, once};
+use crate::{KvError, Op, RedisCall, Reply, long_replies, once};
 
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.
@@ -53,7 +53,14 @@ impl Machine {
         let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
         let access = match table.is_none_or(|table| self.loans.admits(caller, &op, table)) {
             true => match self.apply_now(&op, caller.scope, scopes) {
-                Ok(reply) => return reply,
+                Ok(reply) => {
+                    if self.loans.is_one_store()
+                        || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
+                    {
+                        long_replies::note(scopes, caller, &op, &reply);
+                    }
+                    return reply;
+                }
                 Err(access) => Some(access),
             },
             false => None,

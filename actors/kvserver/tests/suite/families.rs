@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use quorate_kvserver::{
-    Command, HashSlot, KvError, Need, Op, RedisCall, Reply, Value,
+    Command, HashSlot, Need, Op, RedisCall, Reply, Value,
     backup::{Decoder, Heading, plan::Plan},
 };
 use quorate_protocol::families::{Families, Pattern, Rule};
@@ -71,24 +71,38 @@ fn family_gathers_and_spreads_only_within_its_group() {
 }
 
 #[test]
-fn spreading_and_splitting_copy_only_short_replies() {
-    for (is_split, long_bytes) in [(false, 5000), (true, 1 << 20)] {
-        let mut store = Store::new();
-        assert!(store.gather(BORDER));
-        let key = store.keys[0].clone();
-        let swap = |bytes| op(&format!("getset {key} {}", "x".repeat(bytes))).into();
-        let short = store.groups.run(1, (7, 1, 0), swap(long_bytes));
-        assert!(store.groups.run(1, (8, 1, 0), swap(1)).weight() >= long_bytes);
-        if is_split {
-            let owners = [1, 1, 2, 3].map(|group| [group; 64]).concat();
-            store.run(Command::Configure(configuration(2, &owners)));
-        } else {
-            assert!(store.gather(0));
+fn long_reply_stays_only_in_the_shard_of_its_key() {
+    let mut store = Store::new();
+    let is_away = |key: &&String| HashSlot::of(key.as_bytes()).number() >= BORDER / 2;
+    let key = store.keys.iter().find(is_away).unwrap().clone();
+    store.ask(&format!("set {key} {}", "x".repeat(5000)));
+    // The key `foo` is in another group.
+    let commands = [
+        (7, format!("eval return(redis.call('get',KEYS[1])) 2 {key} foo")),
+        (8, format!("getset {key} y")),
+    ];
+    let replies = commands
+        .each_ref()
+        .map(|(client, line)| store.groups.run(1, (*client, 1, 0), op(line).into()));
+    let check = |store: &mut Store, shards: u16, slot: u16| {
+        let scopes = &store.groups.group(1).scopes;
+        for ((client, _), reply) in commands.iter().zip(&replies) {
+            let has = |scope: &u16| {
+                scopes
+                    .get(*scope)
+                    .is_some_and(|of| of.check(*client, 1) == Verdict::Replay(reply.clone()))
+            };
+            assert_eq!(Vec::from_iter((0..shards).filter(has)), [slot / (2 * BORDER / shards)]);
         }
-        let copies = store.groups.group(1).scopes.get(1).unwrap();
-        assert_eq!(copies.check(7, 1), Verdict::Replay(short));
-        assert!(copies.check(8, 1) == Verdict::Replay(Reply::Error(KvError::AnswerNotKept)));
+    };
+    let own = HashSlot::of(key.as_bytes()).number();
+    for (end, slot) in [(BORDER, 0), (0, own), (BORDER, 0), (0, own)] {
+        assert!(store.gather(end));
+        check(&mut store, 4, slot);
     }
+    let owners = [1, 1, 2, 3].map(|group| [group; 64]).concat();
+    store.run(Command::Configure(configuration(2, &owners)));
+    check(&mut store, 256, own);
 }
 
 #[test]
