@@ -7,13 +7,18 @@
 //!   LiveNode    other nodes and the debug endpoints reach them
 //! ```
 
+mod former_groups;
 mod shards;
 
 use std::{
     collections::BTreeSet,
     net::TcpListener,
     rc::Rc,
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+        mpsc,
+    },
     thread,
     time::Duration,
 };
@@ -280,14 +285,20 @@ impl<'a> Groups<'a> {
             sessions: true,
         };
         let (users, known) = (gateway.clone(), members.clone());
+        // The number of the last configuration that this run of the clerk has seen.
+        let seen = Arc::new(AtomicU64::new(0));
+        let forgotten = seen.clone();
         let started = Sender::from_fn(move |from, ()| {
+            forgotten.store(0, Relaxed);
             users.send(from, ToGateway::ClerkStarted);
             known.tell_clerk(from);
         });
         let (users, newest) = (gateway.clone(), Publisher::new(None));
-        let cache = newest.reader();
+        let (cache, clerk) = (newest.reader(), actor.mailbox());
         let configured = Sender::from_fn(move |from, configuration: Arc<Configuration>| {
             newest.set(Some(configuration.clone()));
+            let missed = seen.swap(configuration.number, Relaxed) + 1..configuration.number;
+            former_groups::introduce(from, &clerk, &newest.reader(), missed);
             users.send(from, ToGateway::Configured(configuration));
         });
         let masters: Vec<NodeId> = masters(&resources.config);

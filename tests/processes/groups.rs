@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, PATIENCE, connect, http_get,
+    Cluster, PATIENCE, ask, connect, http_get,
     load::{Load, blob, clients, judge},
     now, pause, wait_until,
 };
@@ -291,6 +291,29 @@ fn shards_survive_the_death_of_all(engine: Engine) {
     let count: u64 = redis::cmd("DBSIZE").query(&mut connection).unwrap();
     assert_eq!(count, 500);
     assert!(begin.elapsed() < PATIENCE);
+}
+
+#[test]
+fn restarted_node_reaches_a_group_that_has_left_but_still_serves() {
+    let mut cluster = Cluster::new(4).sharded(3, 3);
+    for sharding in cluster.configs.iter_mut().flat_map(|config| &mut config.sharding) {
+        sharding.groups[2].nodes = vec![4];
+        // A local shardmaster might show the clerk older configurations while it recovers.
+        sharding.shardmaster = vec![2];
+    }
+    cluster.start_all();
+    for (shard, group) in [("s0", "g1"), ("s1", "g2"), ("s2", "g3")] {
+        ask::<u64>(&cluster, 1, &["SHARDS", "MOVE", shard, group]);
+    }
+    settled(&cluster);
+    // The key is in s0. It stays in g1, because g2 first waits for the shard of a dead group.
+    ask::<()>(&cluster, 1, &["SET", "b", "kept"]);
+    cluster.kill(3);
+    ask::<u64>(&cluster, 1, &["SHARDS", "MOVE", "s2", "g2"]);
+    ask::<u64>(&cluster, 1, &["SHARDS", "LEAVE", "g1", "g3"]);
+    cluster.kill(0);
+    cluster.start(0);
+    assert_eq!(ask::<String>(&cluster, 0, &["GET", "b"]), "kept");
 }
 
 mod paxos {
