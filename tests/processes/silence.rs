@@ -69,7 +69,8 @@ fn idle_raft_group_sends_only_heartbeats_and_writes_nothing() {
         pause(2500);
         (quiet(counted(&cluster)) == before).then_some(())
     });
-    let (before, begin) = (counted(&cluster), now());
+    // Heartbeats go on while the nodes are asked in turn, so that time counts.
+    let (begin, before) = (now(), counted(&cluster));
     pause(10_000);
     let after = counted(&cluster);
     let seconds = begin.elapsed().as_secs_f64();
