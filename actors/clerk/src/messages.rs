@@ -41,7 +41,8 @@ pub enum Inbound<U, A> {
     /// From the node: it is stopping, so answer all waiters.
     #[serde(skip)]
     Stop,
-    /// From the node: the nodes of an unsharded store's group, or of the shardmaster as group 0.
+    /// From the node: the nodes of an unsharded store's group, of a group that has left, or of the
+    /// shardmaster as group 0.
     #[serde(skip)]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a long-polling read. A replica holds it for a while, until it finds data.

@@ -13,7 +13,8 @@
 //!
 //! # Invariants
 //! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed.
-//! GATEWAY-2. A connection's commands keep their order. While it has a write in flight, its read
+//! GATEWAY-2. A connection's commands keep their order, unless it has sent `QUORATE.ORDER OFF`.
+//!     While it has a write in flight, its read
 //!     follows the write through the log or is held back. A write is held back while a read is in
 //!     flight outside the log. A message is published after all earlier requests have their
 //!     outcomes. Operations are submitted in request order.
