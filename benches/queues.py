@@ -132,9 +132,9 @@ def compare(library: str, args: argparse.Namespace) -> None:
         rate = statistics.median(three[0] for three, _ in turns)
         jobs, cpu = (statistics.median(grown[at] / three[at] for three, grown in turns) for at in (0, 1))
         now = shards(args.binary, worker.nodes[0])
-        families = [(one["patterns"], one["state"], one["group"]) for one in now["families"]]
-        counts = [group["shards"] for group in now["groups"]]
-        print(f"{library}, {case}: {jobs:.2f} of {rate:.0f} jobs/s, {cpu:.2f} of the CPU", families, counts)
+        families = [(one["patterns"], one["state"], one["group"], one["bytes"]) for one in now["families"]]
+        sizes = {group["group"]: (group["shards"], group["bytes"]) for group in now["groups"]}
+        print(f"{library}, {case}: {jobs:.2f} of {rate:.0f} jobs/s, {cpu:.2f} of the CPU", families, sizes)
 
     with contextlib.ExitStack() as outer:
         base = outer.enter_context(working(library, start(outer, args.binary, args.engine, 3, args.cache_keys), args))
