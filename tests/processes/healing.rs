@@ -41,6 +41,11 @@ fn put_many(cluster: &Cluster, round: usize) {
 fn a_damaged_node_heals(engine: Engine, kind: &str) {
     let mut cluster = Cluster::of(engine, 3).fixed("one log's files").ready();
     put_many(&cluster, 1);
+    // The other two are a majority, so the victim may have written nothing yet.
+    wait_until("the victim's journal has the last value", || {
+        let mut segments = files(&cluster, "journal").into_iter().flat_map(fs::read);
+        segments.any(|bytes| bytes.windows(5).any(|found| found == b"1.199")).then_some(())
+    });
     if kind == "checkpoint" {
         for i in 0..3 {
             http_post(cluster.debug(i), "/debug/checkpoint").expect("it is asked");

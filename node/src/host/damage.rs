@@ -6,9 +6,12 @@ use std::{
     path::Path,
 };
 
-use quorate_persistence::{Disk, inspect, set_aside};
+use quorate_persistence::{Disk, Inspection, inspect, set_aside};
 
 use crate::error::NodeError;
+
+/// If this many inspections all differ, the next start of the node tries again.
+const INSPECTIONS_MAX: usize = 10;
 
 /// Writes to standard error, ignoring failures. `eprintln!` panics if the stream is closed, which
 /// would prevent both exit and repair.
@@ -41,10 +44,40 @@ pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&St
 
 /// Describes any corruption in the directory.
 fn damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
-    let look = || inspect(disk, dir, &mut |_| {}).ok().filter(|found| found.is_corrupt);
-    // Other threads are still writing, so a file may look torn. Real damage shows up in both
-    // passes.
-    let inspection =
-        look().filter(|first| look().is_some_and(|again| again.damage == first.damage))?;
-    Some(inspection.damage.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    let inspections = (0..INSPECTIONS_MAX).filter_map(|_| inspect(disk, dir, &mut |_| {}).ok());
+    let damage = confirmed(inspections)?.damage;
+    Some(damage.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+}
+
+/// Returns the corruption that two inspections in a row find. Other threads are still writing, so
+/// any one of them may also take a file that is being replaced for a damaged one.
+fn confirmed(inspections: impl Iterator<Item = Inspection>) -> Option<Inspection> {
+    let mut last = vec![];
+    let mut corrupt = inspections.take_while(|found| found.is_corrupt);
+    corrupt.find(|found| std::mem::replace(&mut last, found.damage.clone()) == found.damage)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_persistence::Damage;
+
+    use super::*;
+
+    fn finding(files: &[&str]) -> Inspection {
+        let damage = |file: &&str| Damage { path: file.into(), offset: 0, what: "bad".into() };
+        let damage = files.iter().map(damage).collect();
+        Inspection { damage, is_corrupt: !files.is_empty(), ..Inspection::default() }
+    }
+
+    #[test]
+    fn file_that_is_being_replaced_does_not_hide_real_damage() {
+        let passes = [&["journal"][..], &["journal", "peers"], &["journal"], &["journal"]];
+        assert_eq!(confirmed(passes.into_iter().map(finding)), Some(finding(&["journal"])));
+    }
+
+    #[test]
+    fn file_that_is_being_replaced_is_not_damage() {
+        let passes = [&["peers"][..], &[], &["peers"]];
+        assert_eq!(confirmed(passes.into_iter().map(finding)), None);
+    }
 }
