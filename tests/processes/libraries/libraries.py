@@ -5,7 +5,9 @@ python libraries.py single|cluster ADDRESS prints a line for each library.
 
 import asyncio
 import sys
+import time
 import traceback
+from unittest.mock import patch
 
 HOST, PORT = sys.argv[2].rsplit(":", 1)
 URL = f"redis://{HOST}:{PORT}"
@@ -91,7 +93,9 @@ def throttled():
     backend = store.RedisStore(server=URL)
     for kind in (RateLimiterType.FIXED_WINDOW, RateLimiterType.SLIDING_WINDOW, RateLimiterType.GCRA):
         throttle = Throttled(using=kind.value, quota=rate_limiter.per_min(3, burst=3), store=backend)
-        hits = [throttle.limit(f"user:{kind}").limited for _ in range(5)]
+        # Its windows end at each full minute of the client's clock, so that clock stands still.
+        with patch("time.time", return_value=time.time()):
+            hits = [throttle.limit(f"user:{kind}").limited for _ in range(5)]
         assert hits == [False] * 3 + [True] * 2, (kind, hits)
 
 
