@@ -79,7 +79,7 @@ const BUFFER_BYTES_KEPT: usize = 256 * 1024;
 pub struct JournalOptions {
     /// The segment file size in bytes. A larger commit gets a segment that fits it.
     pub segment_bytes: u64,
-    /// Whether to zero-fill new segments. This slows their creation, but makes each sync a third
+    /// Whether to zero-fill new segments while commits are small. This slows their creation, but makes each sync
     /// cheaper and reserves the disk space.
     pub zero_fill: bool,
     /// The seed for segment salts. It must be unique per journal and unknown to clients.

@@ -16,8 +16,12 @@ const BULK_BYTES: usize = 256 * 1024;
 /// Number of large blocks per segment, and the maximum factor by which a segment grows to fit them.
 const BULK_BLOCKS: usize = 8;
 
-/// The buffer for one write when zero-filling a new segment.
-static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
+/// Zeros double what a segment writes. They are worth that only while the average block is smaller than this.
+const SMALL_BLOCK_BYTES: u64 = 8 * 1024;
+
+/// The buffer for one write when zero-filling a new segment. Linux caches a larger write as one unit, and counts all of it
+/// as written again with each block.
+static ZEROS: [u8; 4096] = [0; 4096];
 
 /// The size of a short segment: see [`Journal::begin_short`].
 const SHORT_BYTES: usize = 256 * 1024;
@@ -37,7 +41,7 @@ impl Journal {
     pub fn prepare(&mut self, bytes_max: usize) -> Result<(), JournalError> {
         self.check()?;
         let half_full = |current: &Current| 2 * current.end >= current.capacity;
-        if !self.options.zero_fill || !self.current.as_ref().is_some_and(half_full) {
+        if !self.wants_zeros() || !self.current.as_ref().is_some_and(half_full) {
             return Ok(());
         }
         match self.fill_spare(bytes_max) {
@@ -45,6 +49,14 @@ impl Journal {
             Err(error) if error.is_full() => Ok(()),
             filled => filled.map_err(|error| self.poisoned_by(error)),
         }
+    }
+
+    /// Whether the next segment is filled with zeros, judging by the blocks of the last one.
+    fn wants_zeros(&self) -> bool {
+        let has_small_blocks = |last: &Segment| {
+            last.live <= SMALL_BLOCK_BYTES * self.sequence_next.saturating_sub(last.first_sequence)
+        };
+        self.options.zero_fill && self.segments.back().is_none_or(has_small_blocks)
     }
 
     fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
@@ -76,7 +88,7 @@ impl Journal {
             false if self.begins_short => bytes_min.max(usual.min(SHORT_BYTES)),
             false => bytes_min.max(usual),
         };
-        let zeros = self.options.zero_fill && !is_bulk;
+        let zeros = self.wants_zeros() && !is_bulk;
         let salt = salt_of(self.options.seed, first_sequence);
         self.current = None;
         // A last segment without blocks has the same name, so replace it.

@@ -384,3 +384,19 @@ fn large_blocks_share_a_long_segment() {
     journal.trim(BLOCKS).unwrap();
     assert!(disk.counters().bytes_stored < 10 * 1024 * 1024);
 }
+
+#[test]
+fn segments_are_filled_with_zeros_only_while_commits_are_small() {
+    let (disk, options) =
+        (SimDisk::new(1), JournalOptions { segment_bytes: 1 << 17, ..ZERO_FILLED });
+    let (mut journal, _) = open_with(&disk, options).unwrap();
+    for (bytes, percent) in [(2000, 185..215), (20_000, 100..115), (2000, 185..215)] {
+        let (before, mut blocks) = (disk.counters().bytes_written, 0);
+        while blocks < 3 << 20 {
+            blocks += commit(&mut journal, &vec![7; bytes], 1).unwrap();
+            journal.prepare(1 << 15).unwrap();
+        }
+        let written = 100 * (disk.counters().bytes_written - before) / blocks;
+        assert!(percent.contains(&written), "{written} % for records of {bytes} bytes");
+    }
+}
