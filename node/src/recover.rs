@@ -268,7 +268,7 @@ pub fn recover_group(
     let replay = match best.checkpoint {
         Some(index) => {
             let dir = best.survivor.checkpoints(group);
-            replayed(Replay::of(restore(disk, &dir, index, best.survivor.me())?))?
+            replayed(Replay::of(read_checkpoint(disk, &dir, index, best.survivor.me())?))?
         }
         None => {
             // Only the log shows whether the group started unsharded. The log of a sharded group
@@ -318,8 +318,11 @@ fn newest_checkpoint(disk: &dyn Disk, dir: &Path) -> Result<Option<Index>, Recov
     Ok(indexes.max())
 }
 
-/// Reads a checkpoint. No other function here depends on its layout on disk.
-fn restore(
+/// Reads a checkpoint in `dir`. No other function here depends on its layout on disk.
+///
+/// # Errors
+/// Fails if one of its files is missing or damaged.
+pub fn read_checkpoint(
     disk: &dyn Disk,
     dir: &Path,
     Index(index): Index,

@@ -73,6 +73,9 @@ pub trait Disk: Send + Sync + 'static {
     /// Bytes that this process may still store on the device that holds `dir`.
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError>;
 
+    /// Says that the first `bytes` of a file will be read soon. It does not wait for them, and ignores errors.
+    fn read_ahead(&self, _path: &Path, _bytes: u64) {}
+
     /// Locks `dir` until the guard is dropped or the process exits.
     ///
     /// # Errors

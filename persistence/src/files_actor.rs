@@ -35,6 +35,9 @@ const QUIET_STEPS: u64 = 8;
 /// Maximum number of concurrent long requests. Each requester has only a few, for its own files. A
 /// new request for a file replaces the previous one.
 const JOBS_MAX: usize = 64;
+/// The disk reads this many images ahead of their decoding, and this much of each. The system reads ahead within a longer one.
+const IMAGES_AHEAD: usize = 8;
+const AHEAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// A request that may take many steps.
 struct Job {
@@ -347,9 +350,13 @@ impl FilesActor {
                     }
                 }
             };
+            let is_needed = || match &image {
+                Some(image) => images::check_named(disk, path, image),
+                None => Ok(disk.exists(path)?),
+            };
             let taken = match here.next_chunk(disk) {
                 // The file was removed in the meantime, so it is no longer needed.
-                Err(FileError::Disk(error)) if error.is_not_found() && !disk.exists(path)? => {
+                Err(FileError::Disk(error)) if error.is_not_found() && !is_needed()? => {
                     return gone();
                 }
                 Err(error) => return Err(error),
@@ -361,6 +368,12 @@ impl FilesActor {
                 Ok(None) => match reader.next_image() {
                     Ok(Some(next)) => {
                         image = Some(next);
+                        if let Some(later) = reader.later_images().get(IMAGES_AHEAD) {
+                            disk.read_ahead(
+                                &later.file().path(dir_of(path)),
+                                later.bytes.min(AHEAD_BYTES_MAX),
+                            );
+                        }
                         Ok(())
                     }
                     Ok(None) => {
@@ -546,6 +559,13 @@ impl FilesActor {
         }
     }
 
+    /// Returns the images that `dir` does not list.
+    fn absent(&self, dir: &Path, images: &[Image]) -> Result<Vec<Image>, FileError> {
+        let names = if images.is_empty() { vec![] } else { self.list(dir)? };
+        let here: BTreeSet<Numbered> = names.iter().filter_map(|name| Numbered::of(name)).collect();
+        Ok(images.iter().filter(|image| !here.contains(&image.file())).copied().collect())
+    }
+
     fn clear(&mut self, dir: &Path) -> Result<(), FileError> {
         self.jobs.retain(|job| !job.path.starts_with(dir));
         self.written.retain(|path| !path.starts_with(dir));
@@ -643,9 +663,15 @@ impl Actor for FilesActor {
                 self.begin(Job { path, id, reply, work }, ctx)
             }
             FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply } => {
-                let saving = CheckpointWriter::new(path.clone(), kept, fresh, writer);
-                let work = Work::Checkpoint(Box::new(saving));
-                self.begin(Job { path, id, reply, work }, ctx)
+                self.absent(dir_of(&path), &kept).and_then(|absent| {
+                    if !absent.is_empty() {
+                        reply.send(me, FileEvent::Lacking { id, images: Some(absent) });
+                        return Ok(());
+                    }
+                    let saving = CheckpointWriter::new(path.clone(), kept, fresh, writer);
+                    let work = Work::Checkpoint(Box::new(saving));
+                    self.begin(Job { path, id, reply, work }, ctx)
+                })
             }
             FilesMessage::Save { path, id, writer, reply } => {
                 let work = Work::Save { sink: None, writer };

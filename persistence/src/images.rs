@@ -88,7 +88,7 @@ pub enum HeadError {
     /// The image table cannot be decoded.
     #[error(transparent)]
     Undecodable(#[from] rmp_serde::decode::Error),
-    /// The images are not in the order of their parts.
+    /// The images are not in the order of their parts and indexes.
     #[error("the image table is not sorted")]
     Unsorted,
 }
@@ -111,7 +111,7 @@ impl Head {
         }
         let Some(table) = rest.get(..len) else { return Ok(Head::Short) };
         let images: Vec<Image> = rmp_serde::from_slice(table)?;
-        match images.is_sorted_by(|one, next| one.part < next.part) {
+        match images.is_sorted_by(|one, next| (one.part, one.index) < (next.part, next.index)) {
             true => Ok(Head::Manifest(images, 8 + len)),
             false => Err(HeadError::Unsorted),
         }
@@ -163,8 +163,8 @@ pub(crate) fn lacking(
     Ok(lacking)
 }
 
-/// Checks that an image's file matches its entry in `manifest`. An image removed together with its
-/// manifest is not an error.
+/// Checks that an image's file matches its entry in `manifest`. Returns false if the manifest has been
+/// removed since, or replaced by one without the image.
 pub(crate) fn check_named(
     disk: &dyn Disk,
     manifest: &Path,
@@ -174,6 +174,9 @@ pub(crate) fn check_named(
     let what = match stamp(disk, &file)? {
         Some(found) if found == image.stamp() => return Ok(true),
         _ if !disk.exists(manifest)? => return Ok(false),
+        _ if named(disk, manifest)?.is_some_and(|images| !images.contains(image)) => {
+            return Ok(false);
+        }
         Some(_) => "it is not the image that the checkpoint names",
         None => "the checkpoint names this image, but it is missing",
     };

@@ -157,6 +157,11 @@ pub trait Consumer: Send {
         Ok(None)
     }
 
+    /// See [`Reader::later_images`].
+    fn upcoming(&self) -> &[Image] {
+        &[]
+    }
+
     /// Called after all content. The consumer sends its result, with `me` as the sender.
     ///
     /// # Errors
@@ -167,6 +172,10 @@ pub trait Consumer: Send {
 impl<C: Consumer> Reader for C {
     fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.consume(bytes).map_err(|error| error.to_string())
+    }
+
+    fn later_images(&self) -> &[Image] {
+        self.upcoming()
     }
 
     fn next_image(&mut self) -> Result<Option<Image>, String> {
@@ -193,6 +202,11 @@ pub trait Reader: Send {
     /// Fails if the content so far is invalid, which ends the read.
     fn next_image(&mut self) -> Result<Option<Image>, String> {
         Ok(None)
+    }
+
+    /// The images that follow the current one, as far as they are known. The disk may read them ahead.
+    fn later_images(&self) -> &[Image] {
+        &[]
     }
 
     /// Called after all content. The reader sends its result, with `me` as the sender.
@@ -236,7 +250,8 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Write a checkpoint: first the new images, and then the manifest once they are durable.
-    /// Reply: [`FileEvent::Checkpointed`] once the manifest is durable.
+    /// Reply: [`FileEvent::Checkpointed`] once the manifest is durable, or [`FileEvent::Lacking`] if images to reuse
+    /// are gone.
     Checkpoint {
         /// The manifest.
         path: PathBuf,

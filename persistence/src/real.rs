@@ -155,6 +155,17 @@ impl Disk for RealDisk {
         Ok(bytes)
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_ahead(&self, path: &Path, bytes: u64) {
+        // Linux may cut a request off at this size.
+        const REQUEST_BYTES: usize = 128 * 1024;
+        let Ok(file) = File::open(path) else { return };
+        let len = std::num::NonZeroU64::new(REQUEST_BYTES as u64);
+        for offset in (0..bytes).step_by(REQUEST_BYTES) {
+            let _ = rustix::fs::fadvise(&file, offset, len, rustix::fs::Advice::WillNeed);
+        }
+    }
+
     fn create_temp(&self, dir: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let make = || tempfile::Builder::new().prefix(TEMP_PREFIX).tempfile_in(dir);
         Ok(Box::new(TempFile(opening("create a file in", dir, make)?)))

@@ -104,6 +104,10 @@ impl Disk for SwitchableDisk {
         }
     }
 
+    fn read_ahead(&self, path: &Path, bytes: u64) {
+        self.disk.read_ahead(path, bytes);
+    }
+
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError> {
         self.disk.lock(dir)
     }

@@ -332,6 +332,13 @@ bugs! {
 
     /// A family takes keys while their shard moves.
     FamilyGathersMovingKeys = "family-gathers-moving-keys",
+
+    // Deltas.
+
+    /// A delta omits the keys that were deleted.
+    DeletionNotInDelta = "deletion-not-in-delta",
+    /// A checkpoint adds deltas although those before them were never written.
+    DeltaAfterLostDelta = "delta-after-lost-delta",
 }
 
 impl fmt::Display for Bug {

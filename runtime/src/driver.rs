@@ -59,6 +59,11 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         &self.core
     }
 
+    /// Returns the core, for a change that has no effects.
+    pub fn core_mut(&mut self) -> &mut C {
+        &mut self.core
+    }
+
     /// How many sends wait for the disk.
     pub fn parked(&self) -> usize {
         self.parked.len()

@@ -18,9 +18,10 @@ use quorate_persistence::{
     JournalOptions, SimDisk, encode_pins, manifest_head, read_atomic, read_pins, write_atomic,
 };
 use quorate_protocol::{
-    Address, Change, Configuration as Members, GroupId, Incarnation, Member, Name, NodeId, Role,
-    log::Index,
+    Address, Change, Configuration as Members, FeatureLevel, GroupId, Incarnation, Member, Name,
+    NodeId, Role, log::Index,
 };
+use quorate_redis::{DeltaRestore, Unsaved, snapshot_parts::units_of};
 use quorate_rsm::{At, Restored, StateMachine};
 use quorate_runtime::Sender;
 use quorate_shardmaster::{Configuration, ShardId};
@@ -315,7 +316,54 @@ pub(super) fn images() -> Target {
         let whole = restored(&[rest]);
         assert_eq!(whole.is_ok(), restored(&rng.pieces(rest)).is_ok(), "pieces differ");
         let (Ok(machine), [image]) = (whole, &images[..]) else { return false };
+        if units_of(image.part).is_none() {
+            // A delta has more than one encoding.
+            return false;
+        }
         assert_eq!(machine.image(image.part).flatten().collect::<Vec<u8>>(), rest);
+        true
+    })
+}
+
+/// A delta to a store with keys of all types.
+pub(super) fn deltas() -> Target {
+    fn run(store: &mut Store, lines: &str) {
+        // With this key, a collection is large enough to be edited.
+        let prefix = format!("{{3560}}{:256}", "");
+        for line in lines.split(", ") {
+            store.apply(&Op::command(line.split(' ').map(|word| word.replace('@', &prefix))));
+        }
+    }
+    let mut base = Store::new();
+    base.set_level(FeatureLevel::NEWEST);
+    run(
+        &mut base,
+        "set @k v, rpush @l a b c, sadd @s 1 2, zadd @z 1 a 2 b, hset @h a 1 b 2, xadd @x 1 f v",
+    );
+    let samples = [
+        "set @k w ex 9, set @new v, del @s",
+        "lset @l 1 x, sadd @s 3, zadd @z 3 a, rpush @other a",
+        "hset @h c 3, hexpire @h 9 fields 1 a, xadd @x 2 f w, xgroup create @x g 0",
+    ];
+    let samples = samples.map(|lines| {
+        let mut store = base.clone();
+        store.take_unsaved();
+        run(&mut store, lines);
+        // The hash tag belongs to the first region.
+        let changes = store.take_unsaved().swap_remove(0).filter(Unsaved::is_changed).unwrap();
+        store.delta(0, changes).flatten().collect::<Vec<u8>>()
+    });
+    let bound = Bound { base: 16 << 20, per_byte: 400 };
+    Target::new(samples.to_vec(), &[b"{3560}"], bound, move |input, rng| {
+        let applied = |pieces: &[&[u8]]| {
+            let (mut store, mut delta) = (base.clone(), DeltaRestore::new(0));
+            pieces.iter().try_for_each(|piece| delta.feed(&mut store, piece))?;
+            delta.finish().map(|()| store)
+        };
+        let whole = applied(&[input]);
+        assert_eq!(whole, applied(&rng.pieces(input)), "pieces make a difference");
+        let Ok(mut store) = whole else { return false };
+        run(&mut store, "lpop @l, spop @s, zpopmin @z, hgetall @h, xrange @x - +, get @k");
         true
     })
 }

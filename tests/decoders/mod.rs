@@ -19,7 +19,7 @@ macro_rules! for_all {
             frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors placements
             known_votes known_logs
             votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
-            checkpoints images backups
+            checkpoints images deltas backups
             configurations histories names faults scripts users
         }
     };
@@ -68,6 +68,7 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "machines" => disk::machines(),
         "checkpoints" => disk::checkpoints(),
         "images" => disk::images(),
+        "deltas" => disk::deltas(),
         "backups" => disk::backups(),
         "configurations" => people::configurations(),
         "histories" => people::histories(),

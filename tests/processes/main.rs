@@ -12,6 +12,7 @@ mod cluster;
 mod common;
 mod connections;
 mod copies;
+mod deltas;
 mod descriptors;
 mod differential;
 mod diskv;

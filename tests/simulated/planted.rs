@@ -66,7 +66,9 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
     if OF_GROWTH.contains(&bug) {
         return (0, true);
     }
-    if bug < Bug::GivenUpShardServed || (Bug::BlankKeepsItsName..Bug::KeyLentTwice).contains(&bug) {
+    if !(Bug::GivenUpShardServed..Bug::DeletionNotInDelta).contains(&bug)
+        || (Bug::BlankKeepsItsName..Bug::KeyLentTwice).contains(&bug)
+    {
         (0, false)
     } else {
         (2 + (turn % 2) as u32, false)

@@ -84,7 +84,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 watcher,
                 outbox,
                 mailbox,
-                checkpoints: Checkpoints::default(),
+                checkpoints: Checkpoints::new(epochs[0] as u32),
                 checksums: Checksums::default(),
                 listener: None,
                 has_notified: false,
@@ -118,10 +118,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Event::Save if ctx.timer_is_set(&Timer::Save) => {}
             Event::Save => {
                 self.save(ctx);
-                let Shell { checkpoints, ports, .. } = &self.shell;
-                if let Some(index) = checkpoints.saving() {
-                    ports.files(FilesMessage::Hurry { path: ports.path(index) });
-                }
+                self.shell.checkpoints.hurry(&self.shell.ports);
             }
             Event::Role { leader } => {
                 self.log_leader(leader);
@@ -225,6 +222,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     None => self.loader.read(Index(id), ports),
                 }
             }
+            FileEvent::Lacking { id, images } if checkpoints.abandon(Index(id)) => {
+                checkpoints.forget_images(&images.unwrap_or_default());
+                self.save(ctx)
+            }
             // The disk is full. The log is kept until a retry succeeds.
             FileEvent::Failed { id, .. } if checkpoints.abandon(Index(id)) => {
                 ctx.set_timer(Timer::Save, SAVE_AGAIN)
@@ -274,10 +275,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     }
 
     fn save(&mut self, ctx: &Context<Self>) {
-        let core = self.driver.core();
         self.shell.checkpoints.save(
-            core.replica(),
-            core.position(),
+            self.driver.core_mut().state_mut(),
             ctx.uptime(),
             &self.shell.ports,
         );
@@ -286,6 +285,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     fn save_if_needed(&mut self, ctx: &Context<Self>) {
         if self.shell.checkpoints.is_needed(ctx.uptime(), &self.shell.ports) {
             self.idle.reset_delay();
+            // If the last one is still being written, the log is outgrowing its limit.
+            self.shell.checkpoints.hurry(&self.shell.ports);
             self.save(ctx);
         }
     }
@@ -344,7 +345,10 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
             Message::Restored(state) => self.on_restored(state, ctx),
             Message::Snapshots(event) => self.on_snapshots(event, ctx),
             Message::Room(room) => self.deliver(Inbound::Room(room), ctx),
-            Message::TakeCheckpoint => self.save(ctx),
+            Message::TakeCheckpoint => {
+                self.shell.checkpoints.merge_next();
+                self.save(ctx);
+            }
             Message::Raise { to, reply } => {
                 reply.send(me, core.level());
                 self.deliver(Inbound::Raise(to), ctx);

@@ -5,9 +5,9 @@
 //!            the machine's head, or its whole state if that is small
 //! images     the parts of the machine, each in a file of its own
 //! ```
-//! The heading and each session are rmp-serde with a length prefix (u32, little-endian). A
-//! checkpoint is a function of the log up to its index, so its bytes are identical on every
-//! replica. Implicit changes, such as session expiry, take effect with the next entry for that
+//! The heading and each session are rmp-serde with a length prefix (u32, little-endian). The
+//! state in a checkpoint is a function of the log up to its index (RSM-6).
+//! Implicit changes, such as session expiry, take effect with the next entry for that
 //! scope. They are stored in the manifest, which every checkpoint rewrites.
 //!
 //! Format 4 stored the whole machine in one file, without marks. Every part restored from it counts
@@ -154,6 +154,7 @@ impl<M: ReplicatedMachine> CheckpointReader<M> {
                 Head::Short => return Ok(false),
                 Head::Manifest(images, used) => {
                     self.images = images;
+                    self.machine.sort(&mut self.images);
                     used
                 }
                 Head::Other(FORMAT_OF_ONE_FILE) => 4,
@@ -239,8 +240,13 @@ impl<M: ReplicatedMachine> Consumer for CheckpointReader<M> {
         Ok(next)
     }
 
+    fn upcoming(&self) -> &[Image] {
+        &self.images[self.asked..]
+    }
+
     fn end(self: Box<Self>, me: Name) -> Result<(), RestoreError> {
-        let CheckpointReader { section, scopes, machine, images, to, .. } = *self;
+        let CheckpointReader { section, scopes, machine, mut images, to, .. } = *self;
+        images.sort_unstable();
         let Section::Machine(heading) = section else {
             return Err(CheckpointError::Truncated.into());
         };

@@ -125,6 +125,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         &self.replica
     }
 
+    /// The replicated state and its last known position, for a checkpoint.
+    pub(crate) fn state_mut(&mut self) -> (&mut Replica<M>, &Position) {
+        (&mut self.replica, &self.position)
+    }
+
     /// The state machine.
     pub fn machine(&self) -> &M {
         self.replica.machine()

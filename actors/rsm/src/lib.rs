@@ -29,11 +29,11 @@
 //! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between
 //!     the last two checkpoints, is kept for replicas that lag slightly. It is also discarded when
 //!     the group is idle, or when the log would exceed `log_bytes_max`. While another replica
-//!     fetches and loads a large checkpoint, the log may grow to the size of that checkpoint, and
-//!     beyond it if that was not enough.
-//! RSM-6. A checkpoint is a function of its index: the same bytes on every replica. An image is
-//!     named by its part and the last entry that changed it, and the name determines its bytes. So
-//!     a replica never writes or fetches an image twice. An installed checkpoint is ahead of the
+//!     fetches and loads a large checkpoint, the log may grow to 16 times that limit.
+//! RSM-6. The state in a checkpoint is a function of its index. An image is named by its part and
+//!     the last entry that changed it, and the name determines its bytes. So a replica never writes
+//!     or fetches an image twice. A delta has a name that no other replica gives, and is added only
+//!     to the checkpoint at which its changes began. An installed checkpoint is ahead of the
 //!     applied state, which never goes back.
 //! RSM-7. A command that depends on an earlier command of its client is never applied before it.
 //!     A machine that defers the earlier one ([`machine::Policy::is_deferred`]) must defer both.

@@ -10,7 +10,7 @@ mod snapshot;
 
 use std::fmt;
 
-pub use quorate_persistence::Writer;
+pub use quorate_persistence::{Image, Writer};
 use quorate_protocol::log::Index;
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -18,7 +18,7 @@ pub(crate) use self::snapshot::NoParts;
 pub use self::{
     effects::{Context, Effects, Garbage, Input},
     policy::{Admission, Answer, Policy},
-    snapshot::{Decoder, Layout, Part, RestoreError, Section, decode_whole},
+    snapshot::{Decoder, Layout, Part, Plan, RestoreError, Section, decode_whole},
 };
 pub use crate::sessions::Caller;
 
@@ -74,6 +74,10 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
     fn layout(&self, _bytes_max: u64) -> Layout {
         Layout::default()
     }
+
+    /// Called when a checkpoint begins. A machine that records its changes may write them instead of whole parts. The
+    /// replicated state must stay as it is.
+    fn revise(&mut self, _plan: &mut Plan) {}
 }
 
 /// Where and when a command is applied: the same on every replica.

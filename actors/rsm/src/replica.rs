@@ -14,7 +14,7 @@ use quorate_protocol::{
 use crate::{
     batch::Batch,
     batch_sources::Origins,
-    machine::{Admission, At, Caller, Context, Effects, Input, Policy, ReplicatedMachine},
+    machine::{Admission, At, Caller, Context, Effects, Input, Plan, Policy, ReplicatedMachine},
     messages::{Outcome, Request},
     sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
 };
@@ -179,6 +179,10 @@ impl<M: ReplicatedMachine> Replica<M> {
     /// Gives the machine an input that does not come from the log, and so leaves its state alone.
     pub(crate) fn notify(&mut self, input: Input, effects: &mut Effects<M>) {
         self.machine.on_input(input, effects);
+    }
+
+    pub(crate) fn revise(&mut self, plan: &mut Plan) {
+        self.machine.revise(plan);
     }
 
     /// The sessions of all clients.

@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     machine::{
         Admission, Answer, At, Caller, Context, Decoder, Effects, Garbage, Input, Layout, NoParts,
-        Part, Policy, ReplicatedMachine, RestoreError, Section, Signals, Statistics, Writer,
+        Part, Plan, Policy, ReplicatedMachine, RestoreError, Section, Signals, Statistics, Writer,
         decode_whole,
     },
     sessions::Scopes,
@@ -240,6 +240,9 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         vec![]
     }
 
+    /// See [`ReplicatedMachine::revise`].
+    fn revise(&mut self, _plan: &mut Plan) {}
+
     /// Returns a decoder that rebuilds the machine on another thread, from its snapshot or from its
     /// head and images. Equal states must encode to equal bytes.
     fn restore() -> Restore<Self>;
@@ -301,6 +304,10 @@ impl<M: StateMachine> ReplicatedMachine for M {
 
     fn layout(&self, bytes_max: u64) -> Layout {
         Layout::new(self.parts(bytes_max), self.marks())
+    }
+
+    fn revise(&mut self, plan: &mut Plan) {
+        StateMachine::revise(self, plan);
     }
 }
 

@@ -38,7 +38,7 @@
 //!     effect.
 //!
 //! # Deviations
-//! - A checkpoint is a function of its index, the same bytes on every node, so another source can
+//! - Without deltas, a checkpoint has the same bytes on every node, so another source can
 //!   resume a transfer. If the bytes differ, SNAPSHOTS-1 detects it and the transfer restarts.
 //! - Any node may be asked for an image by name, even if its checkpoint does not list the image. A
 //!   name identifies the same bytes on every node.

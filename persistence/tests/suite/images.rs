@@ -494,3 +494,17 @@ fn manifest_head_round_trips_and_invalid_heads_are_rejected() {
     let twice: Vec<Image> = images.iter().chain(&images).copied().collect();
     assert!(Head::parse(&quorate_persistence::manifest_head(&twice)).is_err());
 }
+
+#[test]
+fn checkpoint_is_refused_if_an_image_to_reuse_is_gone() {
+    let disk = SimDisk::new(1);
+    Harness::with_steps(&disk, STEP, async |harness| {
+        let images = checkpoint(&harness, 100, &[]).await.unwrap();
+        disk.remove(&images[0].file().path(dir())).unwrap();
+        ask(&harness, 101, &images);
+        harness.sleep().await;
+        let lacking = FileEvent::Lacking { id: 101, images: Some(vec![images[0]]) };
+        assert_eq!(harness.answered().pop(), Some(lacking));
+    });
+    assert!(!names(&disk).contains(&Numbered::Checkpoint(101)));
+}

@@ -23,9 +23,11 @@
 //! STORE-3. Stored data never keeps the buffer that it arrived in alive.
 //! STORE-4. Collection items are accessed only at valid indexes.
 //! STORE-5. A collection is modified only as its own type, and an empty collection is removed.
+//! STORE-6. Every change since the last checkpoint is in its region's [`Unsaved`], or the region has none.
 
 mod call;
 pub mod commands;
+mod delta;
 mod deprecated;
 mod hash_slot;
 mod keyspace;
@@ -45,6 +47,7 @@ mod value;
 
 pub use call::{Form, RedisCall, Row};
 pub use commands::dump::Flavor;
+pub use delta::{Delta, DeltaError, DeltaRestore};
 pub use hash_slot::{HASH_SLOT_COUNT, HashSlot};
 pub use keyspace::{Database, Key, Version, Versioned, Watched};
 pub use limits::*;
@@ -59,6 +62,7 @@ pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
     EvictionPolicy, Frozen, Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX,
-    MemoryLimit, Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, hash,
+    MemoryLimit, Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, Unsaved,
+    hash,
 };
 pub use value::{Publication, Value};

@@ -7,6 +7,8 @@
 //!
 //! The store tracks the last log index that changed each unit, even an empty one. A part's last
 //! change is the latest among its units.
+//!
+//! The units also form 32 regions. A [`Delta`](crate::Delta) holds the changes to one region.
 
 use std::ops::Range;
 
@@ -18,6 +20,26 @@ use crate::{HASH_SLOT_COUNT, snapshot_layout::encoded_len, store::Totals};
 pub const UNITS: usize = 256;
 /// Hash slots per unit.
 const UNIT_SLOTS: usize = HASH_SLOT_COUNT as usize / UNITS;
+
+/// Number of regions.
+pub const REGIONS: usize = 32;
+const REGION_UNITS: usize = UNITS / REGIONS;
+
+/// The region of a hash slot.
+pub(crate) fn region_of(slot: usize) -> usize {
+    unit_of(slot) / REGION_UNITS
+}
+
+/// The units of a region.
+pub fn units_of_region(region: usize) -> Range<usize> {
+    region * REGION_UNITS..(region + 1) * REGION_UNITS
+}
+
+/// The regions that a part overlaps; none if there is no such part.
+pub fn regions_of(part: u32) -> Range<usize> {
+    units_of(part)
+        .map_or(0..0, |units| units.start / REGION_UNITS..units.end.div_ceil(REGION_UNITS))
+}
 
 /// The unit of a hash slot.
 pub(crate) fn unit_of(slot: usize) -> usize {

@@ -181,12 +181,19 @@ impl Restore {
     /// Checks that the previous part is complete and starts the part for `slots`, which must not
     /// have been restored yet.
     pub fn next_part(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
+        self.between_parts()?;
+        (self.section, self.last, self.slots) = (Section::Header, None, Some(slots));
+        Ok(())
+    }
+
+    /// Returns the store between two parts, for a delta. Fails if the last part is incomplete.
+    pub fn between_parts(&mut self) -> Result<&mut Store, DecodeError> {
         self.missing()?;
         if self.slots.is_none() && !self.store.is_empty() {
             return Err(DecodeError::TrailingBytes);
         }
-        (self.section, self.last, self.slots) = (Section::Header, None, Some(slots));
-        Ok(())
+        self.slots = Some(0..0);
+        Ok(&mut self.store)
     }
 
     /// Returns the store. Fails if the input is incomplete.
@@ -299,14 +306,10 @@ impl Restore {
                 let (key, value) = fields.split_at(key_len);
                 let address = Address { database: Database(flags & DATABASE), key };
                 let hash = if format == 1 { 0 } else { hash(key) };
-                self.expect((hash, address), version)?;
+                let slot = self.expect((hash, address), version)?;
                 if flags >> TYPE_SHIFT == 0 {
-                    self.store.restore(Entry::new(
-                        address,
-                        Content::String(value),
-                        version,
-                        deadline,
-                    ));
+                    let entry = Entry::of_string(address, value, version, deadline);
+                    self.store.change(slot.index(), |slot| slot.insert(entry));
                 } else {
                     let collection = Collection::of_form(value[0]);
                     let collection =
@@ -349,12 +352,12 @@ impl Restore {
         Ok(())
     }
 
-    /// Validates the order and version of the next key.
+    /// Validates the order and version of the next key, and returns its hash slot.
     fn expect(
         &mut self,
         (hash, address): (u32, Address<'_>),
         version: Version,
-    ) -> Result<(), DecodeError> {
+    ) -> Result<HashSlot, DecodeError> {
         if version == Version(0) {
             return Err(DecodeError::ZeroVersion);
         }
@@ -366,8 +369,10 @@ impl Restore {
         if last.is_some_and(|last| last >= place) {
             return Err(DecodeError::OutOfOrder);
         }
-        self.last = Some((slot, hash, address.database, address.key.to_vec()));
-        Ok(())
+        let mut key = self.last.take().map(|(.., key)| key).unwrap_or_default();
+        address.key.clone_into(&mut key);
+        self.last = Some((slot, hash, address.database, key));
+        Ok(slot)
     }
 }
 

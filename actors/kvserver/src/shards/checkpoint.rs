@@ -21,14 +21,15 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use quorate_protocol::log::Index;
 use quorate_redis::{
-    Dirty, Restore as StoreRestore, Totals,
+    DeltaRestore, Dirty, Restore as StoreRestore, Totals,
     snapshot_parts::{self, UNITS, Unit},
 };
-use quorate_rsm::machine::{Decoder, RestoreError, Writer};
+use quorate_rsm::machine::{Decoder, Image, RestoreError, Writer};
 use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
+    deltas::{self, MergeBudget},
     rounds::Round,
     table::{ShardState, Table},
 };
@@ -135,6 +136,8 @@ pub(super) struct MachineRestore {
     /// `Some` once the table is decoded. Later bytes belong to the store.
     table: Option<Option<Table>>,
     store: StoreRestore,
+    /// The delta that is being read.
+    delta: Option<DeltaRestore>,
     /// The index of the last change, for units without an entry in `marks`.
     otherwise: Index,
     marks: Vec<(u32, Index)>,
@@ -154,6 +157,7 @@ impl MachineRestore {
             rounds: Rounds::default(),
             table: None,
             store: StoreRestore::new(),
+            delta: None,
             otherwise: Index(0),
             marks: vec![],
             here: [false; UNITS],
@@ -166,9 +170,19 @@ impl Decoder<Machine> for MachineRestore {
         (self.otherwise, self.marks) = (otherwise, marks.to_vec());
     }
 
+    fn sort(&self, images: &mut [Image]) {
+        deltas::sort_for_restore(images);
+    }
+
     fn begin_part(&mut self, part: u32) -> Result<(), RestoreError> {
         if self.table.is_none() {
             return Err(Invalid::Truncated.into());
+        }
+        self.delta.take().map(DeltaRestore::finish).transpose()?;
+        if let Some(region) = deltas::region_of_delta(part) {
+            self.here[snapshot_parts::units_of_region(region)].fill(true);
+            self.delta = Some(DeltaRestore::new(region));
+            return Ok(());
         }
         let units = snapshot_parts::units_of(part).ok_or(Invalid::Part(part))?;
         let here = &mut self.here[units.clone()];
@@ -180,6 +194,9 @@ impl Decoder<Machine> for MachineRestore {
     }
 
     fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {
+        if let Some(delta) = &mut self.delta {
+            return Ok(delta.feed(self.store.between_parts()?, bytes)?);
+        }
         if self.table.is_some() {
             return Ok(self.store.feed(bytes)?);
         }
@@ -250,6 +267,7 @@ impl Decoder<Machine> for MachineRestore {
     fn finish(self: Box<Self>) -> Result<Machine, RestoreError> {
         let MachineRestore { table, unix, limit, store, otherwise, marks, .. } = *self;
         let table = table.ok_or(Invalid::Truncated)?;
+        self.delta.map(DeltaRestore::finish).transpose()?;
         let mut store = store.finish().map(Store)?;
         let is_empty = |unit: &Unit| unit.totals == Totals::default();
         let changed = |unit: Unit| if is_empty(&unit) { Index(0) } else { otherwise };
@@ -259,6 +277,8 @@ impl Decoder<Machine> for MachineRestore {
             *mark.ok_or(Invalid::Mark(unit))? = index;
         }
         store.set_changed(changed);
+        // The next delta begins here.
+        store.take_unsaved();
         store.set_unix(unix);
         *store.limit_mut() = limit;
         *store.functions_mut() = self.functions;
@@ -274,8 +294,15 @@ impl Decoder<Machine> for MachineRestore {
         let outputs =
             Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), completed: vec![] };
         let (rounds, dirty) = self.rounds;
-        let mut machine =
-            Machine { store, table, rounds, loans: self.loans, outputs, garbage: None };
+        let mut machine = Machine {
+            store,
+            table,
+            rounds,
+            loans: self.loans,
+            outputs,
+            garbage: None,
+            merge_budget: MergeBudget::default(),
+        };
         machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
         machine.store.restore_dirty(dirty);
         machine.loans.complete_from(&machine.store);

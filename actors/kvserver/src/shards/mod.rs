@@ -10,6 +10,7 @@
 mod arrivals;
 mod checkpoint;
 mod chunk_builder;
+mod deltas;
 mod divide;
 mod families;
 mod memory;
@@ -28,13 +29,15 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
-use quorate_rsm::{At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer};
+use quorate_rsm::{
+    At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer, machine::Plan,
+};
 use quorate_shardmaster::{Configuration, ShardId};
 
 pub use self::messages::{Chunk, ChunkError, ChunkExtras, ChunkRound, Command, KEY_COST};
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
 pub use self::view::{Cursor, Holdings, LargeKey, Load, MemoryUse, Moving, Phase, View};
-use self::{checkpoint::MachineRestore, rounds::Round, table::Table};
+use self::{checkpoint::MachineRestore, deltas::MergeBudget, rounds::Round, table::Table};
 use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
@@ -46,6 +49,11 @@ const NO_SHARD: u16 = u16::MAX;
 
 /// Maximum expired keys removed per log entry, which bounds the delay for other commands.
 const EXPIRED_KEYS_MAX: usize = 1000;
+
+/// The record of unsaved changes counts as garbage in steps of this size, and with this divisor. So it causes a checkpoint
+/// when it takes twice the memory of the log.
+const UNSAVED_STEP_BYTES: u64 = 1 << 20;
+const UNSAVED_PART: u64 = 4;
 
 /// The store of a group.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +67,7 @@ pub struct Machine {
     outputs: Outputs,
     /// Slots waiting to be freed, and the size of their keys and values.
     garbage: Option<(Slots, u64)>,
+    merge_budget: MergeBudget,
 }
 
 impl Machine {
@@ -422,12 +431,13 @@ impl StateMachine for Machine {
 
     fn take_garbage(&mut self) -> Option<Garbage> {
         let flushed = self.store.take_garbage();
-        if self.garbage.is_none() && flushed.is_empty() {
+        let unsaved = self.store.take_unsaved_memory(UNSAVED_STEP_BYTES) / UNSAVED_PART;
+        if self.garbage.is_none() && flushed.is_empty() && unsaved == 0 {
             return None;
         }
         let (slots, bytes) = self.garbage.take().unwrap_or_default();
         let flushed_bytes = flushed.iter().map(|slot| slot.totals().bytes).sum::<u64>();
-        Some(Garbage { what: Box::new((slots, flushed)), bytes: bytes + flushed_bytes })
+        Some(Garbage { what: Box::new((slots, flushed)), bytes: bytes + flushed_bytes + unsaved })
     }
 
     fn size(&self) -> (u64, u64) {
@@ -459,6 +469,10 @@ impl StateMachine for Machine {
     fn image(&self, part: u32) -> Writer {
         let units = snapshot_parts::units_of(part).unwrap_or(0..0);
         Writer::new(self.store.part(units).encode_chunks())
+    }
+
+    fn revise(&mut self, plan: &mut Plan) {
+        self.plan_deltas(plan);
     }
 
     fn marks(&self) -> Vec<(u32, Index)> {

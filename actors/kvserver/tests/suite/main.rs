@@ -4,6 +4,7 @@ mod backup;
 mod calendar;
 mod collections;
 mod corrected;
+mod deltas;
 mod expiry;
 mod families;
 mod field_expiry;

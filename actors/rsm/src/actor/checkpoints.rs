@@ -12,7 +12,7 @@ use quorate_snapshots::Message as ToSnapshots;
 use super::{ports::Ports, retention::Retention};
 use crate::{
     checkpoint::{self, Metadata},
-    machine::{Layout, Part, ReplicatedMachine, Section},
+    machine::{Layout, Plan, ReplicatedMachine, Section},
     messages::Status,
     replica::Replica,
     sessions::Scopes,
@@ -28,12 +28,18 @@ pub(crate) struct Checkpoints {
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
     started_at: Duration,
+    /// Whether that checkpoint is written at full speed.
+    is_hurried: bool,
     /// Log bytes that the checkpoint replaces.
     generation_bytes: u64,
     /// The latest durable checkpoint.
     last: Position,
     /// The images of `last`, sorted by part.
     images: Vec<Image>,
+    /// Whether the next checkpoint may add deltas to them.
+    allows_deltas: bool,
+    /// See [`Plan::tag`].
+    tag: u32,
     /// The bytes that the last local checkpoint wrote. Its manifest may be larger than its images.
     written_bytes: u64,
     /// The first retained log index. It may precede the checkpoint.
@@ -45,9 +51,13 @@ pub(crate) struct Checkpoints {
     taken: u64,
 }
 
-impl Default for Checkpoints {
-    fn default() -> Self {
+impl Checkpoints {
+    /// No checkpoints yet. `tag` must be random.
+    pub(crate) fn new(tag: u32) -> Self {
         Checkpoints {
+            allows_deltas: true,
+            tag,
+            is_hurried: false,
             bytes_since: 0,
             garbage_bytes: 0,
             saving: None,
@@ -62,9 +72,7 @@ impl Default for Checkpoints {
             taken: 0,
         }
     }
-}
 
-impl Checkpoints {
     pub(crate) fn last(&self) -> &Position {
         &self.last
     }
@@ -118,8 +126,7 @@ impl Checkpoints {
     /// Starts a checkpoint, unless one is running, nothing has changed, or the position lags.
     pub(crate) fn save<M: ReplicatedMachine>(
         &mut self,
-        replica: &Replica<M>,
-        position: &Position,
+        (replica, position): (&mut Replica<M>, &Position),
         now: Duration,
         ports: &Ports,
     ) {
@@ -130,7 +137,7 @@ impl Checkpoints {
             return;
         }
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
-        (self.garbage_bytes, self.discards_log) = (0, false);
+        (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.last = position.clone();
             self.discard_log(ports);
@@ -139,14 +146,27 @@ impl Checkpoints {
         ports.files(self.request(replica, position, ports));
     }
 
+    /// Makes the next checkpoint merge all deltas.
+    pub(crate) fn merge_next(&mut self) {
+        self.allows_deltas = false;
+    }
+
+    /// Removes the throttle from the checkpoint being written.
+    pub(crate) fn hurry(&mut self, ports: &Ports) {
+        if let Some(index) = self.saving().filter(|_| !self.is_hurried) {
+            self.is_hurried = true;
+            ports.files(FilesMessage::Hurry { path: ports.path(index) });
+        }
+    }
+
     fn request<M: ReplicatedMachine>(
-        &self,
-        replica: &Replica<M>,
+        &mut self,
+        replica: &mut Replica<M>,
         position: &Position,
         ports: &Ports,
     ) -> FilesMessage {
-        let machine = replica.machine();
-        let Layout { parts, marks } = machine.layout(ports.config.image_bytes_max);
+        let bytes_max = ports.config.image_bytes_max;
+        let Layout { parts, marks } = replica.machine().layout(bytes_max);
         let metadata = Metadata {
             position: position.clone(),
             time_ms: replica.time_ms(),
@@ -160,16 +180,19 @@ impl Checkpoints {
         };
         let has_images =
             parts.iter().map(|part| part.bytes).sum::<u64>() > ports.config.inline_bytes_max;
-        let (mut kept, mut fresh) = (vec![], vec![]);
-        for Part { number, changed, .. } in parts.into_iter().filter(|_| has_images) {
-            // RSM-6. An image with the same name has the same content. It is kept until a newer
-            // manifest is durable.
-            let place = self.images.binary_search_by_key(&number, |image| image.part).ok();
-            match place.map(|place| self.images[place]).filter(|image| image.index == changed.0) {
-                Some(image) => kept.push(image),
-                None => fresh.push((number, changed.0, machine.snapshot(Section::Part(number)))),
-            }
-        }
+        self.tag = self.tag.wrapping_add(1);
+        let mut plan = Plan {
+            previous: self.images.clone(),
+            allows_deltas: std::mem::replace(&mut self.allows_deltas, true) && has_images,
+            tag: self.tag,
+            bytes_max,
+            parts: if has_images { parts } else { vec![] },
+            ..Plan::default()
+        };
+        replica.revise(&mut plan);
+        let machine = replica.machine();
+        plan.resolve_parts(|part| machine.snapshot(Section::Part(part)));
+        let Plan { kept, fresh, .. } = plan;
         let section = if has_images { Section::Head } else { Section::Whole };
         let writer = checkpoint::writer(metadata, machine.snapshot(section));
         let (path, id) = (ports.path(position.index), position.index.0);
@@ -201,7 +224,15 @@ impl Checkpoints {
 
     /// Notes that a checkpoint failed or was lost. Returns whether it was the one being written.
     pub(crate) fn abandon(&mut self, index: Index) -> bool {
-        self.saving.take_if(|saving| saving.index == index).is_some()
+        let was_saving = self.saving.take_if(|saving| saving.index == index).is_some();
+        // The machine's record of changes went with it.
+        self.allows_deltas &= !was_saving || is_planted(Bug::DeltaAfterLostDelta);
+        was_saving
+    }
+
+    /// Notes that images are gone, because a fetched manifest has replaced the local one of the same index.
+    pub(crate) fn forget_images(&mut self, gone: &[Image]) {
+        self.images.retain(|image| !gone.contains(image));
     }
 
     /// Adopts the checkpoint read at startup. The engine keeps older entries, since others may lag.

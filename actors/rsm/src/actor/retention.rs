@@ -10,8 +10,8 @@ const LOADING: Duration = Duration::from_secs(30);
 /// A checkpoint below this size is fetched and loaded within a few round trips.
 const QUICK_BYTES_MAX: u64 = 1 << 20;
 const DOUBLINGS_MAX: u32 = 3;
-/// Doubling adds at most this many times the usual limit, because the log is also in memory.
-const EXTRA_LOGS_MAX: u64 = 16;
+/// The log is also in memory, so it is at most this many times the usual limit. A further fetch needs only the newer files.
+const LOGS_MAX: u64 = 16;
 
 #[derive(Default)]
 pub(super) struct Retention {
@@ -46,9 +46,7 @@ impl Retention {
         if !self.is_awaited(now) || state < QUICK_BYTES_MAX {
             return usual;
         }
-        let first = usual.max(state);
-        let most = first.saturating_add(usual.saturating_mul(EXTRA_LOGS_MAX));
-        first.saturating_mul(1 << self.doublings).min(most)
+        usual.max(state).saturating_mul(1 << self.doublings).min(usual.saturating_mul(LOGS_MAX))
     }
 }
 
@@ -69,7 +67,8 @@ mod tests {
         let of = |state_mib| allowances(&mut Retention::default(), state_mib, Duration::ZERO);
         assert_eq!(of(0), [64; 5]);
         assert_eq!(of(70), [70, 140, 280, 560, 560]);
-        assert_eq!(of(1000), [1000, 2000, 2024, 2024, 2024]);
+        assert_eq!(of(1000), [1000, 1024, 1024, 1024, 1024]);
+        assert_eq!(of(50_000), [1024; 5]);
     }
 
     #[test]

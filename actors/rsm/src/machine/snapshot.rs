@@ -2,6 +2,7 @@
 
 use std::error::Error;
 
+use quorate_persistence::{Image, Writer};
 use quorate_protocol::log::Index;
 pub use quorate_protocol::log::Part;
 
@@ -35,6 +36,45 @@ impl Layout {
     }
 }
 
+/// The images of a checkpoint that is about to be written.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Plan {
+    /// The images of the last durable checkpoint, sorted.
+    pub previous: Vec<Image>,
+    /// Whether deltas may be added to them. If so, they hold the state as of the machine's last plan or its restore.
+    pub allows_deltas: bool,
+    /// A random number, for the names of images that differ between replicas.
+    pub tag: u32,
+    /// The usual size of an image.
+    pub bytes_max: u64,
+    /// The parts to store as they are now.
+    pub parts: Vec<Part>,
+    /// Further images to keep.
+    pub kept: Vec<Image>,
+    /// Further images to write: the part number, index and content of each.
+    pub fresh: Vec<(u32, u64, Writer)>,
+}
+
+impl Plan {
+    /// Returns the previous image that has a part's current content (RSM-6).
+    pub fn saved(&self, part: &Part) -> Option<Image> {
+        let name = (part.number, part.changed.0);
+        let place = self.previous.binary_search_by_key(&name, |image| (image.part, image.index));
+        place.ok().map(|place| self.previous[place])
+    }
+
+    /// Moves each of the parts to the kept images or, with the content from `image`, to the fresh ones.
+    pub fn resolve_parts(&mut self, image: impl Fn(u32) -> Writer) {
+        for part in std::mem::take(&mut self.parts) {
+            match self.saved(&part) {
+                Some(saved) => self.kept.push(saved),
+                None => self.fresh.push((part.number, part.changed.0, image(part.number))),
+            }
+        }
+    }
+}
+
 /// Why a snapshot is invalid. Each machine has its own error types.
 pub type RestoreError = Box<dyn Error + Send + Sync>;
 
@@ -43,6 +83,9 @@ pub trait Decoder<M>: Send {
     /// Called first, with the marks of the saved machine. A non-empty unit without a mark was last
     /// changed at `otherwise`.
     fn set_marks(&mut self, _otherwise: Index, _marks: &[(u32, Index)]) {}
+
+    /// Sets the order in which the images are read. By default it is that of their parts.
+    fn sort(&self, _images: &mut [Image]) {}
 
     /// Consumes the next bytes.
     ///

@@ -1,5 +1,7 @@
 //! The value types other than strings.
 
+use std::ops::Range;
+
 use super::{
     Earliest,
     fields::{Fields, Order},
@@ -215,9 +217,37 @@ impl Collection {
         }
     }
 
+    /// The sequences that form a collection: its items, and the deadlines of a hash's fields.
+    pub(crate) const SEQUENCES: u8 = 2;
+
+    /// Returns a sequence, and whether it is sorted by the bytes of its items.
+    pub(crate) fn sequence(&self, number: u8) -> (&Items, bool) {
+        match (self, number) {
+            (Collection::Hash(hash), 0) => (self.items(), hash.fields().order() == Order::Hashes),
+            (Collection::Set(Set(members)), 0) => (self.items(), members.order() == Order::Hashes),
+            (_, 0) => (self.items(), self.kind() != Kind::List),
+            (Collection::Hash(hash), _) => (hash.scored_deadlines(), true),
+            _ => (Items::none(), true),
+        }
+    }
+
+    /// Replaces a range of a sequence with encoded items. Returns `false` if they are invalid or out of order.
+    pub(crate) fn splice(&mut self, sequence: u8, range: Range<usize>, items: &[&[u8]]) -> bool {
+        match (self, sequence) {
+            (Collection::Hash(hash), 0) => hash.splice(range, items),
+            (Collection::Hash(hash), 1) => hash.splice_deadlines(range, items),
+            (Collection::Set(Set(members)), 0) => members.splice(range, items, false),
+            (Collection::List(List(list)), 0) => list.splice(range, items, false),
+            (Collection::SortedSet(set), 0) => set.splice(range, items),
+            (Collection::Stream(stream), 0) => stream.splice(range, items),
+            _ => false,
+        }
+    }
+
     /// Finishes a restore. Returns `false` if the items do not form a valid collection.
     pub(crate) fn complete(&mut self) -> bool {
         let is_whole = match self {
+            Collection::Hash(hash) => hash.complete(),
             Collection::SortedSet(set) => set.complete(),
             Collection::Stream(stream) => stream.complete(),
             _ => true,

@@ -92,7 +92,7 @@ impl Slot {
         self.deleted.forgotten = self.deleted.forgotten.max(lost);
     }
 
-    pub(super) fn remember(&mut self, deletion: Deletion) {
+    pub(crate) fn remember(&mut self, deletion: Deletion) {
         self.lost = self.lost.max(deletion.version);
         self.deleted.keep_newest(SLOT_DELETIONS_MAX - 1);
         self.deleted.recent.push_back(deletion);

@@ -113,6 +113,7 @@ impl Store {
     /// Records that a key of hash slot `at` changes.
     #[inline]
     pub(super) fn mark_key(&mut self, at: usize, key: &[u8]) {
+        self.note_unsaved(at, key);
         let hashes = match self.dirty.get_mut(at) {
             Some(Some(DirtySlot::Hashes(hashes))) => hashes,
             Some(Some(DirtySlot::Edited(hashes, edit_lists))) => {
@@ -132,6 +133,7 @@ impl Store {
 
     /// Marks all keys of hash slot `at` as changed.
     pub(super) fn mark_slot(&mut self, at: usize) {
+        self.unsaved.forget(at);
         if let Some(Some(dirty)) = self.dirty.get_mut(at) {
             *dirty = DirtySlot::All;
         }
@@ -139,8 +141,7 @@ impl Store {
 
     /// The entries with this hash slot and key hash.
     pub fn entries_at(&self, place: (u16, u32)) -> impl Iterator<Item = &Entry> {
-        let entries = self.entries_from(place.0..=place.0, place).map(|(_, entry)| entry);
-        entries.take_while(move |entry| hash(entry.key()) == place.1)
+        self.slots[usize::from(place.0)].iter().flat_map(move |slot| slot.with_hash(place.1))
     }
 
     /// Removes the entries with this slot and hash from an incoming shard. Emits no event, because
@@ -148,6 +149,7 @@ impl Store {
     pub fn remove_copied(&mut self, place: (u16, u32)) {
         let entries: Vec<Entry> = self.entries_at(place).cloned().collect();
         for entry in entries {
+            self.note_unsaved(HashSlot::numbered(place.0).index(), entry.key());
             self.change(HashSlot::numbered(place.0).index(), |slot| slot.remove(entry.address()));
         }
     }

@@ -134,6 +134,7 @@ impl Store {
         let edited = scratch.stored(address).filter(|entry| fits && items(entry).is_some());
         let edited = edited.map(|entry| Entry::new(address, entry.content(), version, deadline));
         scratch.cut(slot.number()..=slot.number());
+        self.note_unsaved(slot.index(), address.key);
         edited.map(|entry| self.change(slot.index(), |slot| slot.insert(entry))).is_some()
     }
 }

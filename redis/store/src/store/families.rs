@@ -21,13 +21,15 @@ impl Store {
 
     /// Replaces the rules of a store that has no key which they affect.
     pub fn set_families(&mut self, families: Arc<Families>) {
+        // An image may have deleted keys that the new rules would place elsewhere.
+        self.unsaved.forget_all();
         self.families = families;
     }
 
     /// Replaces the rules, and moves the keys that they affect. No value is copied.
     pub fn regroup(&mut self, next: Arc<Families>) {
         let transfers = self.families.transfers(&next);
-        self.families = next;
+        self.set_families(next);
         for &Transfer { from, to, .. } in &transfers {
             // A deleted key must not get one of its former versions again.
             let lost = self.lost(from..=from).next();

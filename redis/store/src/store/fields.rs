@@ -6,6 +6,8 @@
 //! As in Redis, small maps keep insertion order, and small integer sets keep numeric order. Large
 //! maps are ordered by hash, so a scan can resume despite concurrent changes.
 
+use std::ops::Range;
+
 use super::{
     items::{Items, Key},
     key_hash::hash,
@@ -225,6 +227,21 @@ impl Fields {
             found.push(item);
         }
         (0, found.into_iter().map(parts).collect())
+    }
+
+    /// Like [`Items::splice`], but also checks the items.
+    pub(crate) fn splice(
+        &mut self,
+        range: Range<usize>,
+        items: &[&[u8]],
+        has_values: bool,
+    ) -> bool {
+        let is_valid = |item: &&[u8]| {
+            split(item).is_some_and(|(field, value)| {
+                hash(field) == hash_of(item) && (has_values || value.is_empty())
+            })
+        };
+        items.iter().all(is_valid) && self.items.splice(range, items, self.order == Order::Hashes)
     }
 
     /// Appends an item from another map's [`Fields::items`]. Returns `false` if it is invalid or

@@ -1,12 +1,13 @@
 //! Hashes: fields with values and optional deadlines.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
     Deadline, Earliest, Now,
     fields::{Fields, Order},
+    items::Items,
     sorted_set::SortedSet,
 };
 
@@ -158,6 +159,30 @@ impl Hash {
             self.set_deadline(field, Some(at));
         }
         is_one
+    }
+
+    /// The deadlines, as the items of a sorted set.
+    pub(crate) fn scored_deadlines(&self) -> &Items {
+        self.deadlines.as_ref().map_or(Items::none(), |deadlines| deadlines.items())
+    }
+
+    /// See [`Fields::splice`].
+    pub(crate) fn splice(&mut self, range: Range<usize>, items: &[&[u8]]) -> bool {
+        self.fields.splice(range, items, true)
+    }
+
+    /// Replaces a range of [`Hash::scored_deadlines`]. [`Hash::complete`] must follow the last splice.
+    pub(crate) fn splice_deadlines(&mut self, range: Range<usize>, items: &[&[u8]]) -> bool {
+        let (deadlines, new) =
+            (self.deadlines.get_or_insert_default(), range.start..range.start + items.len());
+        deadlines.splice(range, items)
+            && deadlines.range(new).all(|(field, _)| self.fields.has(field))
+    }
+
+    /// Finishes a restore. Returns `false` if a field has two deadlines.
+    pub(crate) fn complete(&mut self) -> bool {
+        self.deadlines.take_if(|deadlines| deadlines.len() == 0);
+        self.deadlines.as_mut().is_none_or(|deadlines| deadlines.complete())
     }
 
     /// Applies a deadline item, relative to log time `since`. Ignores it if the field no longer

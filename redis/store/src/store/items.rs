@@ -4,6 +4,7 @@
 //! So finding, inserting or removing one of a million reads a few hundred bytes, at any position. A
 //! clone is a few pointers. A change to a clone copies only the path to the item.
 
+mod difference;
 mod leaf;
 
 use std::{
@@ -13,6 +14,7 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use difference::Splice;
 pub(crate) use leaf::Key;
 use leaf::{LEAF_BYTES_MAX, LEAF_ITEMS_MAX, Leaf, prefix, search};
 
@@ -264,6 +266,12 @@ impl Child {
 impl Items {
     pub(crate) const fn new() -> Items {
         Items { root: Node::Leaf(Leaf::new()), len: 0, bytes: 0 }
+    }
+
+    /// Returns a shared empty sequence.
+    pub(crate) fn none() -> &'static Items {
+        static NONE: Items = Items::new();
+        &NONE
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -36,6 +36,7 @@ mod sorted_set;
 mod stream;
 mod undo;
 mod unix;
+mod unsaved;
 mod watch;
 
 use std::{
@@ -69,8 +70,11 @@ pub use self::{
     part::CollectionPart,
     remote::RemoteCalls,
     slot::{Slot, Slots, Totals},
+    unsaved::Unsaved,
 };
-use self::{changes::ChangeTracker, due::DeadlineTree, limit::AccessClock};
+use self::{
+    changes::ChangeTracker, due::DeadlineTree, limit::AccessClock, unsaved::UnsavedRegions,
+};
 pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
     deadline::{Earliest, Now},
@@ -79,11 +83,12 @@ pub(crate) use self::{
     fields::{Fields, Order},
     functions::Collision,
     hash::Hash,
-    items::Items,
+    items::{Items, Splice},
     put_back::PutBackError,
     sorted_set::SortedSet,
     stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
     unix::Unix,
+    unsaved::Place,
 };
 use crate::{
     Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Snapshot, VALUE_BYTES_MAX, Version,
@@ -130,6 +135,7 @@ pub struct Store {
     suspended: Vec<bool>,
     /// The keys that have changed in the hash slots that are being copied. Empty if none is.
     dirty: Vec<Option<DirtySlot>>,
+    unsaved: UnsavedRegions,
     allows_edit_lists: bool,
     /// Whether the running command is recorded in its key's edit list.
     is_editing: bool,
@@ -201,6 +207,7 @@ impl Store {
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             dirty: vec![],
+            unsaved: UnsavedRegions::default(),
             allows_edit_lists: false,
             is_editing: false,
             index: Index(0),
@@ -514,8 +521,9 @@ impl Store {
     }
 
     /// Modifies a hash slot and updates the store-wide bookkeeping. The caller marks the keys that
-    /// it changes as dirty (KV-5).
-    fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
+    /// it changes as dirty (KV-5, STORE-6).
+    pub(crate) fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
+        self.unsaved.touch(at);
         self.changed[unit_of(at)] = self.index;
         if let Some(undo) = self.undo.last_mut() {
             undo.slots.entry(at).or_insert_with(|| self.slots[at].clone());
@@ -580,6 +588,9 @@ impl Store {
             }
             Some(removed)
         });
+        if removed.as_ref().is_some_and(|entry| entry.collection().is_some()) {
+            self.drop_originals(at, address.key);
+        }
         let removed = removed.filter(|entry| !entry.has_expired(now));
         match &removed {
             Some(_) => self.note_removed(address),
@@ -700,6 +711,7 @@ impl Store {
         let cut = |at: usize| {
             self.suspended[at] = false;
             let slot = self.slots[at].take()?;
+            self.unsaved.forget(at);
             self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());
             self.due.set(at, Earliest::NEVER);

@@ -550,6 +550,11 @@ impl Slot {
         taken
     }
 
+    /// The mean size of the entries, unless one is a collection. It spares a lookup where an estimate will do.
+    pub(super) fn mean_string_bytes(&self) -> Option<u64> {
+        self.held.bytes.checked_div(self.held.keys).filter(|_| self.held.collections() == 0)
+    }
+
     /// The slot's totals.
     pub fn totals(&self) -> Totals {
         let (lost, deletions) =
@@ -586,6 +591,20 @@ impl Slot {
     /// Iterates over entries, starting at `hash`.
     pub(crate) fn since_hash(&self, hash: u32) -> impl Iterator<Item = &Entry> {
         self.rows_since(hash).map(|row| &row.entry)
+    }
+
+    /// The entries whose keys have this hash.
+    pub(crate) fn with_hash(&self, hash: u32) -> impl Iterator<Item = &Entry> {
+        let mut at = self.rest.partition_point(|next| next.first < hash);
+        let mut rows = self.leaf(at).map_or(&[][..], |leaf| &leaf.rows);
+        rows = &rows[rows.partition_point(|row| row.hash < hash)..];
+        iter::from_fn(move || {
+            if rows.is_empty() {
+                at += 1;
+                rows = &self.leaf(at)?.rows;
+            }
+            rows.split_off_first().filter(|row| row.hash == hash).map(|row| &row.entry)
+        })
     }
 
     fn rows_since(&self, hash: u32) -> impl Iterator<Item = &Row> {

@@ -49,6 +49,10 @@ fn split(item: &[u8]) -> Option<(&[u8], f64)> {
     Some((member, score_of(*key)))
 }
 
+fn is_item(item: &[u8]) -> bool {
+    split(item).is_some_and(|(_, score)| !score.is_nan() && key(score) == item[..SCORE_BYTES])
+}
+
 fn parts(item: &[u8]) -> (&[u8], f64) {
     split(item).expect("stored items are well-formed")
 }
@@ -190,9 +194,7 @@ impl SortedSet {
     /// Appends an item from another set's [`SortedSet::items`]. Returns `false` if it is invalid or
     /// out of order. [`SortedSet::complete`] checks that the members are unique.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
-        let is_one =
-            split(item).is_some_and(|(_, score)| !score.is_nan() && key(score) == item[..8]);
-        let is_last = is_one && self.items.search(item) == self.len();
+        let is_last = is_item(item) && self.items.search(item) == self.len();
         if is_last {
             self.items.push(&[item]);
             if let Some(scores) = &mut self.scores {
@@ -200,6 +202,27 @@ impl SortedSet {
             }
         }
         is_last
+    }
+
+    /// Like [`Items::splice`], but also checks the items. [`SortedSet::complete`] must follow the last splice.
+    pub(crate) fn splice(&mut self, range: std::ops::Range<usize>, items: &[&[u8]]) -> bool {
+        if !items.iter().all(|item| is_item(item)) {
+            return false;
+        }
+        if let Some(scores) = &mut self.scores {
+            for (score, member) in
+                self.items.range(range.clone()).map(|item| item.split_at(SCORE_BYTES))
+            {
+                // An earlier splice may have given the member its new score.
+                if scores.get(member) == Some(score) {
+                    scores.remove(member);
+                }
+            }
+            items
+                .iter()
+                .for_each(|item| _ = scores.put(&item[SCORE_BYTES..], &item[..SCORE_BYTES]));
+        }
+        self.items.splice(range, items, true)
     }
 
     /// Builds the index now if the set needs one. Later items then extend it, and no single step takes long.

@@ -260,6 +260,11 @@ impl Stream {
         is_next
     }
 
+    /// Like [`Items::splice`], but also checks the items.
+    pub(crate) fn splice(&mut self, range: Range<usize>, items: &[&[u8]]) -> bool {
+        items.iter().all(|item| is_item(item)) && self.0.splice(range, items, true)
+    }
+
     /// Whether the restored items form a valid stream.
     pub(crate) fn complete(&self) -> bool {
         self.value(&[HEAD]).is_some()

@@ -107,6 +107,11 @@ pub fn play_recorded(schedule: &Schedule) -> (Result<Played, Failed>, Vec<Event>
 }
 
 fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Vec<Event>) {
+    // Stores are small here. Their checkpoints have deltas only with these sizes.
+    let options = match schedule.newest && schedule.seed % 4 == 1 {
+        true => Options { inline_bytes_max: 0, image_bytes_max: 0, ..options },
+        false => options,
+    };
     let options = Options {
         engine: schedule.engine,
         log_bytes_max: schedule.log_bytes_max.unwrap_or(u64::MAX),

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_protocol::{GroupId, NodeId};
+use quorate_node::recover::read_checkpoint;
+use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role, log::Index};
 use tokio::time::Instant;
 
 use super::{groups, limits::CONVERGE_MAX, schedule::Schedule};
-use crate::{checkers::Violation, world::World};
+use crate::{checkers::Violation, layout::checkpoints, world::World};
 
 /// Retry interval for replicas whose checkpoint does not cover all applied entries.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
@@ -19,6 +20,15 @@ const LOG_BYTES_MAX: u64 = 64 * 1024;
 /// between.
 const LOG_ENTRIES_MAX: u64 = 512;
 
+/// The state in a replica's newest checkpoint, encoded as one file.
+fn saved_state(world: &World, node: NodeId, group: GroupId) -> Result<Option<Vec<u8>>, Violation> {
+    let Some((index, _)) = world.newest_saved(node, group) else { return Ok(None) };
+    let reader = Name::of_node(node, Role::Outside);
+    let state = read_checkpoint(&world.disk(node), &checkpoints(group), Index(index), reader)
+        .map_err(|error| Violation::new("replicas-are-the-same", format!("{node}: {error}")))?;
+    Ok(Some(state.writer().flatten().collect()))
+}
+
 /// Checks that replicas at the same index are byte-identical, sessions included, and that their
 /// logs are bounded.
 pub(super) async fn check_group(
@@ -29,7 +39,7 @@ pub(super) async fn check_group(
     let settled = Instant::now();
     // A replica ignores the request while it writes a checkpoint, so retry.
     let mut asked: Option<(u64, Instant)> = None;
-    loop {
+    let level = loop {
         if settled.elapsed() > CONVERGE_MAX {
             let text =
                 format!("the replicas of {group} do not reach checkpoints at the same index");
@@ -43,7 +53,7 @@ pub(super) async fn check_group(
         let saved: BTreeSet<u64> = statuses.iter().map(|status| status.checkpointed).collect();
         let same = applied.len() == 1 && statuses.len() == members.len();
         if same && applied == saved {
-            break;
+            break statuses[0].feature_level;
         }
         if let (true, Some(at)) = (same, applied.first())
             && asked.is_none_or(|(index, when)| index != *at || when.elapsed() > ASK_AGAIN)
@@ -52,10 +62,15 @@ pub(super) async fn check_group(
             members.iter().for_each(|node| groups::take_checkpoints(world, *node));
         }
         world.sleep_ms(50).await;
-    }
+    };
     let mut first: Option<(NodeId, Vec<u8>)> = None;
     for node in members {
-        let Some(newest) = world.newest_checkpoint_of(node, group) else { continue };
+        // Each replica writes deltas of its own, so only the state in them is comparable.
+        let newest = match level >= FeatureLevel::ONE_STORE && group != GroupId(0) {
+            true => saved_state(world, node, group)?,
+            false => world.newest_checkpoint_of(node, group),
+        };
+        let Some(newest) = newest else { continue };
         match &first {
             Some((other, known)) if *known != newest => {
                 let text = format!("the checkpoints of {group} on {node} and {other} differ");

@@ -1,0 +1,200 @@
+//! Applies a delta to a store that is being restored.
+
+use std::ops::Range;
+
+use bytes::Buf;
+use triomphe::Arc;
+
+use super::{COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, STRING};
+use crate::{
+    Address, Database, Deadline, Deletions, Entry, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
+    hash,
+    snapshot_layout::{DATABASE, HAS_DEADLINE},
+    snapshot_parts::{slots_of, units_of_region},
+    store::{Collection, Content, Deletion},
+};
+
+/// No record is longer. An item may hold several values, up to the size of a request.
+const BODY_BYTES_MAX: usize = 8 * VALUE_BYTES_MAX + SPLICE_BYTES;
+
+/// Why a delta cannot be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DeltaError {
+    /// A record of this kind is malformed, or does not fit the store.
+    #[error("a delta has an invalid record of kind {0}")]
+    Record(u8),
+    /// The input ends early.
+    #[error("a delta is cut short")]
+    Truncated,
+}
+
+/// Applies one delta, from chunks that are split at any offset.
+#[derive(Debug)]
+pub struct DeltaRestore {
+    slots: Range<usize>,
+    /// The bytes of an incomplete record.
+    partial: Vec<u8>,
+    /// The current hash slot and hash.
+    place: Option<(usize, u32)>,
+    /// The entries that were at that place. `None` while they are still in the store.
+    former: Option<Vec<Entry>>,
+    /// The collection that splices change, and an entry with its head.
+    open: Option<(Entry, Collection)>,
+    has_ended: bool,
+}
+
+/// Returns the size of the record that begins `input`, as far as it is known.
+fn wanted(input: &[u8]) -> Result<usize, DeltaError> {
+    let Some([kind, length @ ..]) = input.first_chunk::<RECORD_BYTES>() else {
+        return Ok(RECORD_BYTES);
+    };
+    match u32::from_le_bytes(*length) as usize {
+        length @ ..=BODY_BYTES_MAX => Ok(RECORD_BYTES + length),
+        _ => Err(DeltaError::Record(*kind)),
+    }
+}
+
+/// Takes a length, and that many bytes.
+fn take_sized<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = body.try_get_u32_le().ok()? as usize;
+    body.split_off(..length)
+}
+
+fn take_version(body: &mut &[u8]) -> Option<Version> {
+    body.try_get_u64_le().ok().filter(|version| *version > 0).map(Version)
+}
+
+impl DeltaRestore {
+    /// Starts a delta of this region.
+    pub fn new(region: usize) -> DeltaRestore {
+        let (slots, partial) = (slots_of(units_of_region(region)), vec![]);
+        DeltaRestore { slots, partial, place: None, former: None, open: None, has_ended: false }
+    }
+
+    /// Applies the next chunk. After an error, the caller must abandon the store.
+    pub fn feed(&mut self, store: &mut Store, mut input: &[u8]) -> Result<(), DeltaError> {
+        while !input.is_empty() {
+            if self.partial.is_empty()
+                && let Some(record) = input.split_off(..wanted(input)?)
+            {
+                self.apply(store, record).ok_or(DeltaError::Record(record[0]))?;
+                continue;
+            }
+            let taken = (wanted(&self.partial)? - self.partial.len()).min(input.len());
+            self.partial.extend_from_slice(&input[..taken]);
+            input.advance(taken);
+            if self.partial.len() == wanted(&self.partial)? {
+                let record = std::mem::take(&mut self.partial);
+                self.feed(store, &record)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the input is incomplete.
+    pub fn finish(self) -> Result<(), DeltaError> {
+        (self.has_ended && self.partial.is_empty()).then_some(()).ok_or(DeltaError::Truncated)
+    }
+
+    fn apply(&mut self, store: &mut Store, record: &[u8]) -> Option<()> {
+        let (kind, mut body) = (record[0], &record[RECORD_BYTES..]);
+        if kind == SPLICE {
+            return self.splice(body);
+        }
+        self.close_collection(store)?;
+        if kind == STRING || kind == COLLECTION {
+            return self.entry(store, kind, body);
+        }
+        self.clear_place(store);
+        (self.place, self.former) = (None, None);
+        match kind {
+            _ if self.has_ended => return None,
+            END => self.has_ended = true,
+            PLACE => self.place = Some((self.take_slot(&mut body)?, body.try_get_u32_le().ok()?)),
+            DELETIONS => self.deletions(store, &mut body)?,
+            _ => return None,
+        }
+        body.is_empty().then_some(())
+    }
+
+    fn take_slot(&self, body: &mut &[u8]) -> Option<usize> {
+        body.try_get_u16_le().ok().map(usize::from).filter(|at| self.slots.contains(at))
+    }
+
+    /// Takes the entries that were at the current place out of the store, once.
+    fn clear_place(&mut self, store: &mut Store) {
+        let Some((at, hash)) = self.place.filter(|_| self.former.is_none()) else { return };
+        self.former = Some(store.change(at, |slot| {
+            let entries: Vec<Entry> = slot.with_hash(hash).cloned().collect();
+            entries.iter().for_each(|entry| drop(slot.remove(entry.address())));
+            entries
+        }));
+    }
+
+    fn entry(&mut self, store: &mut Store, kind: u8, mut body: &[u8]) -> Option<()> {
+        let flags =
+            body.try_get_u8().ok().filter(|flags| flags & !(DATABASE | HAS_DEADLINE) == 0)?;
+        let version = take_version(&mut body)?;
+        let deadline = (flags & HAS_DEADLINE != 0).then(|| body.try_get_u64_le().map(Deadline));
+        let deadline = deadline.transpose().ok()?;
+        let key = take_sized(&mut body).filter(|key| key.len() <= KEY_BYTES_MAX)?;
+        let address = Address::new(Database(flags & DATABASE), key);
+        let (at, hash) =
+            self.place.filter(|place| *place == (store.slot_of(key).index(), hash(key)))?;
+        if kind == STRING {
+            let value = Content::String(Some(body).filter(|body| body.len() <= VALUE_BYTES_MAX)?);
+            // Nearly every place has one key, which is quicker to overwrite than to remove.
+            if store.entries_at((at as u16, hash)).all(|entry| entry.address() == address) {
+                self.former.get_or_insert_default();
+            }
+            self.clear_place(store);
+            store.change(at, |slot| slot.put(address, value, deadline, |_| version));
+            return Some(());
+        }
+        self.clear_place(store);
+        let collection = match *body {
+            [form, 0] => Collection::of_form(form)?,
+            [form, 1] => {
+                let former = self.former.as_mut()?;
+                let found = former.iter().position(|entry| entry.address() == address)?;
+                let collection = former.swap_remove(found).collection()?.clone();
+                Some(Arc::unwrap_or_clone(collection)).filter(|found| found.form() == form)?
+            }
+            _ => return None,
+        };
+        self.open = Some((Entry::of_string(address, &[], version, deadline), collection));
+        Some(())
+    }
+
+    fn splice(&mut self, mut body: &[u8]) -> Option<()> {
+        let (sequence, at) = (body.try_get_u8().ok()?, body.try_get_u32_le().ok()? as usize);
+        let removed = at..at.checked_add(body.try_get_u32_le().ok()? as usize)?;
+        let mut items = smallvec::SmallVec::<[&[u8]; 4]>::new();
+        while !body.is_empty() {
+            items.push(take_sized(&mut body)?);
+        }
+        self.open.as_mut()?.1.splice(sequence, removed, &items).then_some(())
+    }
+
+    fn close_collection(&mut self, store: &mut Store) -> Option<()> {
+        let Some((head, mut collection)) = self.open.take() else { return Some(()) };
+        let collection = collection.complete().then(|| Arc::new(collection))?;
+        let content = Content::Collection(&collection);
+        let entry = Entry::new(head.address(), content, head.version(), head.deadline());
+        store.change(self.place?.0, |slot| slot.insert(entry)).is_none().then_some(())
+    }
+
+    fn deletions(&self, store: &mut Store, body: &mut &[u8]) -> Option<()> {
+        let (at, forgotten) = (self.take_slot(body)?, Version(body.try_get_u64_le().ok()?));
+        store.change(at, |slot| {
+            (slot.lost, slot.deleted) =
+                (forgotten, Deletions { forgotten, ..Deletions::default() });
+            while let Ok(database) = body.try_get_u8().map(Database) {
+                let (hash, version) = (body.try_get_u32_le().ok()?, take_version(body)?);
+                slot.remember(Deletion { database, hash, version });
+            }
+            Some(())
+        })
+    }
+}
