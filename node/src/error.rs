@@ -140,6 +140,8 @@ pub(crate) enum NodeError {
     /// A file is intact, but its decoder refuses it.
     #[error("{path}: {why}")]
     Content { path: PathBuf, why: String },
+    #[error("{name} is {value:?}: set it to a number from 0 to {max}, or unset it")]
+    Variable { name: &'static str, value: String, max: usize },
 
     // Errors from the operating system.
     #[error("{path} cannot be read: {error}")]

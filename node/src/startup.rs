@@ -30,8 +30,8 @@ use quorate_dashboard::{
     Sources,
 };
 use quorate_gateway::{
-    AccessControl, Config as GatewayConfig, Counts, Gateway, Message as ToGateway, NodeInfo,
-    Redirect as GatewayRedirect,
+    AccessControl, Config as GatewayConfig, Counts, Message as ToGateway, NodeInfo,
+    Redirect as GatewayRedirect, Totals,
 };
 use quorate_placement::Message as ToPlacement;
 use quorate_protocol::{Division, GroupId, Name, NodeId, Role};
@@ -50,6 +50,7 @@ use crate::{
     frontend::{
         admin::{self, AdminService},
         clients::{ConfigurationCache, changes, describe, look, node_info},
+        gateway_threads::{self, GatewayThread, PendingGateway},
         log_windows,
         monitor::{self, Meters},
     },
@@ -99,7 +100,7 @@ pub(crate) fn start<'a>(
 ) -> Result<LiveNode<'a>, NodeError> {
     let list = ReplicaList::load(resources.disk.as_ref(), &resources.config.dir)?;
     let division = list.as_ref().and_then(|list| list.division.as_ref());
-    let (wiring, actors) = Wiring::new(resources, ports, host, division);
+    let (wiring, actors) = Wiring::new(resources, ports, host, division)?;
     wiring.start_groups(list, actors.listener.reader(), removed)?.start_frontend(actors)?.connect()
 }
 
@@ -119,12 +120,13 @@ struct Wiring<'a> {
     link_events: Sender<(NodeId, bool)>,
     reachable: Reachable,
     members: Members,
+    _gateway_thread: GatewayThread,
 }
 
 /// Actors that have an address, and do not run yet.
 struct PendingActors {
     clerk: PendingActor<Clerk>,
-    gateway: PendingActor<Gateway>,
+    gateway: PendingGateway,
     monitor: PendingActor<Monitor>,
     /// The gateway will own it.
     listener: Publisher<Option<Sender<Changed>>>,
@@ -144,13 +146,13 @@ struct Groups<'a> {
 /// A node whose actors all run.
 struct Frontend<'a> {
     groups: Groups<'a>,
-    counts: Rc<Counts>,
+    totals: Arc<Totals>,
 }
 
 /// A node that accepts connections from clients, peers and debug tools.
 pub(crate) struct LiveNode<'a> {
     groups: Groups<'a>,
-    counts: Rc<Counts>,
+    totals: Arc<Totals>,
     http: quorate_dashboard::Handle,
 }
 
@@ -160,11 +162,12 @@ impl<'a> Wiring<'a> {
         ports: &'a ClientPorts,
         host: &'a Host,
         division: Option<&Division>,
-    ) -> (Self, PendingActors) {
+    ) -> Result<(Self, PendingActors), NodeError> {
         let name = |role| Name::of_node(resources.me.node, role);
+        let (gateway, gateway_thread) = PendingGateway::new(&host.node, gateway_threads::count()?)?;
         let actors = PendingActors {
             clerk: PendingActor::new(&host.node, name(Role::Clerk)),
-            gateway: PendingActor::new(&host.node, name(Role::Gateway)),
+            gateway,
             monitor: PendingActor::new(&host.node, name(Role::Monitor)),
             listener: Publisher::default(),
         };
@@ -194,8 +197,9 @@ impl<'a> Wiring<'a> {
             link_events,
             reachable,
             members: tracker::start(peer_directory, stage, division, subscribers, outside),
+            _gateway_thread: gateway_thread,
         };
-        (wiring, actors)
+        Ok((wiring, actors))
     }
 
     fn start_groups(
@@ -255,15 +259,16 @@ impl<'a> Wiring<'a> {
 impl<'a> Groups<'a> {
     fn start_frontend(self, actors: PendingActors) -> Result<Frontend<'a>, NodeError> {
         let Wiring { host, clerk, gateway, monitor, links, members, inboxes, .. } = &self.wiring;
-        let counts = Rc::new(Counts::default());
+        let counts = Counts::default();
+        let totals = counts.totals();
         let newest = self.start_clerk(actors.clerk);
-        self.start_gateway(actors.gateway, actors.listener, &newest, &counts)?;
+        self.start_gateway(actors.gateway, actors.listener, &newest, counts)?;
         let meters = Meters {
             node: host.node.clone(),
             replicas: self.replicas.clone(),
             journal: host.journal.clone(),
             subscribers: host.subscribers.clone(),
-            counts: counts.clone(),
+            totals: totals.clone(),
         };
         let config = monitor::config(monitor.clone(), (links, members), meters);
         actors.monitor.spawn(move |_| Monitor::new(config.clone()));
@@ -272,7 +277,7 @@ impl<'a> Groups<'a> {
             (gateway.name(), gateway.inbox()),
             (monitor.name(), monitor.inbox()),
         ]);
-        Ok(Frontend { groups: self, counts })
+        Ok(Frontend { groups: self, totals })
     }
 
     fn start_clerk(&self, actor: PendingActor<Clerk>) -> ConfigurationCache {
@@ -329,10 +334,10 @@ impl<'a> Groups<'a> {
 
     fn start_gateway(
         &self,
-        actor: PendingActor<Gateway>,
+        actor: PendingGateway,
         listener: Publisher<Option<Sender<Changed>>>,
         newest: &ConfigurationCache,
-        counts: &Rc<Counts>,
+        counts: Counts,
     ) -> Result<(), NodeError> {
         let Groups { wiring, directories, replicas, .. } = self;
         let Wiring { resources, ports, host, clerk, gateway, links, reachable, members, .. } =
@@ -367,31 +372,38 @@ impl<'a> Groups<'a> {
             let machines: Vec<NodeId> = machines.filter(is_meant).collect();
             peers.send_all(from, &machines, message);
         });
-        let gateway_config = Rc::new(GatewayConfig {
+        let listen = duplicate(&ports.resp)?;
+        let listen_sentinel = ports.sentinel.as_ref().map(duplicate).transpose()?;
+        let encryption = resources.encryptions.as_ref().map(|both| both.clients.clone());
+        let look =
+            gateway_threads::on_this_thread(look(replicas, newest, gateway, (name, members)));
+        let remember_users = remember_users(host.files.clone(), &resources.dir.users());
+        let changes = changes(listener, replicas, gateway, name);
+        let (settings, clients_max) = (resources.config.clone(), resources.clients_max);
+        let (clerk, is_divided) = (clerk.clone(), replicas.sharding().is_placed());
+        actor.spawn(reachable.clone(), move || GatewayConfig {
             others,
-            listen: duplicate(&ports.resp)?,
-            listen_sentinel: ports.sentinel.as_ref().map(duplicate).transpose()?,
-            clerk: clerk.clone(),
-            encryption: resources.encryptions.as_ref().map(|both| both.clients.clone()),
+            listen,
+            listen_sentinel,
+            clerk,
+            encryption,
             info,
-            redirect: match resources.config.redirect {
+            redirect: match settings.redirect {
                 Redirect::Never => GatewayRedirect::Never,
                 Redirect::Always => GatewayRedirect::Always,
             },
-            groups: groups(resources.config.sharding.as_ref()),
-            is_divided: replicas.sharding().is_placed(),
-            clients_max: resources.clients_max,
-            login_deadline: Duration::from_millis(resources.config.login_deadline_ms),
+            groups: groups(settings.sharding.as_ref()),
+            is_divided,
+            clients_max,
+            login_deadline: Duration::from_millis(settings.login_deadline_ms),
             clock: Some(wall_us),
             usage: Some(usage),
-            look: look(replicas, newest, gateway, (name, members)),
-            remember_users: remember_users(host.files.clone(), &resources.dir.users()),
-            changes: changes(listener, replicas, gateway, name),
+            look,
+            remember_users,
+            changes,
             members: admin_calls,
-            counts: counts.clone(),
+            counts: Rc::new(counts),
         });
-        let reachable = reachable.clone();
-        actor.spawn(move |_| Gateway::new(gateway_config.clone(), &reachable.get()));
         Ok(())
     }
 }
@@ -415,7 +427,7 @@ impl<'a> Frontend<'a> {
         // The members may have changed while there were no links.
         members.tell(wiring.name);
         let http = self.start_dashboard(exchange)?;
-        Ok(LiveNode { http, groups: self.groups, counts: self.counts })
+        Ok(LiveNode { http, groups: self.groups, totals: self.totals })
     }
 
     fn start_dashboard(
@@ -425,7 +437,7 @@ impl<'a> Frontend<'a> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
         let Wiring { resources, ports, host, links, monitor, members, .. } = wiring;
         let measured = Measured {
-            gateway: self.counts.totals(),
+            gateway: self.totals.clone(),
             stages: stages.clone(),
             host: host_usage(resources),
         };
@@ -523,7 +535,7 @@ impl LiveNode<'_> {
         let Wiring { resources, name, gateway, clerk, .. } = &self.groups.wiring;
         gateway.send(*name, ToGateway::Stop);
         let drained = async {
-            while self.counts.totals().counters().clients > 0 {
+            while self.totals.counters().clients > 0 {
                 sleep(LOOK).await;
             }
         };

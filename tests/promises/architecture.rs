@@ -348,6 +348,7 @@ fn only_the_cluster_connects_nodes() {
         "actors/gateway/src/actor/listeners.rs",
         "actors/gateway/src/encrypted.rs",
         "actors/gateway/src/socket.rs",
+        "actors/gateway/src/socket_threads.rs",
         "actors/dashboard/src/",
         "node/src/process.rs",
         "node/src/host/resources.rs",

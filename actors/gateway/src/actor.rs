@@ -55,7 +55,7 @@ pub use self::{
 };
 use crate::{
     ClusterStatus, CommandStats, ConnectionId, Connections, GatewayCall, Message, NodeInfo,
-    Publication, Seq, resp::Value,
+    Publication, Seq, SocketThreads, resp::Value,
 };
 
 /// The gateway's actor.
@@ -64,6 +64,7 @@ pub struct Gateway {
     info: NodeInfo,
     clients: ClientTable,
     listeners: Listeners,
+    threads: Rc<SocketThreads>,
     requests: Requests,
     leaders: LeaderWatch,
     reports: Reports,
@@ -97,6 +98,7 @@ impl Gateway {
             info,
             clients: ClientTable::new(config.clone()),
             listeners: Listeners::default(),
+            threads: Rc::default(),
             requests: Requests::new(config.clone()),
             leaders: LeaderWatch::default(),
             reports: Reports::new(config.counts.clone(), Instant::now()),
@@ -110,6 +112,11 @@ impl Gateway {
             closes_at: None,
             config,
         }
+    }
+
+    /// Leaves the clients' sockets to these threads.
+    pub fn with_threads(self, threads: Rc<SocketThreads>) -> Self {
+        Gateway { threads, ..self }
     }
 
     fn look_soon(&mut self, ctx: &mut Context<Self>) {
@@ -759,7 +766,7 @@ impl Actor for Gateway {
         self.update_time(ctx);
         let peers = self.info.topology.peers().to_vec();
         self.info.topology.expect_links(&peers, self.info.now_us);
-        if let Err(error) = self.listeners.start(&self.config, ctx.mailbox()) {
+        if let Err(error) = self.listeners.start(&self.config, &self.threads, ctx.mailbox()) {
             ctx.fatal(format!("cannot listen for clients: {error}"));
         }
         self.look(ctx);
@@ -781,11 +788,14 @@ impl Actor for Gateway {
         match message {
             // Closing without a reply makes the client try another node.
             Message::Opened(_, socket) if self.closes_at.is_some() => socket.refuse(b""),
-            Message::Opened(id, socket) => self.clients.open(id, socket, &mut self.info, ctx),
+            Message::Opened(id, socket) => {
+                let io = self.threads.io(id, ctx.mailbox());
+                self.clients.open(id, socket, io, &mut self.info, ctx)
+            }
             Message::Input(id, bytes) => self.on_input(id, bytes, ctx),
             Message::Closed(id) => self.on_closed(id, ctx),
             Message::Written(id) => {
-                self.clients.on_written(id);
+                self.clients.on_written(id, &mut self.info);
                 self.advance(id, ctx);
             }
             Message::Unread(id) => {

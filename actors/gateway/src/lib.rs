@@ -64,6 +64,7 @@ mod settings;
 mod slots;
 mod slow_log;
 mod socket;
+mod socket_threads;
 mod tally;
 mod waiting;
 
@@ -95,6 +96,7 @@ pub use settings::Settings;
 pub use slots::{Row, SlotMap, SlotRange};
 pub use slow_log::SlowLogCall;
 pub use socket::Socket;
+pub use socket_threads::SocketThreads;
 pub use tally::Tally;
 
 /// The former name of [`KeyspaceStats`].

@@ -2,21 +2,20 @@
 
 use std::{
     cell::RefCell,
-    io,
+    io::{self, Read},
     net::{Shutdown, SocketAddr},
     rc::Rc,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
 };
 
 use bytes::{Buf, BytesMut};
-use quorate_runtime::Mailbox;
 use quorate_tls::Encryption;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::{io::Interest, net::TcpStream, sync::Notify, time::timeout};
+use tokio::{io::Interest, net::TcpStream, sync::Notify, task::spawn_local, time::timeout};
 
 use crate::{
     encrypted::{FIRST_BYTE, TlsSession},
@@ -44,6 +43,9 @@ const ONLY_TLS: &[u8] =
 
 /// A read buffer shared by all sockets, so that an idle connection needs none.
 pub(crate) type ReadBuffer = Rc<RefCell<BytesMut>>;
+
+/// Sends a message to the gateway.
+pub(crate) type ToGateway = Rc<dyn Fn(Message)>;
 
 /// A client's socket, shared by the gateway and the task that reads it.
 pub struct Socket {
@@ -155,7 +157,7 @@ impl Socket {
     }
 
     /// Writes without blocking. Returns the number of bytes accepted.
-    pub(crate) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
+    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.encrypted.get() {
             None => self.stream.try_write(bytes),
             Some(encrypted) => encrypted.write(&self.stream, bytes),
@@ -163,19 +165,21 @@ impl Socket {
     }
 
     /// Whether accepted bytes are still buffered. An empty write flushes them.
-    pub(crate) fn is_behind(&self) -> bool {
+    fn is_behind(&self) -> bool {
         self.encrypted.get().is_some_and(TlsSession::is_behind)
     }
 
     /// Sends an error and closes the socket immediately.
     pub(crate) fn refuse(&self, why: &[u8]) {
-        // Best effort: do not wait for a client that is not reading.
-        let _ = self.try_write(why);
+        // Best effort: do not wait for a client that is not reading. The runtime may not know yet that a new socket is
+        // ready, so bypass it.
+        let raw = SockRef::from(&self.stream);
+        let _ = if self.encrypted.get().is_some() { self.try_write(why) } else { raw.send(why) };
         self.end_encryption();
         // Closing with unread input would reset the connection, and the client would miss the
         // error.
-        self.drain_input();
-        let _ = SockRef::from(&self.stream).shutdown(Shutdown::Both);
+        while (&*raw).read(&mut [0; 4096]).is_ok_and(|length| length > 0) {}
+        let _ = raw.shutdown(Shutdown::Both);
     }
 
     fn end_encryption(&self) {
@@ -198,28 +202,31 @@ impl Socket {
 
     /// Lets the reader continue.
     pub(crate) fn read_on(&self) {
-        self.wanted.store(true, Relaxed);
-        if self.waits.swap(false, Relaxed) {
+        self.wanted.store(true, SeqCst);
+        if self.waits.swap(false, SeqCst) {
             self.go_on.notify_one();
         }
     }
 
     /// Waits until the gateway wants more input or the socket is closed.
     async fn wanted(&self) {
-        while !self.wanted.load(Relaxed) && !self.is_closed() {
-            self.waits.store(true, Relaxed);
-            self.go_on.notified().await;
+        while !self.wanted.load(SeqCst) && !self.is_closed() {
+            self.waits.store(true, SeqCst);
+            // The gateway's thread may have missed the flag.
+            if !self.wanted.load(SeqCst) {
+                self.go_on.notified().await;
+            }
         }
     }
 
     /// Stops all reads and writes.
     pub(crate) fn close(&self) {
-        self.closed.store(true, Relaxed);
+        self.closed.store(true, SeqCst);
         self.go_on.notify_one();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed.load(Relaxed)
+        self.closed.load(SeqCst)
     }
 }
 
@@ -229,10 +236,10 @@ pub(crate) async fn read(
     id: ConnectionId,
     socket: Arc<Socket>,
     buffer: ReadBuffer,
-    gateway: Mailbox<Message>,
+    gateway: ToGateway,
     begin: Option<(Encryption, Duration)>,
 ) {
-    let (me, mut bytes) = (gateway.name(), BytesMut::new());
+    let mut bytes = BytesMut::new();
     if let Some((encryption, deadline)) = begin {
         let begun = tokio::select! {
             biased;
@@ -242,14 +249,14 @@ pub(crate) async fn read(
         };
         let Ok(behind) = begun else {
             linger(&socket).await;
-            return gateway.send(me, Message::Closed(id));
+            return gateway(Message::Closed(id));
         };
         bytes = behind;
     }
     loop {
         if !bytes.is_empty() {
-            socket.wanted.store(false, Relaxed);
-            gateway.send(me, Message::Input(id, std::mem::take(&mut bytes)));
+            socket.wanted.store(false, SeqCst);
+            gateway(Message::Input(id, std::mem::take(&mut bytes)));
         }
         let ready = tokio::select! {
             biased;
@@ -270,7 +277,7 @@ pub(crate) async fn read(
             Err(_) => break,
         }
     }
-    gateway.send(me, Message::Closed(id));
+    gateway(Message::Closed(id));
 }
 
 fn read_some(socket: &Socket, buffer: &ReadBuffer) -> io::Result<BytesMut> {
@@ -292,18 +299,33 @@ async fn linger(socket: &Socket) {
     let _ = timeout(LINGER, rest).await;
 }
 
-/// Writes the output that did not fit into the socket immediately.
-pub(crate) async fn write_rest(
+/// Writes output. Returns the size of what did not fit into the socket, which a task writes and reports.
+pub(crate) fn write(
     id: ConnectionId,
-    socket: Arc<Socket>,
-    mut rest: BytesMut,
-    gateway: Mailbox<Message>,
-) {
+    socket: &Arc<Socket>,
+    mut out: BytesMut,
+    gateway: &ToGateway,
+) -> io::Result<usize> {
+    while !out.is_empty() || socket.is_behind() {
+        match socket.try_write(&out) {
+            Ok(written) => out.advance(written),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                let rest = out.len().max(1);
+                spawn_local(write_rest(id, socket.clone(), out, gateway.clone()));
+                return Ok(rest);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(0)
+}
+
+async fn write_rest(id: ConnectionId, socket: Arc<Socket>, mut rest: BytesMut, gateway: ToGateway) {
     while (!rest.is_empty() || socket.is_behind()) && !socket.is_closed() {
         let writable = match timeout(UNREAD_AFTER, socket.stream.writable()).await {
             Ok(writable) => writable,
             Err(_) => {
-                gateway.send(gateway.name(), Message::Unread(id));
+                gateway(Message::Unread(id));
                 socket.stream.writable().await
             }
         };
@@ -314,12 +336,12 @@ pub(crate) async fn write_rest(
             Ok(written) => rest.advance(written),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => {
-                gateway.send(gateway.name(), Message::Closed(id));
+                gateway(Message::Closed(id));
                 break;
             }
         }
     }
-    gateway.send(gateway.name(), Message::Written(id));
+    gateway(Message::Written(id));
 }
 
 #[cfg(test)]

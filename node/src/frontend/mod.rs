@@ -2,5 +2,6 @@
 
 pub(crate) mod admin;
 pub(crate) mod clients;
+pub(crate) mod gateway_threads;
 pub(crate) mod log_windows;
 pub(crate) mod monitor;

@@ -5,7 +5,7 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 use quorate_dashboard::{
     Figures, GroupFigures, GroupStatus, History, Message, MonitorConfig, NodeLink,
 };
-use quorate_gateway::{Counts, LOAD_INTERVAL, LoadInterval};
+use quorate_gateway::{LOAD_INTERVAL, LoadInterval, Totals};
 use quorate_persistence::{JournalMessage, JournalSubscribers, SyncTimes};
 use quorate_protocol::{Name, NodeId, Role};
 use quorate_runtime::{Mailbox, Node, Peers, Sender, Transport};
@@ -27,7 +27,7 @@ pub(crate) struct Meters {
     pub(crate) replicas: Replicas,
     pub(crate) journal: Mailbox<JournalMessage>,
     pub(crate) subscribers: JournalSubscribers,
-    pub(crate) counts: Rc<Counts>,
+    pub(crate) totals: Arc<Totals>,
 }
 
 /// Builds the monitor's configuration.
@@ -73,7 +73,7 @@ impl Meters {
         let (status, _) = tokio::join!(status, room);
         let groups: Vec<GroupStatus> = status.ok().flatten().unwrap_or_default();
         let uptime = self.node.uptime();
-        let load = self.counts.load(uptime);
+        let load = self.totals.load(uptime);
         let last = load.last().copied().unwrap_or_default();
         let syncs = self.subscribers.sync_times();
         let sync_us = |time: fn(SyncTimes) -> Duration| Some(time(syncs?).as_micros() as u64);

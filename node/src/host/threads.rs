@@ -19,7 +19,7 @@ use quorate_persistence::{
     JournalSubscribers, SAVE_PAUSE, SCRUB_PAUSE, STEP_BYTES, Scrub,
 };
 use quorate_protocol::{GroupId, Name, Role};
-use quorate_runtime::{Fatal, Limits, Mailbox, Message, Node, PendingActor, Sender};
+use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
 
 use crate::{
     error::NodeError,
@@ -78,10 +78,10 @@ impl Host {
     }
 }
 
-/// Runs `make` on a new thread and returns the mailbox that it creates.
-fn on_thread<M: Message>(
-    make: impl FnOnce() -> Mailbox<M> + Send + 'static,
-) -> Result<(Arbiter, Mailbox<M>), NodeError> {
+/// Runs `make` on a new thread, and returns what it creates.
+pub(crate) fn on_thread<T: Send + 'static>(
+    make: impl FnOnce() -> T + Send + 'static,
+) -> Result<(Arbiter, T), NodeError> {
     let (made, mailbox) = mpsc::channel();
     let thread = Arbiter::new();
     let begun = thread.spawn_fn(move || {

@@ -26,9 +26,8 @@ use crate::{
 
 /// The only writer of the [`ReplicaSet`]. It is a part of the hosting task.
 ///
-/// The links and the gateway run on the same thread as that task, so a new replica misses none of
-/// their updates. It either reads an update from `reachable` or `listener`, or is already in the
-/// set when the update is announced.
+/// A new replica misses no update of the links or the gateway. It either reads an update from `reachable` or `listener`, or is
+/// already in the set when the update is announced.
 pub(super) struct Runner {
     set: Publisher<ReplicaSet>,
     /// The threads that run the groups, assigned round-robin. If empty, the groups run on this thread.
@@ -107,11 +106,11 @@ impl Runner {
         let start = move || kv_group_reaching(&services, &config, reaches);
         let store = self.on_thread_of(group, start)?;
         let started = (store.group.inboxes.clone(), store.group.replica.clone());
+        let rsm = store.group.rsm.clone();
+        self.set.update(|set| _ = set.stores.insert(group, Arc::new(store)));
         if let Some(listener) = Option::clone(&self.listener.get()) {
-            let rsm = &store.group.rsm;
             rsm.send(rsm.name(), ToRsm::Listen(Some(listener)));
         }
-        self.set.update(|set| _ = set.stores.insert(group, Arc::new(store)));
         Ok(started)
     }
 

@@ -299,6 +299,10 @@ impl Cluster {
             .append(true)
             .open(self.dir.path().join(format!("n{}.log", i + 1)))
             .unwrap();
+        // Each cluster has all ways to serve clients, whatever the cores of this machine.
+        if std::env::var_os("QUORATE_GATEWAY_THREADS").is_none() {
+            program.env("QUORATE_GATEWAY_THREADS", ["4", "0", "1"][i % 3]);
+        }
         let child = program
             .args(["node", "--config"])
             .arg(self.config_file(i))

@@ -7,13 +7,13 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use quorate_clerk::{CallOutcomes, Outcomes};
 use quorate_runtime::{Actor, Context, Mailbox, Sender};
-use tokio::{task::spawn_local, time::Instant};
+use tokio::time::Instant;
 
 use super::{counts::Totals, users::WaitCondition};
-use crate::{Connection, ConnectionId, Message, Session, Socket, socket::write_rest};
+use crate::{Connection, ConnectionId, Message, Session, Socket, socket_threads::SocketIo};
 
 pub(super) type Clients = BTreeMap<ConnectionId, Client>;
 
@@ -21,8 +21,9 @@ pub(super) type Clients = BTreeMap<ConnectionId, Client>;
 pub(super) struct Client {
     pub(super) connection: Connection,
     pub(super) socket: Arc<Socket>,
+    pub(super) io: SocketIo,
     pub(super) administered: Sender<CallOutcomes>,
-    /// Bytes that did not fit into the socket, which a task is writing.
+    /// Bytes that a task or another thread is writing.
     pub(super) writing: usize,
     /// `writing` plus the bytes of the replies queued after it.
     pub(super) unread: usize,
@@ -48,6 +49,7 @@ impl Client {
     pub(super) fn new(
         session: Session,
         socket: Arc<Socket>,
+        io: SocketIo,
         mailbox: &Mailbox<Message>,
         now: Instant,
     ) -> Client {
@@ -61,6 +63,7 @@ impl Client {
         Client {
             connection: Connection::new(session),
             socket,
+            io,
             administered,
             writing: 0,
             unread: 0,
@@ -88,18 +91,7 @@ impl Client {
             self.active = ctx.now();
             totals.output_bytes.fetch_add(out.len() as u64, Relaxed);
             totals.socket_writes.fetch_add(1, Relaxed);
-            while !out.is_empty() || self.socket.is_behind() {
-                match self.socket.try_write(&out) {
-                    Ok(written) => out.advance(written),
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                        self.writing = out.len().max(1);
-                        let mailbox = ctx.mailbox().clone();
-                        spawn_local(write_rest(id, self.socket.clone(), out, mailbox));
-                        break;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
+            self.writing = self.io.write(id, &self.socket, out)?;
         }
         Ok(())
     }
@@ -125,7 +117,7 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.socket.close();
+        self.io.close(&self.socket);
     }
 }
 

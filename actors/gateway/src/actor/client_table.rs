@@ -9,7 +9,7 @@ use std::{
 
 use bytes::BytesMut;
 use quorate_runtime::{Actor, Context};
-use tokio::{task::spawn_local, time::Instant};
+use tokio::time::Instant;
 
 use super::{
     client::{Client, Clients},
@@ -18,9 +18,8 @@ use super::{
     throttle::Throttle,
 };
 use crate::{
-    ConnectionId, Message, NodeInfo, Session, Socket,
-    connection::OUTPUT_BYTES_MAX,
-    socket::{ReadBuffer, read},
+    ConnectionId, Message, NodeInfo, Session, Socket, connection::OUTPUT_BYTES_MAX,
+    socket_threads::SocketIo,
 };
 
 /// Maximum bytes of unread replies across all clients (1 GiB). Above it, the gateway disconnects
@@ -35,7 +34,6 @@ pub(super) struct ClientTable {
     clients: Clients,
     logins: PendingLogins,
     throttle: Throttle,
-    read_buffer: ReadBuffer,
     /// Bytes of answers that clients have not read.
     unread: usize,
     /// Disconnected clients that the gateway has not taken yet.
@@ -51,7 +49,6 @@ impl ClientTable {
             clients: Clients::new(),
             logins: PendingLogins::default(),
             throttle: Throttle::default(),
-            read_buffer: ReadBuffer::default(),
             unread: 0,
             closed: vec![],
         }
@@ -62,6 +59,7 @@ impl ClientTable {
         &mut self,
         id: ConnectionId,
         socket: Arc<Socket>,
+        io: SocketIo,
         node: &mut NodeInfo,
         ctx: &Context<impl Actor<Message = Message>>,
     ) {
@@ -79,10 +77,11 @@ impl ClientTable {
             self.logins.add(id, ctx.now());
         }
         let mailbox = ctx.mailbox().clone();
-        self.clients.insert(id, Client::new(session, socket.clone(), &mailbox, ctx.now()));
+        self.clients
+            .insert(id, Client::new(session, socket.clone(), io.clone(), &mailbox, ctx.now()));
         self.count(node);
         let begin = self.config.encryption.clone().map(|how| (how, self.config.login_deadline));
-        spawn_local(read(id, socket, self.read_buffer.clone(), mailbox, begin));
+        io.read(id, socket, begin);
     }
 
     pub(super) fn on_input(&mut self, id: ConnectionId, bytes: BytesMut, now: Instant) {
@@ -164,10 +163,13 @@ impl ClientTable {
         }
     }
 
-    pub(super) fn on_written(&mut self, id: ConnectionId) {
-        if let Some(client) = self.clients.get_mut(&id) {
-            (client.writing, client.only_writes) = (0, false);
-            client.connection.allow_output(OUTPUT_BYTES_MAX);
+    /// Notes the end of a write, and disconnects the client if it failed.
+    pub(super) fn on_written(&mut self, id: ConnectionId, node: &mut NodeInfo) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        (client.writing, client.only_writes) = (0, false);
+        client.connection.allow_output(OUTPUT_BYTES_MAX);
+        if client.socket.is_closed() {
+            self.close(id, node);
         }
     }
 
@@ -187,9 +189,9 @@ impl ClientTable {
     }
 
     /// Sends an error and closes the connection immediately.
-    fn turn_away(&mut self, id: ConnectionId, why: &[u8], node: &mut NodeInfo) {
+    fn turn_away(&mut self, id: ConnectionId, why: &'static [u8], node: &mut NodeInfo) {
         if let Some(client) = self.clients.get(&id) {
-            client.socket.refuse(why);
+            client.io.refuse(&client.socket, why);
         }
         self.close(id, node);
     }

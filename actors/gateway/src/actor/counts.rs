@@ -3,7 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -35,6 +35,7 @@ pub struct Totals {
     pub(super) misses: AtomicU64,
     reads: Timings,
     writes: Timings,
+    load: Mutex<Load>,
 }
 
 impl Totals {
@@ -67,6 +68,15 @@ impl Totals {
         self.writes.view()
     }
 
+    /// See [`Counts::load`].
+    pub fn load(&self, uptime: Duration) -> Vec<LoadInterval> {
+        self.lock_load().past(uptime)
+    }
+
+    pub(super) fn lock_load(&self) -> MutexGuard<'_, Load> {
+        self.load.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn time(&self, answered: &Completion) {
         let timings = match answered.access {
             Some(Access::Read) => &self.reads,
@@ -83,7 +93,6 @@ pub struct Counts {
     pub(super) totals: Arc<Totals>,
     /// The values at the last CONFIG RESETSTAT.
     reset: RefCell<Counters>,
-    pub(super) load: RefCell<Load>,
     last_token: Cell<u64>,
 }
 
@@ -97,7 +106,7 @@ impl Counts {
     /// [`LOAD_INTERVAL`](crate::LOAD_INTERVAL), oldest first. `uptime` is the time since the node
     /// started.
     pub fn load(&self, uptime: Duration) -> Vec<LoadInterval> {
-        self.load.borrow_mut().past(uptime)
+        self.totals.load(uptime)
     }
 
     /// Returns a token for an operation. Tokens are never reused, because outcomes may arrive after

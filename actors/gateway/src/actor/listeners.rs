@@ -3,6 +3,7 @@
 use std::{
     io,
     net::TcpListener,
+    rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -11,7 +12,7 @@ use quorate_runtime::Mailbox;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::{config::Config, counts::Totals};
-use crate::{ConnectionId, Message, Socket};
+use crate::{ConnectionId, Message, Socket, SocketThreads};
 
 /// The tasks end when this is dropped.
 #[derive(Default)]
@@ -19,13 +20,24 @@ pub(super) struct Listeners(Vec<AbortHandle>);
 
 impl Listeners {
     /// Sends each new client of the configured ports to `gateway`.
-    pub(super) fn start(&mut self, config: &Config, gateway: &Mailbox<Message>) -> io::Result<()> {
+    pub(super) fn start(
+        &mut self,
+        config: &Config,
+        threads: &Rc<SocketThreads>,
+        gateway: &Mailbox<Message>,
+    ) -> io::Result<()> {
         let sentinel = config.listen_sentinel.iter().map(|listen| (listen, true));
         for (listen, is_sentinel) in [(&config.listen, false)].into_iter().chain(sentinel) {
             let listen = TcpListener::try_clone(listen)?;
             listen.set_nonblocking(true)?;
             let listen = tokio::net::TcpListener::from_std(listen)?;
-            let task = accept(listen, is_sentinel, gateway.clone(), config.counts.totals());
+            let task = accept(
+                listen,
+                is_sentinel,
+                threads.clone(),
+                gateway.clone(),
+                config.counts.totals(),
+            );
             self.0.push(spawn_local(task).abort_handle());
         }
         Ok(())
@@ -41,6 +53,7 @@ impl Drop for Listeners {
 async fn accept(
     listen: tokio::net::TcpListener,
     is_sentinel: bool,
+    threads: Rc<SocketThreads>,
     gateway: Mailbox<Message>,
     totals: Arc<Totals>,
 ) {
@@ -48,9 +61,10 @@ async fn accept(
         match listen.accept().await {
             Ok((stream, peer)) => {
                 let Ok(local) = stream.local_addr() else { continue };
-                let id = totals.last_connection.fetch_add(1, Relaxed) + 1;
+                let id = ConnectionId(totals.last_connection.fetch_add(1, Relaxed) + 1);
+                let Ok(stream) = threads.adopt(id, stream) else { continue };
                 let socket = Arc::new(Socket::new(stream, (peer, local), is_sentinel));
-                gateway.send(gateway.name(), Message::Opened(ConnectionId(id), socket));
+                gateway.send(gateway.name(), Message::Opened(id, socket));
             }
             Err(error) => {
                 // The process is probably out of file descriptors. Some will be released.

@@ -59,7 +59,7 @@ impl Reports {
         let connection = &mut client.connection;
         for completion in connection.drain_answered() {
             self.counts.totals.time(&completion);
-            self.counts.load.borrow_mut().add(&completion, ctx.uptime());
+            self.counts.totals.lock_load().add(&completion, ctx.uptime());
             trace(id, &completion, ctx);
             node.commands.add(completion);
         }
