@@ -7,6 +7,7 @@
 //! above a floor: the time of the restore in microseconds. Versions rise by one per write, so they
 //! never overtake that clock.
 
+use std::collections::VecDeque;
 use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use crate::{clock, pipe, verify};
 /// The maximum pairs and bytes per batch. The last pair may exceed the byte limit.
 const PAIRS: usize = 512;
 const BYTES: usize = 1 << 20;
+/// The batches that stay in flight while the next one is read.
+const AHEAD: usize = 3;
 /// The reply timeout for a batch. The node's own deadline expires first.
 const LIMIT: Duration = Duration::from_secs(15);
 /// The delay before a retry.
@@ -83,6 +86,7 @@ fn restore(args: Args) -> Done {
         has_calendar,
         floor: None,
         restored: 0,
+        ahead: VecDeque::new(),
     };
     let there = sender.count()?;
     if there > 0 && !go_on {
@@ -119,7 +123,7 @@ fn restore(args: Args) -> Done {
             batch.bytes += pair.key.len() + pair.value.len();
             batch.pairs.push(pair);
             if batch.pairs.len() >= PAIRS || batch.bytes >= BYTES {
-                sender.send(std::mem::take(&mut batch), &mut conflicts)?;
+                sender.send_ahead(std::mem::take(&mut batch), AHEAD, &mut conflicts)?;
                 progress.at(sender.restored);
             }
         }
@@ -127,7 +131,7 @@ fn restore(args: Args) -> Done {
             break;
         }
     }
-    sender.send(batch, &mut conflicts)?;
+    sender.send_ahead(batch, 0, &mut conflicts)?;
     drop(progress);
     let (restored, took) = (sender.restored, begun.elapsed());
     if conflicts.count > 0 {
@@ -187,6 +191,8 @@ struct Sender {
     /// All versions start above this. `None` if the store is too old for that.
     floor: Option<u64>,
     restored: u64,
+    /// The batches whose replies have not been read, oldest first.
+    ahead: VecDeque<Batch>,
 }
 
 /// The outcome of restoring one pair.
@@ -215,6 +221,10 @@ fn key_of_each_slot() -> Vec<String> {
 /// deleted version makes VRESTORE raise the lower versions in its hash slot.
 fn restored_version(saved: u64, floor: Option<u64>) -> u64 {
     floor.map_or(saved, |floor| saved.max(floor + (saved % FLOOR_STEP).max(1)))
+}
+
+fn ends_key(pair: &Pair) -> bool {
+    pair.extras.part.is_none_or(|part| part.is_last)
 }
 
 fn classify(answer: &Value) -> PairResult {
@@ -330,6 +340,30 @@ impl Sender {
         }
     }
 
+    /// Sends a batch, and waits until at most `ahead` are in flight. After any failure, repeats all of them one by one.
+    fn send_ahead(&mut self, batch: Batch, ahead: usize, conflicts: &mut Conflicts) -> Done {
+        let mut requests = Vec::new();
+        batch.pairs.iter().for_each(|pair| self.encode_pair(pair, &mut requests));
+        let mut is_well = self.client().and_then(|client| client.send_all(&requests)).is_ok();
+        self.ahead.push_back(batch);
+        while is_well && self.ahead.len() > ahead {
+            let count = self.ahead[0].pairs.len();
+            let answers = self.client().and_then(|client| client.receive_all(count));
+            is_well =
+                answers.is_ok_and(|all| all.iter().all(|one| matches!(one, Value::Integer(_))));
+            if is_well && let Some(stored) = self.ahead.pop_front() {
+                self.restored += stored.pairs.iter().filter(|pair| ends_key(pair)).count() as u64;
+            }
+        }
+        if is_well {
+            return Ok(());
+        }
+        self.client = None;
+        std::mem::take(&mut self.ahead)
+            .into_iter()
+            .try_for_each(|batch| self.send(batch, conflicts))
+    }
+
     /// Sends a batch until every pair is stored or known to conflict.
     fn send(&mut self, batch: Batch, conflicts: &mut Conflicts) -> Done {
         let mut pairs = batch.pairs;
@@ -357,10 +391,7 @@ impl Sender {
                             continue;
                         }
                         match classify(&answer) {
-                            PairResult::Stored => {
-                                let is_whole = pair.extras.part.is_none_or(|part| part.is_last);
-                                self.restored += u64::from(is_whole);
-                            }
+                            PairResult::Stored => self.restored += u64::from(ends_key(&pair)),
                             PairResult::Conflict => {
                                 conflicts.count += 1;
                                 if conflicts.named.len() < NAMED {

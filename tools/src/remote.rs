@@ -161,11 +161,22 @@ impl Client {
     /// # Errors
     /// [`RequestError::NoAnswer`]: any of the requests may have been executed.
     pub fn ask_all(&mut self, requests: &[u8], count: usize) -> Result<Vec<Value>, RequestError> {
-        let answers =
-            self.send(requests).and_then(|()| (0..count).map(|_| self.receive()).collect());
-        answers.map_err(|error| {
-            RequestError::NoAnswer(LinkError::PipelineLost(self.node.clone(), error))
-        })
+        self.send_all(requests).and_then(|()| self.receive_all(count))
+    }
+
+    /// Sends encoded requests, and does not wait for their replies.
+    pub fn send_all(&mut self, requests: &[u8]) -> Result<(), RequestError> {
+        self.send(requests).map_err(|error| self.pipeline_lost(error))
+    }
+
+    /// Waits for the next `count` replies.
+    pub fn receive_all(&mut self, count: usize) -> Result<Vec<Value>, RequestError> {
+        let replies: io::Result<_> = (0..count).map(|_| self.receive()).collect();
+        replies.map_err(|error| self.pipeline_lost(error))
+    }
+
+    fn pipeline_lost(&self, error: io::Error) -> RequestError {
+        RequestError::NoAnswer(LinkError::PipelineLost(self.node.clone(), error))
     }
 
     pub(crate) fn send(&mut self, requests: &[u8]) -> io::Result<()> {

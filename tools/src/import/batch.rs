@@ -56,6 +56,11 @@ impl Batch {
         self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }
 
+    /// Whether a large key makes it too long to send at once.
+    pub(super) fn is_oversized(&self) -> bool {
+        self.bytes > 2 * BYTES_MAX
+    }
+
     pub(super) fn push(&mut self, mode: Mode, database: Database, args: Vec<Bytes>) {
         self.bytes += args.iter().map(Bytes::len).sum::<usize>();
         self.commands.push(Command { mode, database, args });

@@ -14,6 +14,9 @@ use super::{
 };
 use crate::{clock, progress::Progress};
 
+/// Checking the owner empties the pipeline. Between checks, the session refuses the writes of an import that was replaced.
+const CHECK_EVERY_MS: u64 = 1000;
+
 /// Reads an RDB file from its start.
 pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
     file.rewind().map_err(|error| Error { offset: 0, problem: error.into() })?;
@@ -24,13 +27,21 @@ pub(super) struct Loader {
     batch: Batch,
     keys: u64,
     start_ms: u64,
+    /// When the import last saw that it owns the store.
+    checked_ms: u64,
     progress: Progress,
 }
 
 impl Loader {
     pub(super) fn begin(target: &mut Target, progress: Progress) -> Result<Loader, Fatal> {
         target.begin()?;
-        Ok(Loader { batch: Batch::default(), keys: 0, start_ms: clock::wall_ms(), progress })
+        Ok(Loader {
+            batch: Batch::default(),
+            keys: 0,
+            start_ms: clock::wall_ms(),
+            checked_ms: 0,
+            progress,
+        })
     }
 
     pub(super) fn push(&mut self, item: &Item, target: &mut Target) -> Done {
@@ -47,8 +58,11 @@ impl Loader {
             Item::Unsupported(..) => {}
         }
         if self.batch.is_full() {
-            target.check_owner()?;
-            target.run(&std::mem::take(&mut self.batch))?;
+            if clock::wall_ms().abs_diff(self.checked_ms) >= CHECK_EVERY_MS {
+                target.check_owner()?;
+                self.checked_ms = clock::wall_ms();
+            }
+            target.run_ahead(std::mem::take(&mut self.batch))?;
             self.progress.at(self.keys);
         }
         Ok(())

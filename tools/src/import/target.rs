@@ -4,14 +4,14 @@
 //! from a frozen node or a killed import can never overwrite a newer one. Nor can a write that was overtaken, so the import
 //! lets the groups work side by side (`QUORATE.ORDER OFF`).
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::Database;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    batch::{BYTES_MAX, Batch, Mode},
+    batch::{BYTES_MAX, Batch, Command, Mode},
     changes::Position,
     error::{Done, Fatal, TargetError},
     report::show,
@@ -46,6 +46,8 @@ pub(super) struct Target {
     patience: Duration,
     marker: Marker,
     writes: u64,
+    /// A batch whose replies have not been read, and their number.
+    ahead: Option<(Batch, usize)>,
     is_unfinished: bool,
 }
 
@@ -68,6 +70,7 @@ impl Target {
             patience,
             marker,
             writes: 0,
+            ahead: None,
             is_unfinished: false,
         };
         target.check_node()?;
@@ -203,7 +206,42 @@ impl Target {
 
     /// Sends a batch until all of it succeeds. The batch must be idempotent as a whole.
     pub(super) fn run(&mut self, batch: &Batch) -> Result<Vec<Value>, Fatal> {
-        let mut first_failure = None;
+        self.settle(None)?;
+        self.retry(batch, None)
+    }
+
+    /// Like [`Target::run`] for a batch of writes, but returns while the store works on it. The next call completes it.
+    pub(super) fn run_ahead(&mut self, batch: Batch) -> Done {
+        if batch.is_oversized() || self.is_ordered {
+            return self.run(&batch).map(drop);
+        }
+        let (mut requests, mut selected, mut count) = (vec![], None, 0);
+        for command in batch.commands().iter().filter(|command| command.mode != Mode::Cleanup) {
+            count += 1 + usize::from(self.encode(command, &mut selected, &mut requests));
+        }
+        self.client.take_if(|client| client.send_all(&requests).is_err());
+        self.settle(Some((batch, count)))
+    }
+
+    /// Waits for the batch that was sent ahead. If any of it failed, repeats it and `next`, which was sent after it.
+    fn settle(&mut self, next: Option<(Batch, usize)>) -> Done {
+        let Some((batch, count)) = std::mem::replace(&mut self.ahead, next) else { return Ok(()) };
+        let replies = self.client.as_mut().and_then(|client| client.receive_all(count).ok());
+        if replies.is_some_and(|replies| !replies.iter().any(|one| matches!(one, Value::Error(_))))
+        {
+            return Ok(());
+        }
+        let mut both = [batch].into_iter().chain(self.ahead.take().map(|(next, _)| next));
+        self.turn();
+        self.check_owner()?;
+        both.try_for_each(|batch| self.retry(&batch, Some(clock::now())).map(drop))
+    }
+
+    fn retry(
+        &mut self,
+        batch: &Batch,
+        mut first_failure: Option<Instant>,
+    ) -> Result<Vec<Value>, Fatal> {
         loop {
             let is_retry = first_failure.is_some();
             let why = match self.attempt(batch, is_retry) {
@@ -244,21 +282,9 @@ impl Target {
             .filter(|command| is_retry || command.mode != Mode::Cleanup)
             .peekable();
         while let Some(command) = commands.next() {
-            if selected.replace(command.database) != Some(command.database) {
-                encode(
-                    &[b"SELECT", command.database.number().to_string().as_bytes()],
-                    &mut requests,
-                );
+            if self.encode(command, &mut selected, &mut requests) {
                 is_select.push(true);
             }
-            self.writes += 1;
-            let serial = (u64::from(self.marker.run) * SERIALS_PER_RUN + self.writes).to_string();
-            let once = [b"QUORATE.ONCE", self.marker.session.as_bytes(), serial.as_bytes()];
-            let once = once.into_iter().filter(|_| command.mode != Mode::Plain);
-            encode(
-                &once.chain(command.args.iter().map(|arg| &arg[..])).collect::<Vec<_>>(),
-                &mut requests,
-            );
             is_select.push(false);
             if requests.len() >= BYTES_MAX || commands.peek().is_none() {
                 let all = self.exchange(&requests, is_select.len()).inspect_err(|_| self.turn())?;
@@ -275,6 +301,25 @@ impl Target {
             }
         }
         Ok(replies)
+    }
+
+    /// Appends a command. Returns whether a `SELECT` precedes it.
+    fn encode(
+        &mut self,
+        command: &Command,
+        selected: &mut Option<Database>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let selects = selected.replace(command.database) != Some(command.database);
+        if selects {
+            encode(&[b"SELECT", command.database.number().to_string().as_bytes()], out);
+        }
+        self.writes += 1;
+        let serial = (u64::from(self.marker.run) * SERIALS_PER_RUN + self.writes).to_string();
+        let once = [b"QUORATE.ONCE", self.marker.session.as_bytes(), serial.as_bytes()];
+        let once = once.into_iter().filter(|_| command.mode != Mode::Plain);
+        encode(&once.chain(command.args.iter().map(|arg| &arg[..])).collect::<Vec<_>>(), out);
+        selects
     }
 
     fn set_order(&mut self, is_ordered: bool) -> Result<(), RequestError> {
