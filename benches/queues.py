@@ -119,7 +119,9 @@ def working(library: str, nodes: list[str], args: argparse.Namespace) -> Iterato
                 worker.terminate()
         # An RQ worker that stops may leave a job in this second list, for its successor.
         if (left := sum(store.llen(KEYS[library][0] + end) for end in ("", ":intermediate"))) != backlog:
-            sys.exit(f"{library} has {left} of {backlog} jobs left")
+            failed = [store.hget(b"bull:mail:" + one, "failedReason") for one in store.zrange("bull:mail:failed", 0, 9)]
+            details = f"; active: {store.llen('bull:mail:active')}, failed: {failed}" if library == "bullmq" else ""
+            sys.exit(f"{library} has {left} of {backlog} jobs left on {len(nodes)} nodes{details}")
 
 
 def compare(library: str, args: argparse.Namespace) -> None:
