@@ -1,6 +1,6 @@
 //! Blocking commands on any node.
 
-use std::{collections::BTreeMap, thread, time::Duration};
+use std::{collections::BTreeMap, io::Write, net::TcpStream, thread, time::Duration};
 
 use crate::common::{
     Cluster, ask, http_get, http_post, metric, now, on_each_engine, pause, wait_until,
@@ -87,6 +87,13 @@ fn blocked_clients_are_served_in_order_unless_they_time_out_or_leave() {
             info.contains(&format!("blocked_clients:{count}\r\n")).then_some(())
         });
     };
+    wait_for(&cluster, 1, 0);
+    // Nor does one that has sent a long pipeline behind its blocking command.
+    let mut gone = TcpStream::connect(cluster.resp(1)).unwrap();
+    gone.write_all(b"BLPOP q 0\r\n").unwrap();
+    wait_for(&cluster, 1, 1);
+    gone.write_all(&b"PING\r\n".repeat(100_000)).unwrap();
+    drop(gone);
     wait_for(&cluster, 1, 0);
     let wait = |words: &'static [&'static str], node: usize| {
         let mut connection = cluster.connect(node);

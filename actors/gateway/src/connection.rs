@@ -39,8 +39,8 @@ use crate::{
     waiting::BlockingCall,
 };
 
-/// Maximum input to buffer for a blocked client.
-const WAITING_BYTES_MAX: usize = 64 * 1024;
+/// Maximum input to buffer for a blocked client. Its disconnect arrives only behind its input.
+const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One connection of a client.
 #[derive(Debug)]
