@@ -1,6 +1,7 @@
 //! Plans the steps from the families that there are to those that are wished for.
 //!
 //! Keys enter and leave a home only within its group. So the home's shard visits each group that has some.
+//! Families that gather at the same time travel together, so that none waits for the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,14 +20,35 @@ use crate::{memory::Memory, messages::ShardsReport, overview::Overview};
 const STEP_KEYS: u64 = 64 * 1024;
 /// The size at which a family outgrows its group, if nodes have no memory limit.
 const BYTES_MAX: u64 = 4 << 30;
+/// The most families that travel together. Each makes a change take longer.
+const CONVOY_MAX: usize = 8;
+/// No further family joins those that travel together beyond this size.
+const CONVOY_BYTES_MAX: u64 = 1 << 30;
 
-/// The next step for one family.
+/// A family whose keys have yet to move.
+struct Unfinished<'a> {
+    is_gathering: bool,
+    home: u16,
+    patterns: Vec<&'a Pattern>,
+    /// The present rule of each pattern.
+    rules: Vec<Option<&'a Rule>>,
+}
+
+impl Unfinished<'_> {
+    /// The hash slots that are left.
+    fn open(&self) -> impl Iterator<Item = u16> {
+        (0..SLOTS)
+            .filter(|slot| self.rules.iter().any(|rule| has(*rule, *slot) != self.is_gathering))
+    }
+}
+
+/// The next step for the families.
 #[derive(Clone, Debug)]
 pub(crate) enum Task {
     /// This group has the store adopt these families.
     Regroup(GroupId, Families),
-    /// A shard moves, for this reason.
-    Move(ShardId, GroupId, &'static str),
+    /// Shards move, for this reason.
+    Move(BTreeSet<ShardId>, GroupId, &'static str),
     /// The groups have yet to report the last step.
     Wait,
 }
@@ -78,6 +100,10 @@ impl<'a> Overview<'a> {
     pub(crate) fn owner_of(self, slot: u16) -> Option<GroupId> {
         self.configuration.owner(self.shard_of(slot))
     }
+}
+
+fn has(rule: Option<&Rule>, slot: u16) -> bool {
+    rule.is_some_and(|rule| rule.has_gathered(slot))
 }
 
 impl FamilyView {
@@ -140,47 +166,84 @@ impl FamilyView {
             return (!unfinished.is_empty()).then_some(Task::Wait);
         }
         let memory = &memory.with_reserve();
-        let mut tasks =
-            unfinished.iter().filter_map(|(way, patterns)| self.step(view, memory, *way, patterns));
-        tasks.next().or_else(|| self.spread(view, memory).filter(|_| unfinished.is_empty()))
+        let all = Vec::from_iter(unfinished.into_iter().map(|((is_gathering, home), patterns)| {
+            let rules = Vec::from_iter(patterns.iter().map(|one| self.families.rule(one, home)));
+            Unfinished { is_gathering, home, patterns, rules }
+        }));
+        let mut tasks = all.iter().enumerate().filter_map(|(at, first)| {
+            let convoy = if first.is_gathering { &all[at..] } else { &all[at..=at] };
+            let convoy = &convoy[..convoy.len().min(CONVOY_MAX)];
+            self.regroup(view, convoy).or_else(|| self.travel(view, memory, convoy))
+        });
+        tasks.next().or_else(|| self.spread(view, memory).filter(|_| all.is_empty()))
     }
 
-    fn step(
+    /// Takes the first family to its next hash slots. The others come along if they have some in that group.
+    fn travel(
         &self,
         view: Overview<'_>,
         memory: &Memory,
-        (is_gathering, home): (bool, u16),
-        patterns: &[&Pattern],
+        convoy: &[Unfinished<'_>],
     ) -> Option<Task> {
-        let group = view.owner_of(home)?;
-        let rules =
-            Vec::from_iter(patterns.iter().map(|pattern| self.families.rule(pattern, home)));
-        let has = |rule: &Option<&Rule>, slot| rule.is_some_and(|rule| rule.has_gathered(slot));
-        let open =
-            (0..SLOTS).filter(|slot| rules.iter().any(|rule| has(rule, *slot) != is_gathering));
-        let (mut near, far): (Vec<u16>, Vec<u16>) =
-            open.partition(|slot| view.owner_of(*slot) == Some(group));
+        let (first @ Unfinished { is_gathering, home, .. }, others) = convoy.split_first()?;
+        let open = Vec::from_iter(first.open());
+        let group = view.owner_of(*home)?;
+        // If the family fits nowhere else, the other shards come to it.
+        let visits =
+            open.iter().filter_map(|slot| Some((view.shard_of(*home), view.owner_of(*slot)?)));
+        let mut moves = visits.chain(open.iter().map(|slot| (view.shard_of(*slot), group)));
+        let (shard, to) = moves.find(|(shard, to)| memory.admits_shard(shard.0.into(), *to))?;
+        let size = |home| self.sizes.get(home).map_or(0, |(_, bytes)| *bytes);
+        let (mut shards, mut memory, mut bytes) =
+            (BTreeSet::from([shard]), memory.clone(), size(home));
+        memory.reserve(shard.0.into(), to);
+        let is_there = |slot: &u16| view.owner_of(*slot) == Some(to);
+        for other in others
+            .iter()
+            .filter(|one| !is_there(&one.home) && one.open().any(|slot| is_there(&slot)))
+        {
+            let (shard, total) =
+                (view.shard_of(other.home), bytes.saturating_add(size(&other.home)));
+            if to != group && total <= CONVOY_BYTES_MAX && memory.admits_shard(shard.0.into(), to) {
+                memory.reserve(shard.0.into(), to);
+                shards.insert(shard);
+                bytes = total;
+            }
+        }
+        let why =
+            if *is_gathering { "a family gathers its keys" } else { "a family is spread again" };
+        Some(Task::Move(shards, to, why))
+    }
+
+    /// Changes the rules of the families in the first one's group, if that group has hash slots left for them.
+    fn regroup(&self, view: Overview<'_>, convoy: &[Unfinished<'_>]) -> Option<Task> {
+        let group = view.owner_of(convoy.first()?.home)?;
+        let is_near = |slot: &u16| view.owner_of(*slot) == Some(group);
+        let present = || convoy.iter().filter(|family| is_near(&family.home));
+        let near = BTreeSet::from_iter(present().flat_map(Unfinished::open).filter(is_near));
         if near.is_empty() {
-            let why =
-                if is_gathering { "a family gathers its keys" } else { "a family is spread again" };
-            // If the family fits nowhere else, the other shards come to it.
-            let visits =
-                far.iter().filter_map(|slot| Some((view.shard_of(home), view.owner_of(*slot)?)));
-            let mut moves = visits.chain(far.iter().map(|slot| (view.shard_of(*slot), group)));
-            let (shard, to) = moves.find(|(shard, to)| memory.admits_shard(shard.0.into(), *to))?;
-            return Some(Task::Move(shard, to, why));
+            return None;
         }
         let reports = view.plan.groups.keys().filter_map(|group| view.shards_report(*group));
         let keys =
             reports.flat_map(|one| &one.keys).map(|[count, _]| *count).fold(1, u64::saturating_add);
-        near.truncate((STEP_KEYS * u64::from(SLOTS)).div_ceil(keys) as usize);
-        let changed = patterns.iter().zip(&rules).filter_map(|(pattern, rule)| {
-            let is_chosen = |slot| {
-                if near.binary_search(&slot).is_ok() { is_gathering } else { has(rule, slot) }
-            };
-            Rule::new(Pattern::clone(pattern), home, is_chosen)
-        });
-        let changed = Vec::from_iter(changed);
+        let near = Vec::from_iter(
+            near.into_iter().take((STEP_KEYS * u64::from(SLOTS)).div_ceil(keys) as usize),
+        );
+        let (mut patterns, mut changed) = (vec![], vec![]);
+        for family in present() {
+            for (&pattern, &rule) in family.patterns.iter().zip(&family.rules) {
+                let is_chosen = |slot| {
+                    if near.binary_search(&slot).is_ok() {
+                        family.is_gathering
+                    } else {
+                        has(rule, slot)
+                    }
+                };
+                changed.extend(Rule::new(pattern.clone(), family.home, is_chosen));
+                patterns.push(pattern);
+            }
+        }
         // A narrower rule stays until the wider one has all keys.
         let is_replaced = |rule: &Rule| {
             patterns.contains(&&rule.pattern)
@@ -202,7 +265,7 @@ impl FamilyView {
         let to = view.groups_in(Stage::Serving).min_by_key(|group| of(*group).count())?;
         let shard = of(from).find(|shard| memory.admits_shard(shard.0.into(), to))?;
         let is_uneven = of(from).count() >= of(to).count() + 2 && view.plan.leaving.is_empty();
-        is_uneven.then_some(Task::Move(*shard, to, "the families spread over the groups"))
+        is_uneven.then_some(Task::Move([*shard].into(), to, "the families spread over the groups"))
     }
 
     /// The shards that have a home.

@@ -358,12 +358,15 @@ impl Planner<'_> {
         }
         // Families gather first, which moves no data while the store has only one group.
         if let Some(task) = self.families.task(view, self.memory) {
-            let Task::Move(shard, group, why) = task else { return None };
+            let Task::Move(shards, group, why) = task else { return None };
+            let names = Vec::from_iter(shards.iter().map(ToString::to_string)).join(", ");
+            let verb = if shards.len() == 1 { "moves" } else { "move" };
             return Some(self.step(
-                format!("{shard} moves to {group}, since {why}"),
+                format!("{names} {verb} to {group}, since {why}"),
                 |plan, next| {
                     next.groups.entry(group).or_default();
-                    (next.owners[usize::from(shard.0)], plan.reason) = (group, why.into());
+                    shards.iter().for_each(|shard| next.owners[usize::from(shard.0)] = group);
+                    plan.reason = why.into();
                 },
             ));
         }

@@ -404,6 +404,21 @@ fn families_visit_each_group_once_and_end_in_different_groups() {
 }
 
 #[test]
+fn five_families_gather_in_hardly_more_steps_than_one() {
+    let steps = |count: u8| {
+        let mut cluster = Cluster::of(6, |_| 1024);
+        let pairs = (0..count).map(|name| [name; 2].map(|name| Pattern::prefix(&[b'a' + name])));
+        cluster.families.usage.pairs.extend(pairs);
+        cluster.settle();
+        let rules = cluster.families.families.rules().iter().filter(|rule| rule.is_complete());
+        let groups = BTreeSet::from_iter(rules.map(|rule| cluster.view().owner_of(rule.home)));
+        assert_eq!(groups.len(), usize::from(count));
+        cluster.families.families.epoch()
+    };
+    assert!(steps(5) <= steps(1) + 1, "{} steps instead of {}", steps(5), steps(1));
+}
+
+#[test]
 fn family_above_half_of_the_memory_limit_is_spread_again() {
     let mut cluster = Cluster::of(4, |_| 1024);
     cluster.limit = 100 * MIB;
