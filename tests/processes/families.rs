@@ -11,7 +11,7 @@ use quorate_node::config::Engine;
 use redis::Commands;
 
 use crate::{
-    common::{Cluster, connect, pause, wait_until},
+    common::{Cluster, ask, connect, pause, wait_until},
     growth::{await_level, check_stock, fill, join, operate, progress, settled},
 };
 
@@ -97,4 +97,22 @@ fn queue_loses_no_job_while_its_family_gathers_and_spreads_on_raft() {
 #[ignore = "long"]
 fn queue_loses_no_job_while_its_family_gathers_and_spreads_on_paxos() {
     story(Engine::Paxos);
+}
+
+#[test]
+#[ignore = "long"]
+fn family_of_an_idle_queue_survives_a_restart_before_the_store_grows() {
+    let mut cluster = Cluster::of(Engine::Raft, 3).fixed("growth").ready();
+    let via = cluster.resp(0);
+    await_level(cluster.debug(0));
+    wait_until("the family is recorded", || {
+        ask::<u64>(&cluster, 0, &["EVAL", ENQUEUE, "3", "mail:id", "mail:all", "mail:wait"]);
+        cluster.log(0).contains("wishes for families are recorded").then_some(())
+    });
+    // This much log makes each node restart from a checkpoint.
+    fill(via, 10 * STOCK);
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.start_all();
+    let _joiners = join(&cluster, via, &["four"]);
+    await_family(via, "together");
 }

@@ -65,7 +65,7 @@ pub(super) fn start(
     routing: Publisher<Routing>,
     config: Config,
     orders: Sender<Order>,
-) -> (Mailbox<Message>, [AbortHandle; 4]) {
+) -> (Mailbox<Message>, Vec<AbortHandle>) {
     let name = Name::of_node(config.me, Role::Placement);
     let pending = PendingActor::<PlacementActor<Wiring>>::new(&services.node, name);
     let mailbox = pending.mailbox();
@@ -91,10 +91,15 @@ pub(super) fn start(
     let sharing = actix_rt::spawn(sharing).abort_handle();
     let revising = revise_all(replicas.clone(), name, client_id, proposed);
     let revising = actix_rt::spawn(revising).abort_handle();
+    let recording = services.clerk.clone().filter(|_| !config.is_sharded).map(|clerk| {
+        let task =
+            super::families::record_usage(replicas.clone(), clerk, services.node.clone(), name);
+        actix_rt::spawn(task).abort_handle()
+    });
     let actor = pending.spawn(move |_| {
         PlacementActor::new(Placer::new(config.clone(), wiring.replicas.division()), wiring.clone())
     });
-    (mailbox, [surveying, sharing, revising, actor])
+    (mailbox, [surveying, sharing, revising, actor].into_iter().chain(recording).collect())
 }
 
 /// Returns a sender that asks for the progress, as JSON.
