@@ -48,8 +48,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
-      - run: cargo build --locked --release
-      - run: packaging/debian.sh target/release/quorate target
+      - run: apt-get update && apt-get install -y python3 redis-tools && rustup component add llvm-tools
+      - run: packaging/guided.sh
+      - run: packaging/debian.sh target/guided/*/release/quorate target
       - uses: actions/upload-artifact@v4
         with:
           name: package
