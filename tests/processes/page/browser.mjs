@@ -17,7 +17,7 @@ export async function withBrowser(look) {
     const context = await browser.newContext({ viewport: { width, height: 900 }, colorScheme });
     const page = await context.newPage();
     page.setDefaultTimeout(PATIENCE_MS);
-    const view = { page, name: `${width}-${colorScheme}`, errors: [], questions: [] };
+    const view = { page, name: `${width}-${colorScheme}`, errors: [], questions: [], openedAt: performance.now() };
     page.on("console", (message) => message.type() === "error" && view.errors.push(message.text()));
     page.on("pageerror", (error) => view.errors.push(String(error)));
     page.on("request", (request) => {

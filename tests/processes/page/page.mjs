@@ -41,8 +41,9 @@ async function lookAtWhole(view) {
 }
 
 /** Five questions a second, and none while nobody looks. */
-async function checkThatItIsCheap({ page, name, questions }) {
-  const seconds = (questions.at(-1) - questions[0]) / 1000;
+async function checkThatItIsCheap({ page, name, questions, openedAt }) {
+  // A busy browser reports its first request late, so that cannot start the clock.
+  const seconds = (questions.at(-1) - openedAt) / 1000;
   assert.ok(questions.length <= 5 * seconds + 3, `${name}: ${questions.length} questions in ${seconds} s`);
   await page.evaluate(() => Object.defineProperty(document, "hidden", { get: () => true, configurable: true }));
   // A request may be in flight.
