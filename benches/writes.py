@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures the disk writes of a node for each byte that clients write, and its restart afterwards.
 
-Three nodes are filled to each size, and then get random writes at a steady rate. All stores run side by side, and restart
-one at a time. The writes are those that the kernel counts for the process, in whole pages.
+Three nodes are filled to each size, grow to `--nodes`, and then get random writes at a steady rate. All stores run
+side by side, and restart one at a time. The writes are those that the kernel counts for the process, in whole pages.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from pipelines import connect, encode, events
+from pipelines import connect, encode, events, grow
 
 redis: Any = importlib.import_module("redis")
 KEY_BYTES = 16
@@ -38,6 +38,8 @@ class Store:
         self.keys = megabytes * 10**6 // (KEY_BYTES + args.value_bytes)
         for first in range(0, self.keys, 1000):
             self.write(range(first, min(first + 1000, self.keys)))
+        if args.nodes > 3:
+            grow(stack, binary, [node["resp"] for node in self.nodes], args.nodes)
 
     def write(self, keys: Iterable[int]) -> None:
         """Writes these keys in one pipeline."""
@@ -89,6 +91,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binaries", nargs="+")
     parser.add_argument("--engine", default="raft")
+    parser.add_argument("--nodes", type=int, default=3, help="the first three are measured")
     parser.add_argument("--megabytes", type=int, nargs="+", default=[100, 1000])
     parser.add_argument("--value-bytes", type=int, default=1000)
     parser.add_argument("--hashes", type=int, default=0, help="write the fields of this many hashes instead of strings")
