@@ -60,7 +60,7 @@ pub(crate) struct Args {
     /// Cluster does)
     #[arg(long, value_name = "WHEN", value_parser = redirect, default_value = "never")]
     redirect: Redirect,
-    /// Threads per node that run its groups; 0 runs everything on one thread
+    /// Threads per node that run its groups; 0 follows the cores
     #[arg(long, value_name = "N", default_value_t = 0)]
     group_threads: usize,
     /// The protocol that replicates the log: paxos or raft [default: paxos, or as in DIR]

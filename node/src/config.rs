@@ -231,8 +231,7 @@ pub struct NodeConfig {
     /// Milliseconds that a client may take for its TLS handshake, and then for its login if it needs one.
     #[serde(default = "login_deadline_ms", skip_serializing_if = "is_usual_login_deadline")]
     pub login_deadline_ms: u64,
-    /// The number of threads that run the groups, assigned round-robin. With 0, the groups share
-    /// the thread of the gateway and the links.
+    /// The number of threads that run the groups. With 0, it follows the cores.
     #[serde(default)]
     pub group_threads: usize,
     /// Whether the network may drop individual messages, as in the labs and under fault injection.

@@ -1,7 +1,9 @@
 //! Runs a node as a process, with a real disk, sockets and threads.
 //!
 //! ```text
-//!   main thread      consensus, rsm, kvserver, clerk, gateway, cluster links
+//!   main thread      clerk, cluster links, shardmaster; the next two rows where cores are scarce
+//!   client threads   gateway, sockets
+//!   group threads    consensus, rsm, kvserver
 //!   http thread      debug endpoints
 //!   others           those of every node, see `host`
 //! ```

@@ -50,7 +50,7 @@ use crate::{
     frontend::{
         admin::{self, AdminService},
         clients::{ConfigurationCache, changes, describe, look, node_info},
-        gateway_threads::{self, GatewayThread, PendingGateway},
+        gateway_threads::{self, PendingGateway},
         log_windows,
         monitor::{self, Meters},
     },
@@ -62,7 +62,7 @@ use crate::{
         links::{self, Links},
         protection::remember_users,
         resources::{ClientPorts, Resources},
-        threads::{Host, giving_way, wall_ms, wall_us},
+        threads::{Host, OwnedThread, giving_way, wall_ms, wall_us},
         usage::{host_usage, usage},
     },
     members::{
@@ -120,7 +120,7 @@ struct Wiring<'a> {
     link_events: Sender<(NodeId, bool)>,
     reachable: Reachable,
     members: Members,
-    _gateway_thread: GatewayThread,
+    _gateway_thread: OwnedThread,
 }
 
 /// Actors that have an address, and do not run yet.
@@ -237,7 +237,10 @@ impl<'a> Wiring<'a> {
             is_founder: resources.dir.identity().founder,
             groups: first_groups(&resources.config),
             shards: SHARDS,
-            threads: resources.config.group_threads,
+            threads: gateway_threads::for_groups(
+                resources.config.group_threads,
+                gateway_threads::count()?,
+            ),
             config: Box::new(config),
             open: Box::new(move |own| opened.open(own)),
             close: Box::new(move |group| closed.close(group)),

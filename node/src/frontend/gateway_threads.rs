@@ -8,7 +8,11 @@ use quorate_protocol::{Name, Role};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::sync::oneshot;
 
-use crate::{error::NodeError, host::threads::on_thread, members::reachable::Reachable};
+use crate::{
+    error::NodeError,
+    host::threads::{OwnedThread, on_thread},
+    members::reachable::Reachable,
+};
 
 const VARIABLE: &str = "QUORATE_GATEWAY_THREADS";
 /// With more threads, the gateway's own is the limit.
@@ -19,6 +23,12 @@ const THREADS_MAX: usize = 16;
 pub(crate) fn count() -> Result<usize, NodeError> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     choose(&env::var_os(VARIABLE).unwrap_or_default().to_string_lossy(), cores)
+}
+
+/// Returns the number of threads for groups, unless one is `configured`. It follows the cores too, and ends at the three
+/// replicas that a node usually holds.
+pub(crate) fn for_groups(configured: usize, for_clients: usize) -> usize {
+    if configured > 0 { configured } else { for_clients.min(DEFAULT_MAX).saturating_sub(1) }
 }
 
 fn choose(wanted: &str, cores: usize) -> Result<usize, NodeError> {
@@ -40,19 +50,6 @@ pub(crate) fn on_this_thread(sender: Sender<()>) -> Sender<()> {
     })
 }
 
-/// Stops the gateway's threads when it is dropped, and so frees the clients' ports.
-pub(crate) struct GatewayThread(Option<Arbiter>);
-
-impl Drop for GatewayThread {
-    fn drop(&mut self) {
-        if let Some(thread) = self.0.take() {
-            thread.stop();
-            // A thread that panicked has stopped too.
-            let _ = thread.join();
-        }
-    }
-}
-
 /// A [`Config`] cannot move between threads, so the gateway's thread makes it.
 type Start = (Reachable, Box<dyn FnOnce() -> Config + Send>);
 
@@ -63,14 +60,14 @@ pub(crate) struct PendingGateway {
 }
 
 impl PendingGateway {
-    pub(crate) fn new(node: &Node, threads: usize) -> Result<(Self, GatewayThread), NodeError> {
+    pub(crate) fn new(node: &Node, threads: usize) -> Result<(Self, OwnedThread), NodeError> {
         let Some(for_sockets) = threads.checked_sub(1) else {
-            return Ok((Self::here(node, 0)?, GatewayThread(None)));
+            return Ok((Self::here(node, 0)?, OwnedThread(None)));
         };
         tracing::info!(threads, "clients are served on threads of their own");
         let node = node.clone();
         let (thread, pending) = on_thread(move || Self::here(&node, for_sockets))?;
-        let thread = GatewayThread(Some(thread));
+        let thread = OwnedThread(Some(thread));
         Ok((pending?, thread))
     }
 
@@ -108,6 +105,13 @@ impl PendingGateway {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn groups_get_threads_from_four_cores_on() {
+        let threads = |cores| for_groups(0, choose("", cores).unwrap());
+        assert_eq!([2, 3, 4, 6, 64].map(threads), [0, 0, 1, 3, 3]);
+        assert_eq!([for_groups(0, 16), for_groups(8, 0), for_groups(1, 4)], [3, 8, 1]);
+    }
 
     #[test]
     fn threads_follow_the_cores_unless_a_valid_number_is_given() {

@@ -78,6 +78,19 @@ impl Host {
     }
 }
 
+/// Stops a thread when it is dropped, so that an embedded node leaves no actor or port behind.
+pub(crate) struct OwnedThread(pub(crate) Option<Arbiter>);
+
+impl Drop for OwnedThread {
+    fn drop(&mut self) {
+        if let Some(thread) = self.0.take() {
+            thread.stop();
+            // A thread that panicked has stopped too.
+            let _ = thread.join();
+        }
+    }
+}
+
 /// Runs `make` on a new thread, and returns what it creates.
 pub(crate) fn on_thread<T: Send + 'static>(
     make: impl FnOnce() -> T + Send + 'static,

@@ -1,9 +1,12 @@
 //! Starts and stops the replicas' actors on their threads, and publishes the set of running
 //! replicas.
 
-use std::sync::{Arc, mpsc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, mpsc},
+};
 
-use actix_rt::{Arbiter, ArbiterHandle};
+use actix_rt::Arbiter;
 use quorate_membership::Replica;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, ShardingStage};
 use quorate_rsm::Message as ToRsm;
@@ -16,6 +19,7 @@ use crate::{
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
+    host::threads::OwnedThread,
     members::reachable::Reachable,
     published::{Published, Publisher},
     replicas::{
@@ -30,8 +34,8 @@ use crate::{
 /// already in the set when the update is announced.
 pub(super) struct Runner {
     set: Publisher<ReplicaSet>,
-    /// The threads that run the groups, assigned round-robin. If empty, the groups run on this thread.
-    threads: Vec<ArbiterHandle>,
+    /// The threads for groups, and the groups of each. If empty, the groups run on this thread.
+    threads: Vec<(OwnedThread, BTreeSet<GroupId>)>,
     reachable: Reachable,
     listener: Listener,
 }
@@ -47,7 +51,8 @@ impl Runner {
     ) -> Runner {
         let sharding = sharding.max(ShardingStage::of_division(division.as_ref()));
         let set = Publisher::new(ReplicaSet { division, sharding, ..ReplicaSet::default() });
-        let threads = (0..threads).map(|_| Arbiter::new().handle()).collect();
+        let threads =
+            (0..threads).map(|_| (OwnedThread(Some(Arbiter::new())), BTreeSet::new())).collect();
         Runner { set, threads, reachable, listener }
     }
 
@@ -104,6 +109,11 @@ impl Runner {
             nodes.is_empty() || nodes.contains(&node)
         };
         let start = move || kv_group_reaching(&services, &config, reaches);
+        let threads = self.threads.iter_mut().map(|(_, groups)| groups);
+        if let Some(groups) = threads.min_by_key(|groups| (!groups.contains(&group), groups.len()))
+        {
+            groups.insert(group);
+        }
         let store = self.on_thread_of(group, start)?;
         let started = (store.group.inboxes.clone(), store.group.replica.clone());
         let rsm = store.group.rsm.clone();
@@ -124,6 +134,7 @@ impl Runner {
         let aborts = store.map(|store| store.group.aborts.clone()).unwrap_or_default();
         // A thread that is gone runs no actors either.
         let _ = self.on_thread_of(group, move || aborts.iter().for_each(AbortHandle::abort));
+        self.threads.iter_mut().for_each(|(_, groups)| _ = groups.remove(&group));
         let Directories { servers, migrators, memberships, .. } = &services.directories;
         servers.remove(group);
         migrators.remove(group);
@@ -137,7 +148,9 @@ impl Runner {
         group: GroupId,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, HostingError> {
-        let Some(thread) = self.threads.get(group.0 as usize % self.threads.len().max(1)) else {
+        let Some((OwnedThread(Some(thread)), _)) =
+            self.threads.iter().find(|(_, groups)| groups.contains(&group))
+        else {
             return Ok(work());
         };
         let (done, result) = mpsc::channel();
