@@ -35,7 +35,7 @@ fn all<T: DeserializeOwned>(via: SocketAddr, path: &str) -> Vec<T> {
     })
 }
 
-fn inject(via: SocketAddr, fault: &str) {
+pub(crate) fn inject(via: SocketAddr, fault: &str) {
     all::<NodeState>(via, "nodes");
     let answer = http_post(via, &format!("/debug/v1/faults/{fault}")).unwrap();
     // A busy node may confirm late. The caller checks the effect.
@@ -148,21 +148,22 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
         code == Some(0) && screen.contains("commands/s") && screen.contains("busy %"),
         "{screen}{err}"
     );
-    inject(cluster.debug(0), "stall?actor=n2/g1/rsm&ms=20000");
+    // The clerk always shares its thread with the links.
+    inject(cluster.debug(0), "stall?actor=n2/clerk&ms=20000");
     thread::scope(|scope| {
         scope.spawn(|| {
             let stuck = wait_until("its node reports it", || {
                 let stuck = all::<NodeState>(cluster.debug(1), "nodes?node=2").pop()?.stuck;
                 stuck.into_iter().find(|stuck| stuck.step.kind == "Stall")
             });
-            assert_eq!(stuck.actor, "n2/g1/rsm");
+            assert_eq!(stuck.actor, "n2/clerk");
             println!("the endpoint reports it after {} ms", stuck.step.age_us / 1000);
         });
         let line = wait_until("top reports it", || {
             let (_, screen, _) = run(quorate().args(["top", "--debug", &urls.join(",")]));
             screen
                 .lines()
-                .find(|line| line.starts_with("STUCK: n2/g1/rsm has been at Stall"))
+                .find(|line| line.starts_with("STUCK: n2/clerk has been at Stall"))
                 .map(str::to_string)
         });
         println!("top says: {line}");

@@ -23,6 +23,7 @@ mod events;
 mod families;
 mod groups;
 mod growth;
+mod hangs;
 mod healing;
 mod import;
 mod inspect;

@@ -26,6 +26,7 @@ pub(crate) mod views;
 pub use exchange::Exchange;
 pub use inspector::STREAMS_MAX;
 pub use local::STUCK_AFTER;
+pub(crate) use local::hanging;
 pub(crate) use relay::relay;
 pub(crate) use routes::{configure, member};
 pub use stream::RATE_MAX;

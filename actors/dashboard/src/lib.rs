@@ -30,6 +30,7 @@
 //! `/readyz` returns 200 when the rsm responds, has recovered its state, is connected to a majority
 //! of every group that has keys, and either knows a leader or has no pending request. Without the last
 //! clause a Paxos group would never be ready before its first command: an idle group holds no election.
+//! No actor may be stuck either, except those of the disk.
 //!
 //! # What always holds
 //! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects

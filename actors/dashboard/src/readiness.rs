@@ -46,6 +46,8 @@ pub(crate) enum NotReady {
          reach each other; ask them for /healthz, and see /debug/faults for cut links"
     )]
     NoLeader,
+    #[error("{0} is stuck, and blocks its thread; if that lasts, restart the node")]
+    Stuck(String),
 }
 
 /// Returns why the node is not ready. `reaches` is true for this node and those that it is linked with.

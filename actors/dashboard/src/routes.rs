@@ -362,6 +362,9 @@ async fn readyz(state: SharedState) -> Answer {
         node == me || links.as_ref().is_some_and(|links| links.of(node).protocol().is_some())
     };
     readiness::check(&status, &placement.unwrap_or_default(), reaches)
+        .and_then(|()| {
+            crate::inspect::hanging(&state).map(readiness::NotReady::Stuck).map_or(Ok(()), Err)
+        })
         .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
 }

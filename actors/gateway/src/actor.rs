@@ -322,6 +322,7 @@ impl Gateway {
         let usage = self.config.usage.map(|usage| usage()).unwrap_or_default();
         self.reports.sample(&mut self.info, usage, &self.clients, ctx.now());
         self.config.look.send(ctx.name(), ());
+        self.info.replicas.on_asked(ctx.uptime());
         ctx.set_timer(Timer::Look, LOOK_EVERY);
         let effects = self.users.look(&mut self.info, ctx.now());
         self.sync_users(effects, ctx);
@@ -889,7 +890,7 @@ impl Actor for Gateway {
                 // This runs without clients too, so a new client's INFO is current.
                 self.look(ctx);
                 self.listen_to_changes(ctx);
-                if self.caches.feeds.expire(self.info.now_us) {
+                if self.caches.feeds.expire(self.info.now_us) || self.info.replicas.hang() {
                     self.invalidate_all(ctx);
                 }
             }

@@ -183,9 +183,11 @@ impl NodeInfo {
         self.replicas.level(group).is_some()
     }
 
-    /// The groups whose local replica has a leader.
+    /// The groups whose local replica runs and has a leader.
     pub(crate) fn followed(&self) -> impl Iterator<Item = GroupId> {
-        self.replicas.groups().filter(|group| self.topology.leader(*group).is_some())
+        self.replicas
+            .groups()
+            .filter(|group| !self.replicas.hang() && self.topology.leader(*group).is_some())
     }
 
     /// Whether an operation waits, because of CLIENT PAUSE.

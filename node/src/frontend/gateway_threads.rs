@@ -25,10 +25,10 @@ pub(crate) fn count() -> Result<usize, NodeError> {
     choose(&env::var_os(VARIABLE).unwrap_or_default().to_string_lossy(), cores)
 }
 
-/// Returns the number of threads for groups, unless one is `configured`. It follows the cores too, and ends at the three
-/// replicas that a node usually holds.
+/// Returns the number of threads for groups, unless one is `configured`. It follows the cores too. A replica keeps its
+/// thread, so there are spare ones for those that arrive before others leave.
 pub(crate) fn for_groups(configured: usize, for_clients: usize) -> usize {
-    if configured > 0 { configured } else { for_clients.min(DEFAULT_MAX).saturating_sub(1) }
+    if configured > 0 { configured } else { 2 * for_clients.min(DEFAULT_MAX).saturating_sub(1) }
 }
 
 fn choose(wanted: &str, cores: usize) -> Result<usize, NodeError> {
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn groups_get_threads_from_four_cores_on() {
         let threads = |cores| for_groups(0, choose("", cores).unwrap());
-        assert_eq!([2, 3, 4, 6, 64].map(threads), [0, 0, 1, 3, 3]);
-        assert_eq!([for_groups(0, 16), for_groups(8, 0), for_groups(1, 4)], [3, 8, 1]);
+        assert_eq!([2, 3, 4, 6, 64].map(threads), [0, 0, 2, 6, 6]);
+        assert_eq!([for_groups(0, 16), for_groups(8, 0), for_groups(1, 4)], [6, 8, 1]);
     }
 
     #[test]

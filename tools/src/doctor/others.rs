@@ -41,6 +41,7 @@ pub(super) struct Answer {
     ahead_ms: i64,
     /// The node's `maxmemory`, if its data has reached the limit and it cannot evict.
     reached_limit: Option<u64>,
+    replicas_hang: bool,
 }
 
 /// A node as seen from this machine.
@@ -52,7 +53,7 @@ struct Machine {
     is_own: bool,
     /// The result of connecting to the node's peer address.
     reached: io::Result<()>,
-    /// Whether its process is stopped. Its peers may still count it as reachable.
+    /// Whether its process, or one of its threads, is stopped. Its peers may still count it as reachable.
     hangs: bool,
     answer: Result<Answer, RequestError>,
 }
@@ -60,7 +61,8 @@ struct Machine {
 /// Examines the cluster of `nodes`, and the nodes that have joined it. `own` is the node on this machine.
 pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> Vec<Finding> {
     let mut machines = look_at(own, nodes);
-    let mut answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
+    let mut answers =
+        nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
     let groups = answers.find_map(|(peer, _)| members::groups(&peer.resp).ok());
     let groups = groups.unwrap_or_default();
     let mut joined = peers(&groups);
@@ -68,7 +70,8 @@ pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> V
     machines.extend(look_at(own, &joined));
     let mut findings = judge(&machines, &groups, reports);
     findings.extend(reports::judge_disks(reports, own));
-    let mut answers = nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok());
+    let mut answers =
+        nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
     let placement = answers.find_map(|(peer, _)| placement::progress(&peer.resp).ok()?);
     let waiting = placement.iter().flat_map(|now| &now.moves).filter(|one| one.waits_for_memory());
     findings.extend(waiting.map(|one| Finding::look(MAXMEMORY, one.what.clone(), one.why.clone())));
@@ -79,7 +82,8 @@ fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     let look = |Peer { node, peer, resp, .. }: &Peer| {
         let reached = connect(peer, LIMIT).map(drop);
         let (node, peer, answer) = (*node, peer.clone(), ask(resp));
-        let hangs = reached.is_ok() && answer.is_err() && hangs(resp);
+        let hangs =
+            reached.is_ok() && answer.as_ref().map_or_else(|_| hangs(resp), |it| it.replicas_hang);
         let reached = if hangs {
             Err(io::Error::other("it accepts connections, but hangs"))
         } else {
@@ -152,6 +156,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
     Ok(Answer {
         reached_limit: Some(bytes("maxmemory:"))
             .filter(|limit| is_strict && (1..=counted).contains(limit)),
+        replicas_hang: field("quorate_replicas_hang:") == Some("1"),
         version: field("quorate_version:").unwrap_or("unknown").into(),
         process: field("process_id:").and_then(|id| id.parse().ok()),
         ahead_ms: ahead_ms(theirs * 1000, begun as i64, ended as i64),
@@ -190,7 +195,7 @@ fn judge(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Vec<Find
     findings
 }
 
-/// Reports each unreachable peer, except removed nodes.
+/// Reports each unreachable peer, except removed nodes, and this machine's node if it hangs.
 fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     let members: BTreeSet<i64> =
         groups.iter().flat_map(|group| &group.members).map(|member| member.number).collect();
@@ -204,6 +209,14 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
         Finding::wrong(NODES, format!("n{node} does not answer at {peer}: {why}"), ON_ITS_MACHINE)
     };
     let mut findings: Vec<Finding> = down.into_iter().map(lost).collect();
+    findings.extend(machines.iter().filter(|it| it.is_own && it.hangs).map(|it| {
+        let text = format!("n{} accepts connections, but hangs", it.node);
+        Finding::wrong(
+            NODES,
+            text,
+            "`quorate top` names an actor that is stuck. If it lasts, restart the node",
+        )
+    }));
     if !up.is_empty() {
         let names: Vec<String> = up.iter().map(|machine| format!("n{}", machine.node)).collect();
         findings.push(Finding::well(NODES, format!("reached from here: {}", names.join(", "))));
@@ -339,8 +352,13 @@ mod tests {
     use crate::members::Member;
 
     fn machine(node: u32, is_up: bool) -> Machine {
-        let answer =
-            Answer { version: "1".into(), process: None, ahead_ms: 0, reached_limit: None };
+        let answer = Answer {
+            version: "1".into(),
+            process: None,
+            ahead_ms: 0,
+            reached_limit: None,
+            replicas_hang: false,
+        };
         Machine {
             node,
             peer: format!("h{node}:1"),
@@ -400,8 +418,13 @@ mod tests {
         let mut behind = group(&[true, true]);
         behind.members[0].applied = Some(5 + LAG_MAX + 1);
         assert_eq!(of(&judge(&machines, &[behind]), LAG), [State::Look]);
-        machines[1].answer =
-            Ok(Answer { version: "2".into(), process: None, ahead_ms: -5000, reached_limit: None });
+        machines[1].answer = Ok(Answer {
+            version: "2".into(),
+            process: None,
+            ahead_ms: -5000,
+            reached_limit: None,
+            replicas_hang: false,
+        });
         let findings = judge(&machines, &[]);
         assert_eq!(of(&findings, VERSIONS), [State::Look]);
         assert_eq!(of(&findings, CLOCKS), [State::Look]);

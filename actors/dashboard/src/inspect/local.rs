@@ -23,6 +23,8 @@ use crate::state::{AppState, SharedState};
 pub const STUCK_AFTER: Duration = Duration::from_millis(400);
 /// The same limit for steps that write or read a whole snapshot.
 const SNAPSHOT_STUCK_AFTER: Duration = Duration::from_secs(60);
+/// A node is not ready while a step has kept its clients waiting for this long.
+const HANGS_AFTER: Duration = Duration::from_secs(1);
 
 /// A query to a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -69,6 +71,17 @@ fn stuck(stats: &Stats, actor: &ActorView) -> Option<Step> {
         stats.name().role == Role::Files && ["Checkpoint", "Read"].contains(&busy.kind);
     let limit = if is_snapshot { SNAPSHOT_STUCK_AFTER } else { STUCK_AFTER };
     (Duration::from_nanos(busy.age_ns) >= limit).then(|| step(stats, busy))
+}
+
+/// Names an actor that blocks a thread which clients need. Other nodes make up for a slow disk.
+pub(crate) fn hanging(state: &AppState) -> Option<String> {
+    let hangs = |stats: &Stats| {
+        !matches!(stats.name().role, Role::Files | Role::Journal)
+            && stuck(stats, &stats.actor())
+                .is_some_and(|step| Duration::from_micros(step.age_us) >= HANGS_AFTER)
+    };
+    let found = state.sources.node.mailboxes().into_iter().find(|stats| hangs(stats));
+    found.map(|stats| stats.name().to_string())
 }
 
 fn node(state: &AppState) -> NodeState {

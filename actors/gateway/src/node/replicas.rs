@@ -1,11 +1,14 @@
 //! The state of this node's replicas, summed over their groups.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{Database, Op};
 use quorate_protocol::{FeatureLevel, GroupId};
 
 use crate::{ClusterStatus, GroupSummary, Keys, KeyspaceStats, Persistence};
+
+/// The replicas hang if they owe a report for this long.
+const HANG_AFTER: Duration = Duration::from_secs(2);
 
 /// The latest report of the local replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,6 +33,8 @@ pub struct ReplicaSummary {
     persistence: Persistence,
     /// The time of the last snapshot, in microseconds since 1970. Initially the node's start time.
     snapshot_us: u64,
+    /// The node's uptime at the first and the latest request since the last report.
+    unanswered: Option<(Duration, Duration)>,
 }
 
 impl ReplicaSummary {
@@ -43,7 +48,19 @@ impl ReplicaSummary {
         self.snapshot_us = began_us;
     }
 
+    /// Notes a request for a report.
+    pub(crate) fn on_asked(&mut self, now: Duration) {
+        self.unanswered.get_or_insert((now, now)).1 = now;
+    }
+
+    /// Whether the reports have stopped. The gateway may have its own thread, and run while a replica does not.
+    pub(crate) fn hang(&self) -> bool {
+        self.unanswered.is_some_and(|(first, latest)| latest - first >= HANG_AFTER)
+            && !self.levels.is_empty()
+    }
+
     pub(super) fn on_status(&mut self, status: &ClusterStatus, now_us: u64) {
+        self.unanswered = None;
         let groups = &status.groups;
         self.bytes = groups.values().map(|group| group.bytes).sum();
         // The node's counters must not drop when a replica leaves or restarts.
