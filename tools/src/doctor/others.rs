@@ -82,8 +82,11 @@ fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     let look = |Peer { node, peer, resp, .. }: &Peer| {
         let reached = connect(peer, LIMIT).map(drop);
         let (node, peer, answer) = (*node, peer.clone(), ask(resp));
-        let hangs =
-            reached.is_ok() && answer.as_ref().map_or_else(|_| hangs(resp), |it| it.replicas_hang);
+        let hangs = reached.is_ok()
+            && answer.as_ref().map_or_else(
+                |_| hangs(resp, b"QUIT\r\n") || hangs(&peer, b""),
+                |it| it.replicas_hang,
+            );
         let reached = if hangs {
             Err(io::Error::other("it accepts connections, but hangs"))
         } else {
@@ -97,11 +100,12 @@ fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
     })
 }
 
-/// Whether a node leaves a request unanswered. The kernel still accepts connections for a suspended
-/// process, and keeps its links open.
-fn hangs(client: &str) -> bool {
-    let Ok(mut stream) = connect(client, LIMIT) else { return false };
-    let asked = stream.set_read_timeout(Some(LIMIT)).and_then(|()| stream.write_all(b"QUIT\r\n"));
+/// Whether a port neither answers a last request nor closes. The kernel still accepts connections for a suspended
+/// process or thread, and keeps its links open.
+fn hangs(address: &str, request: &[u8]) -> bool {
+    let Ok(mut stream) = connect(address, LIMIT) else { return false };
+    let asked = stream.set_read_timeout(Some(LIMIT)).and_then(|()| stream.write_all(request));
+    let asked = asked.and_then(|()| stream.shutdown(std::net::Shutdown::Write));
     let answer = asked.and_then(|()| stream.read(&mut [0]));
     answer.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut))
 }
