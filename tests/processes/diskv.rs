@@ -229,7 +229,9 @@ fn disk_space(engine: Engine, appends: bool) {
     };
     // The old snapshot stays on disk while a new one is written, so wait until the write ends.
     let await_snapshots = |disks: &Disks| {
-        let is_image = |path: &Path| path.to_string_lossy().contains("/image-");
+        let is_image = |path: &Path| {
+            ["/image-", "/checkpoint/.tmp"].iter().any(|name| path.to_string_lossy().contains(name))
+        };
         wait_until("each node has one snapshot", || {
             (disks.files().iter().filter(|(path, _)| is_image(path)).count() <= 3).then_some(())
         });
