@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 use clap::Args as ClapArgs;
 use quorate_kvserver::backup::plan::rescue;
 use quorate_kvserver::backup::{Decoder, Encoder, Heading, Stream};
-use quorate_node::recover::{Remains, Survivor, recover_group};
+use quorate_node::recover::{Remains, Survivor, recover_store};
 use quorate_persistence::RealDisk;
 use quorate_shardmaster::ShardId;
 use serde_json::{Value as Json, json};
@@ -69,15 +69,9 @@ fn recover(args: Args) -> Done {
     let survivors = from.iter().map(|dir| Survivor::lock(&disk, dir).map_err(Failure::usage));
     let survivors: Vec<Survivor> = survivors.collect::<Result<_, _>>()?;
     of_one_cluster(&survivors)?;
-    let groups: BTreeSet<_> =
-        survivors.iter().flat_map(|survivor| survivor.groups().iter().copied()).collect();
     let mut progress = Progress::new("recovered", 0, json);
-    let mut all = vec![];
-    for group in groups {
-        all.push(recover_group(&disk, &survivors, group).map_err(Failure::refused)?);
-        let keys = all.iter().map(|remains: &Remains| remains.machine.store().len()).sum();
-        progress.at(keys);
-    }
+    let all =
+        recover_store(&disk, &survivors, |keys| progress.at(keys)).map_err(Failure::refused)?;
     drop(progress);
     let heading = common_heading(&all, &survivors);
     let groups: Vec<Json> = all.iter().map(standing).collect();

@@ -10,7 +10,7 @@
 //! the lost nodes later agreed on another value among themselves.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::mpsc,
 };
@@ -228,7 +228,28 @@ impl Part<'_> {
     }
 }
 
-/// Recovers a group by merging the survivors' data.
+/// Recovers all groups that the survivors have, and finishes the operations between them. `on_keys` gets the number of
+/// keys after each group.
+///
+/// # Errors
+/// A file is unusable. The message names it.
+pub fn recover_store(
+    disk: &dyn Disk,
+    survivors: &[Survivor],
+    mut on_keys: impl FnMut(u64),
+) -> Result<Vec<Remains>, RecoverError> {
+    let groups: BTreeSet<GroupId> = survivors.iter().flat_map(Survivor::groups).copied().collect();
+    let mut all: Vec<Remains> = vec![];
+    for group in groups {
+        all.push(recover_group(disk, survivors, group)?);
+        on_keys(all.iter().map(|remains| remains.machine.store().len()).sum());
+    }
+    Machine::finish_loans(&mut Vec::from_iter(all.iter_mut().map(|remains| &mut remains.machine)));
+    Ok(all)
+}
+
+/// Recovers a group by merging the survivors' data. In a sharded store it may lack writes that other groups have
+/// acknowledged: [`recover_store`] adds those.
 ///
 /// # Errors
 /// A file is unusable. The message names it.

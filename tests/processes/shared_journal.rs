@@ -4,7 +4,7 @@
 use std::{path::Path, thread};
 
 use crate::common::{Cluster, ask_many, on_each_engine, wait_until};
-use quorate_node::recover::{Survivor, recover_group};
+use quorate_node::recover::{Survivor, recover_store};
 use quorate_persistence::{DataDir, RealDisk, journal, look_group};
 use quorate_protocol::GroupId;
 
@@ -45,9 +45,8 @@ fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
 
         let survivors =
             Vec::from_iter(dirs.iter().map(|dir| Survivor::lock(&RealDisk, dir).unwrap()));
-        let remains =
-            (1..=GROUPS).map(|group| recover_group(&RealDisk, &survivors, GroupId(group)).unwrap());
-        let machines = Vec::from_iter(remains.map(|remains| remains.machine));
+        let remains = recover_store(&RealDisk, &survivors, |_| {}).unwrap();
+        let machines = Vec::from_iter(remains.into_iter().map(|remains| remains.machine));
         for key in &keys {
             let has_it =
                 machines.iter().any(|machine| machine.store().get(key.as_bytes()).is_some());

@@ -220,6 +220,13 @@ impl LoanMessage {
         if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
     }
 
+    /// Identifies a message that executes an operation or ends a loan. Returns `None` for all others.
+    pub(crate) fn finishing_id(&self) -> Option<(&'static str, u64, u32)> {
+        use Step::{Execute, Executed, Return, Returned};
+        matches!(self.0, Execute { .. } | Executed { .. } | Return { .. } | Returned { .. })
+            .then(|| self.0.id())
+    }
+
     /// Whether the message aborts an operation that has waited too long.
     pub fn is_abort(&self) -> bool {
         matches!(self.0, Step::Abort { .. })

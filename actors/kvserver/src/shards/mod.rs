@@ -17,6 +17,7 @@ mod memory;
 mod messages;
 mod moves;
 mod operations;
+mod rescue;
 mod rounds;
 pub(crate) mod table;
 mod view;

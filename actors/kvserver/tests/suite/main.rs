@@ -18,6 +18,7 @@ mod neighbours;
 mod once;
 mod parts;
 mod remote_calls;
+mod rescue;
 mod rounds;
 mod scripts;
 mod shards;
