@@ -304,7 +304,7 @@ impl Journal {
         }
         current.end += unsynced.bytes;
         segment.len = segment.len.max(current.end as u64);
-        segment.live += unsynced.bytes as u64;
+        segment.count_block(unsynced.bytes);
         segment.mark = match is_planted(Bug::TrimByLastMark) {
             true => unsynced.mark,
             false => segment.mark.max(unsynced.mark),

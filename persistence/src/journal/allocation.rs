@@ -16,9 +16,6 @@ const BULK_BYTES: usize = 256 * 1024;
 /// Number of large blocks per segment, and the maximum factor by which a segment grows to fit them.
 const BULK_BLOCKS: usize = 8;
 
-/// Zeros double what a segment writes. They are worth that only while the average block is smaller than this.
-const SMALL_BLOCK_BYTES: u64 = 8 * 1024;
-
 /// The buffer for one write when zero-filling a new segment. Linux caches a larger write as one unit, and counts all of it
 /// as written again with each block.
 static ZEROS: [u8; 4096] = [0; 4096];
@@ -51,12 +48,10 @@ impl Journal {
         }
     }
 
-    /// Whether the next segment is filled with zeros, judging by the blocks of the last one.
+    /// Whether the next segment is filled with zeros, judging by the blocks of the last one. Zeros double the bytes of
+    /// every block, which pays only for small ones.
     fn wants_zeros(&self) -> bool {
-        let has_small_blocks = |last: &Segment| {
-            last.live <= SMALL_BLOCK_BYTES * self.sequence_next.saturating_sub(last.first_sequence)
-        };
-        self.options.zero_fill && self.segments.back().is_none_or(has_small_blocks)
+        self.options.zero_fill && self.segments.back().is_none_or(Segment::has_small_blocks)
     }
 
     fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
@@ -110,7 +105,7 @@ impl Journal {
         };
         self.begins_short = false;
         let len = if zeros { capacity } else { HEADER_BYTES } as u64;
-        self.segments.push_back(Segment { first_sequence, len, live: 0, mark: 0 });
+        self.segments.push_back(Segment::new(first_sequence, len));
         self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity });
         if !is_planted(Bug::SegmentNameNotSynced) {
             self.disk.sync_dir(&self.dir).map_err(|error| self.poisoned_by(error))?;

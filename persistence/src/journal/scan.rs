@@ -10,14 +10,36 @@ use super::{
 };
 use crate::disk::Disk;
 
+/// Blocks up to this size count as small.
+const SMALL_BLOCK_BYTES: usize = 8 * 1024;
+
 pub(super) struct Segment {
     pub(super) first_sequence: u64,
     /// Length of the file in bytes.
     pub(super) len: u64,
     /// Bytes of its synced blocks.
     pub(super) live: u64,
+    /// The part of `live` that is in small blocks.
+    small: u64,
     /// Highest mark of any record in it.
     pub(super) mark: u64,
+}
+
+impl Segment {
+    /// Describes a file of `len` bytes without blocks.
+    pub(super) fn new(first_sequence: u64, len: u64) -> Segment {
+        Segment { first_sequence, len, live: 0, small: 0, mark: 0 }
+    }
+
+    pub(super) fn count_block(&mut self, bytes: usize) {
+        self.live += bytes as u64;
+        self.small += if bytes <= SMALL_BLOCK_BYTES { bytes as u64 } else { 0 };
+    }
+
+    /// Whether small blocks hold at least half of its bytes.
+    pub(super) fn has_small_blocks(&self) -> bool {
+        2 * self.small >= self.live
+    }
 }
 
 /// The result of scanning a segment.
@@ -57,7 +79,8 @@ pub(super) fn scan(
     if header.first_sequence != first_sequence {
         return Err(corrupt(0, "the segment's name does not match its header"));
     }
-    let (mut offset, mut sequence, mut mark_max) = (HEADER_BYTES, first_sequence, 0);
+    let (mut offset, mut sequence) = (HEADER_BYTES, first_sequence);
+    let mut segment = Segment::new(first_sequence, content.len() as u64);
     let torn = loop {
         if Some(sequence) == below {
             break false;
@@ -74,8 +97,9 @@ pub(super) fn scan(
                     if let Some((records, payload)) = &mut kept {
                         records.push(payload.slice(range));
                     }
-                    mark_max = mark.max(mark_max);
+                    segment.mark = mark.max(segment.mark);
                 }
+                segment.count_block(end - offset);
                 (offset, sequence) = (end, sequence + 1);
             }
             BlockScan::End => break false,
@@ -92,8 +116,6 @@ pub(super) fn scan(
             }
         }
     };
-    let live = (offset - HEADER_BYTES) as u64;
-    let segment = Segment { first_sequence, len: content.len() as u64, live, mark: mark_max };
     Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
 }
 

@@ -386,17 +386,23 @@ fn large_blocks_share_a_long_segment() {
 }
 
 #[test]
-fn segments_are_filled_with_zeros_only_while_commits_are_small() {
+fn segments_are_filled_with_zeros_only_while_most_bytes_are_in_small_commits() {
     let (disk, options) =
         (SimDisk::new(1), JournalOptions { segment_bytes: 1 << 17, ..ZERO_FILLED });
     let (mut journal, _) = open_with(&disk, options).unwrap();
-    for (bytes, percent) in [(2000, 185..215), (20_000, 100..115), (2000, 185..215)] {
+    // A transaction on several groups makes many small commits around a large one.
+    let (small, large, mixed) = ([2000; 4], [20_000; 4], [200, 200, 200, 20_000]);
+    for (bytes, percent) in
+        [(small, 185..215), (large, 100..115), (small, 185..215), (mixed, 100..115)]
+    {
         let (before, mut blocks) = (disk.counters().bytes_written, 0);
         while blocks < 3 << 20 {
-            blocks += commit(&mut journal, &vec![7; bytes], 1).unwrap();
-            journal.prepare(1 << 15).unwrap();
+            for bytes in bytes {
+                blocks += commit(&mut journal, &vec![7; bytes], 1).unwrap();
+                journal.prepare(1 << 15).unwrap();
+            }
         }
         let written = 100 * (disk.counters().bytes_written - before) / blocks;
-        assert!(percent.contains(&written), "{written} % for records of {bytes} bytes");
+        assert!(percent.contains(&written), "{written} % for records of {bytes:?} bytes");
     }
 }
