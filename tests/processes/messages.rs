@@ -135,6 +135,9 @@ fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
         cache.send("HELLO 3");
         cache.send("CLIENT TRACKING ON");
         cache.read_until("+OK\r\n");
+        // The replica answers this read after it has begun to report changes. Nothing is invalidated meanwhile.
+        cache.send("GET other");
+        assert_eq!(cache.read_until("\r\n"), "_\r\n");
         listener.send("PSUBSCRIBE __keyevent@0__:*");
         listener.read_until(":1\r\n");
         for value in ["2", "3"] {

@@ -685,10 +685,11 @@ impl Gateway {
         let followed = self.info.followed();
         let feed =
             self.remote_listeners.add(node, followed, (&self.info.topology, self.info.now_us));
-        self.send_to_node(node, Message::Relaying(feed), ctx);
+        // The other node's clients may cache keys as soon as it has the report.
         if !was_relaying {
             self.listen_to_changes(ctx);
         }
+        self.send_to_node(node, Message::Relaying(feed), ctx);
     }
 
     /// Handles the change report of a group's replica. `None` means that any key may have changed.

@@ -1,7 +1,13 @@
 //! Supplies the gateway with the cluster state that clients see: nodes, shards, leaders and key
 //! changes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{
@@ -111,8 +117,22 @@ pub(crate) fn changes(
             let changes = changes.and_then(|changes| changes.downcast::<Changes>().ok());
             gateway.send(from, ToGateway::Changed(changes.map(|changes| *changes)));
         });
+        if wants && owner.get().is_none() {
+            replicas.tell_listener(|| Some(without_first_notice(&listener)), me);
+        }
         owner.set(wants.then_some(listener));
-        replicas.tell_listener(me);
+        replicas.tell_listener(|| replicas.listener(), me);
+    })
+}
+
+/// A replica first tells a new listener that anything may have changed. That would needlessly empty the first client's
+/// cache: the listener reaches the replica before any read that the client may keep.
+fn without_first_notice(listener: &Sender<Changed>) -> Sender<Changed> {
+    let (listener, is_first) = (listener.clone(), AtomicBool::new(true));
+    Sender::from_fn(move |from, changed: Changed| {
+        if !is_first.swap(false, Ordering::Relaxed) || changed.0.is_some() {
+            listener.send(from, changed);
+        }
     })
 }
 

@@ -117,7 +117,7 @@ impl Replicas {
         self.routing.get()
     }
 
-    pub(super) fn listener(&self) -> Option<Sender<Changed>> {
+    pub(crate) fn listener(&self) -> Option<Sender<Changed>> {
         Option::clone(&self.listener.get())
     }
 
@@ -196,10 +196,10 @@ impl Replicas {
         engines.chain(memberships).for_each(|links| links.send(me, event));
     }
 
-    /// Gives the current [`Listener`] to every replica of the store.
-    pub(crate) fn tell_listener(&self, me: Name) {
+    /// Gives every replica of the store a listener, or takes it away.
+    pub(crate) fn tell_listener(&self, listener: impl Fn() -> Option<Sender<Changed>>, me: Name) {
         for store in self.set().stores.values() {
-            store.group.rsm.send(me, ToRsm::Listen(self.listener()));
+            store.group.rsm.send(me, ToRsm::Listen(listener()));
         }
     }
 
