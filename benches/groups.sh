@@ -5,11 +5,10 @@
 #
 # Environment: ENGINES, GROUPS_OF (numbers of groups; 0 is unsharded; the first is the baseline),
 # THREADS (a list, as --group-threads takes them), CLIENTS, PIPELINE, KEYS, VALUE_SIZE, RUNS,
-# SECONDS_EACH, DIR (where the data goes, on a disk), KEEP=1, SKIP_BUILD=1, BINARY (another build).
+# SECONDS_EACH, DIR (where the data goes, on a disk), KEEP=1, SKIP_BUILD=1, QUORATE (another program).
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-quorate=${BINARY:-$quorate}
 engines=${ENGINES:-paxos raft}
 groups=${GROUPS_OF:-1 10 50}
 threads=${THREADS:-0}
@@ -20,7 +19,7 @@ value_size=${VALUE_SIZE:-256}
 runs=${RUNS:-3}
 seconds=${SECONDS_EACH:-4}
 
-[ -n "${BINARY:-}" ] || build
+build
 make_work
 
 load() {

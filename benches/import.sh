@@ -10,11 +10,10 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-quorate=${QUORATE:-$quorate}
 engine=${ENGINE:-raft}
 need redis-server redis-server
 /usr/bin/python3 -c 'import hiredis' 2>/dev/null || need python3-hiredis python3-hiredis
-[ -n "${QUORATE:-}" ] || build
+build
 make_work
 
 for part in ${PARTS:-single cluster killed gigabyte}; do

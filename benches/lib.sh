@@ -5,7 +5,8 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-quorate=target/release/quorate
+# QUORATE names another binary.
+quorate=${QUORATE:-target/release/quorate}
 etcd_load=benches/etcd-load/target/release/etcd-load
 pids=()
 
@@ -33,7 +34,7 @@ need() {
 # SKIP_BUILD=1: with the binaries that are there.
 build() {
   [ -z "${SKIP_BUILD:-}" ] || return 0
-  cargo build --release --bin quorate >&2
+  [ -n "${QUORATE:-}" ] || cargo build --release --bin quorate >&2
   cargo build --release --manifest-path benches/etcd-load/Cargo.toml >&2
 }
 

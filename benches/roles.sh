@@ -13,9 +13,8 @@ source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cases=${CASES:-put:1 put:64 put:256 get:64}
 places=${PLACES:-leader all}
 systems=${SYSTEMS:-paxos raft redis}
-quorate=${QUORATE:-$quorate}
 need redis-server redis-server
-[ -n "${QUORATE:-}" ] || build
+build
 make_work
 
 # measure SYSTEM PLACE CASE: appends the rate, and the milliseconds of the leader and of a follower.

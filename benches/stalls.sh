@@ -11,9 +11,8 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 runs=${RUNS:-20}
-quorate=${QUORATE:-$quorate}
 need redis-server redis-server
-[ -n "${QUORATE:-}" ] || build
+build
 make_work
 
 address() { cut -d, -f"$2" <<<"${quorate_nodes[$1]}"; }

@@ -61,6 +61,9 @@ def load(nodes: list[str], case: str, args: argparse.Namespace, *options: str) -
 def measure(nodes: list[str], case: str, args: argparse.Namespace) -> list[float]:
     """Returns a figure for each of the columns."""
     ids = [redis.from_url(f"redis://{node}").info("server")["process_id"] for node in nodes]
+    if args.more_clients and len(nodes) > 3:
+        workload, clients, pipeline = case.split(":")
+        case = f"{workload}:{int(clients) * len(nodes) // 3}:{pipeline}"
     if args.at_leader and len(nodes) > 1:
         host, port, *_ = redis.from_url(f"redis://{nodes[0]}").execute_command("CLUSTER", "SLOTS")[0][2]
         nodes = [f"{host.decode()}:{port}"]
@@ -79,6 +82,7 @@ def main() -> None:
     parser.add_argument("--cases", default="put:64:1,put:256:1,get:64:1")
     parser.add_argument("--engine", default="raft")
     parser.add_argument("--at-leader", action="store_true", help="connect all clients to the first group's leader")
+    parser.add_argument("--more-clients", action="store_true", help="a case's clients are for each three nodes")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1)
     args = parser.parse_args()
@@ -91,7 +95,8 @@ def main() -> None:
             rounds = [[measure(nodes, case, args) for nodes in stores] for _ in range(args.rounds)]
             for name, runs in zip(args.stores, zip(*rounds, strict=True), strict=True):
                 rate, *rest = map(statistics.median, zip(*runs, strict=True))
-                print(f"| {case} | {name} | {rate:,.0f} |", " | ".join(f"{one:.2f}" for one in rest), "|", flush=True)
+                rates = f"{rate:,.0f} ({min(runs)[0]:,.0f}\N{EN DASH}{max(runs)[0]:,.0f})"
+                print(f"| {case} | {name} | {rates} |", " | ".join(f"{one:.2f}" for one in rest), "|", flush=True)
 
 
 if __name__ == "__main__":
