@@ -36,9 +36,9 @@ impl Segment {
         self.small += if bytes <= SMALL_BLOCK_BYTES { bytes as u64 } else { 0 };
     }
 
-    /// Whether small blocks hold at least half of its bytes.
+    /// Whether small blocks hold at least a third of its bytes.
     pub(super) fn has_small_blocks(&self) -> bool {
-        2 * self.small >= self.live
+        3 * self.small >= self.live
     }
 }
 
