@@ -91,7 +91,7 @@ fn recover(args: Args) -> Done {
     ));
     lines.extend(shards(
         &old,
-        "are as they were before they moved to a group for which the survivors have older data",
+        "were moving, and come from their former group. They lack writes only if the move had ended on nodes that are lost",
     ));
     let heading = plan.heading(&headings);
     let Some(target) = target else {
