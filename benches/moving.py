@@ -242,6 +242,8 @@ def beside_redis(redis, work):
     timed("a replica", lambda: wait_until(lambda: b"link_status:up" in replica.ask("INFO")))
     print(f"  peak memory of the replica: {peak_mib(replica.process)} MiB")
     replica.process.kill()
+    # An import refuses the switch if it has seen a replica that then vanishes.
+    wait_until(lambda: b"connected_slaves:0" in redis.ask("INFO"))
 
 
 def main(part, keys, quorate, nodes, work):
