@@ -11,7 +11,7 @@ use super::{
 use crate::disk::Disk;
 
 /// Blocks up to this size count as small.
-const SMALL_BLOCK_BYTES: usize = 16 * 1024;
+const SMALL_BLOCK_BYTES: usize = 8 * 1024;
 
 pub(super) struct Segment {
     pub(super) first_sequence: u64,
@@ -36,9 +36,9 @@ impl Segment {
         self.small += if bytes <= SMALL_BLOCK_BYTES { bytes as u64 } else { 0 };
     }
 
-    /// Whether small blocks hold at least two thirds of its bytes.
+    /// Whether small blocks hold at least half of its bytes.
     pub(super) fn has_small_blocks(&self) -> bool {
-        3 * self.small >= 2 * self.live
+        2 * self.small >= self.live
     }
 }
 
