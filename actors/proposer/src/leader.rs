@@ -10,7 +10,7 @@ use quorate_acceptor::{
 };
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{
-    AdaptiveTimeout, LeaderClock, NodeId, Out,
+    AdaptiveTimeout, LastForwarder, LeaderClock, NodeId, Out,
     log::{Proposal, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -73,6 +73,7 @@ pub(crate) struct Leader {
     assigned_slots: BTreeSet<Slot>,
     /// The nodes that repeated a proposal which is already chosen.
     inform_again: BTreeSet<NodeId>,
+    last_forwarder: LastForwarder,
     pub(crate) peers: Peers,
     pub(crate) barriers: ReadBarriers,
     resend_armed: bool,
@@ -131,6 +132,7 @@ impl Leader {
             assigned_slots: recovered_values.keys().copied().collect(),
             recovered_values: RecoveredValues::new(recovered_values, first..end),
             inform_again: BTreeSet::new(),
+            last_forwarder: LastForwarder::default(),
             peers: Peers::default(),
             barriers: ReadBarriers::default(),
             resend_armed: false,
@@ -410,6 +412,13 @@ impl Leader {
             self.below = self.below.max(slot.next());
         }
         self.pump(config, out);
+        if let Some(node) = waiters.iter().find(|node| **node != self.me) {
+            self.last_forwarder.set(*node, out.now);
+        }
+        if self.mode == Mode::Log && self.below >= self.next_slot {
+            waiters
+                .extend(self.last_forwarder.get(out.now).filter(|node| self.peers.contains(*node)));
+        }
         waiters.append(&mut self.inform_again);
         self.inform(waiters, out);
         if self.peers.need_announcement(self.rounds.through()) {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    Configuration, LeaderClock, NodeId, Out,
+    Configuration, LastForwarder, LeaderClock, NodeId, Out,
     log::{Index, Proposal, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
@@ -40,6 +40,7 @@ pub(crate) struct Leader {
     inbox: Vec<(NodeId, Proposal)>,
     /// The node that forwarded each uncommitted entry.
     forwarders: VecDeque<(LogIndex, NodeId)>,
+    last_forwarder: LastForwarder,
     reads: ReadBarriers,
     /// Timestamps new commands, once log time is enabled.
     pub(crate) clock: LeaderClock,
@@ -61,6 +62,7 @@ impl Leader {
             proposed: BTreeSet::new(),
             inbox: vec![],
             forwarders: VecDeque::new(),
+            last_forwarder: LastForwarder::default(),
             reads: ReadBarriers::default(),
             clock: shared.clock.1,
             linger_is_set: false,
@@ -406,7 +408,14 @@ impl Leader {
             if let Some(progress) = self.progress.get_mut(node) {
                 progress.needs_commit = true;
             }
+            self.last_forwarder.set(*node, out.now);
             self.forwarders.pop_front();
+        }
+        if shared.commit == shared.log.last()
+            && let Some(node) = self.last_forwarder.get(out.now)
+            && let Some(progress) = self.progress.get_mut(&node)
+        {
+            progress.needs_commit = true;
         }
         let (_, log_index) = shared.log.configuration();
         if before < log_index && log_index <= shared.commit {

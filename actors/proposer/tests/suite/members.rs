@@ -237,6 +237,26 @@ fn leader_that_removes_itself_steps_down() {
     assert!(said.iter().any(|s| matches!(s, Outbound::Proposer(N3, Message::Redirect { .. }))));
 }
 
+/// A transaction on several groups ends with an entry that the leader proposes.
+#[test]
+fn idle_leader_tells_the_last_forwarder_of_the_next_choice_at_once() {
+    let mut leader = leader(N1, at(0, of(&[1, 2, 3])), &[N1, N2]);
+    let ballot = leader.highest();
+    let choose = |leader: &mut Proposer, round| {
+        let said = [N1, N2].map(|voter| say(leader, voter, accepted(ballot, round)));
+        Vec::from_iter(said.into_iter().flatten().filter_map(|said| match said {
+            Outbound::Learner(node, ToLearner::Inform { .. }) if node != N1 => Some(node),
+            _ => None,
+        }))
+    };
+    assert_eq!(choose(&mut leader, 1), []);
+    let proposals = vec![PendingProposal { slot: None, proposal: command(N3, 1) }];
+    say(&mut leader, N3, Message::Forward { proposals, barrier: None, change: None, appeal: None });
+    assert_eq!(choose(&mut leader, 2), [N3]);
+    say(&mut leader, N1, Message::Log(Request::Propose(command(N1, 2))));
+    assert_eq!(choose(&mut leader, 3), [N3]);
+}
+
 #[test]
 fn voter_campaigns_on_behalf_of_a_non_voter() {
     let mut voter = proposer(N2, at(0, of(&[1, 2, 3])));

@@ -282,6 +282,23 @@ fn entry_on_a_majority_is_committed() {
     assert_eq!(appends_to(&solo.timer(Timer::Linger), 2), [(2, 0, 2)]);
 }
 
+/// A transaction on several groups ends with an entry that the leader proposes.
+#[test]
+fn idle_leader_tells_the_last_forwarder_of_the_next_commit_at_once() {
+    let mut solo = leader(THREE, &[]);
+    solo.receive(2, appended(4, 1, 1));
+    solo.receive(3, appended(4, 1, 1));
+    let forward = Message::Forward { proposals: vec![proposal(3, 7)], barrier: None };
+    let own = Message::Log(Request::Propose(proposal(1, 7)));
+    for (from, message, through) in [(3, forward, 2), (1, own, 3)] {
+        let output = solo.receive(from, message);
+        solo.durable(&output);
+        let output = solo.receive(3, appended(4, 1, through));
+        assert_eq!(appends_to(&output, 3), [(through, 0, through)]);
+        assert_eq!(appends_to(&output, 2), []);
+    }
+}
+
 /// Section 5.3: a follower accepts entries only if the previous entry matches. Otherwise it reports
 /// where the conflicting term starts.
 #[test]
