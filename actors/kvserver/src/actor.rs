@@ -34,7 +34,7 @@ fn in_log(request: Request<Op>, unix_us: u64) -> Request<Command> {
 /// Interval between sweeps for sessionless operations that will never get a reply.
 const SWEEP: Duration = Duration::from_secs(10);
 
-/// How long an operation pauses while one of its shards is migrating, and a confirmation waits.
+/// How long an operation pauses while one of its shards is migrating.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The kvserver's timers.
@@ -42,9 +42,9 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub enum Timer {
     /// Drop sessionless operations that never got a reply.
     Sweep,
-    /// Ask the replica for the loan messages that have no answer.
+    /// Ask the replica for the loan messages that have no answer, and send the waiting confirmations.
     Poll,
-    /// Resume the operations that have paused, and send the waiting confirmations.
+    /// Resume the operations that have paused.
     Pause,
 }
 
@@ -166,8 +166,8 @@ impl KvServer {
             let commands = vec![(0, Command::Unsettled)];
             self.rsm.send(ctx.name(), ToRsm::Peek { commands, reply: reply.clone() });
         }
-        // Keep the timer running, in case the rsm loses the request.
-        self.relay(ctx, |_, _| Deliveries::new());
+        // This also keeps the timer running, in case the rsm loses the request.
+        self.relay(ctx, Relay::on_poll);
     }
 
     fn serve_sessionless(

@@ -64,8 +64,10 @@ pub(crate) struct Relay {
     turns: BTreeMap<GroupId, (usize, Duration)>,
     /// Whether the link to another node is up.
     pub(crate) reaches: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
-    /// Messages that end a pause, and confirmations. They are sent when the next timer fires.
+    /// Messages that end a pause. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
+    /// No client waits for a confirmation. So it shares the log entry of the next message to its group, or goes with the next poll.
+    confirmations: Vec<Envelope>,
     /// The session in which the relay submits the messages that it receives.
     client_id: u64,
     last_serial: u64,
@@ -87,6 +89,7 @@ impl Relay {
             unanswered: BTreeMap::new(),
             turns: BTreeMap::new(),
             delayed: vec![],
+            confirmations: vec![],
             client_id,
             last_serial: 0,
             submitted: BTreeMap::new(),
@@ -124,16 +127,13 @@ impl Relay {
         if !is_leader {
             return Deliveries::new();
         }
-        let is_confirmation = |one: &Envelope| matches!(one.message.0, Step::Returned { .. });
-        let can_wait = |one: &mut Envelope| {
-            is_confirmation(one) || matches!(one.message.0, Step::Resume { .. })
-        };
-        self.delayed.extend(envelopes.extract_if(.., can_wait));
-        // No client waits for a confirmation, so it shares the log entry of the next message to its group.
+        let ends_pause = |one: &mut Envelope| matches!(one.message.0, Step::Resume { .. });
+        self.delayed.extend(envelopes.extract_if(.., ends_pause));
+        let confirms = |one: &mut Envelope| matches!(one.message.0, Step::Returned { .. });
+        self.confirmations.extend(envelopes.extract_if(.., confirms));
         let receivers: BTreeSet<GroupId> = envelopes.iter().map(|one| one.to.group).collect();
-        let goes_along =
-            |one: &mut Envelope| is_confirmation(one) && receivers.contains(&one.to.group);
-        envelopes.extend(self.delayed.extract_if(.., goes_along));
+        let goes_along = |one: &mut Envelope| receivers.contains(&one.to.group);
+        envelopes.extend(self.confirmations.extract_if(.., goes_along));
         self.route(envelopes, now)
     }
 
@@ -141,6 +141,12 @@ impl Relay {
     pub(crate) fn on_pause_over(&mut self, now: Duration) -> Deliveries {
         let delayed = std::mem::take(&mut self.delayed);
         self.route(delayed, now)
+    }
+
+    /// Sends the waiting confirmations.
+    pub(crate) fn on_poll(&mut self, now: Duration) -> Deliveries {
+        let confirmations = std::mem::take(&mut self.confirmations);
+        self.route(confirmations, now)
     }
 
     /// Handles the rsm's answers to polls and to submitted messages.
@@ -188,7 +194,7 @@ impl Relay {
 
     /// Whether there is no need to poll.
     pub(crate) fn is_idle(&self) -> bool {
-        self.is_idle
+        self.is_idle && self.confirmations.is_empty()
     }
 
     /// Makes the request that puts a received message into this group's log.
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmation_waits_for_another_message_to_its_group_or_for_the_timer() {
+    fn confirmation_waits_for_another_message_to_its_group_or_for_the_poll() {
         let (me, second, now) = (NodeId(1), Duration::from_secs(1), Duration::ZERO);
         let [own, busy, quiet] =
             [1, 2, 3].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
@@ -267,7 +273,10 @@ mod tests {
         assert_eq!(counts(relay.on_outbox(confirmations.into(), true, now)), []);
         let report = Envelope::new(&busy, Step::Queued { loan: 2, round: 0 });
         assert_eq!(counts(relay.on_outbox(vec![report], true, now)), [(busy.group, 2)]);
-        assert_eq!(counts(relay.on_pause_over(now)), [(quiet.group, 1)]);
+        relay.on_unsettled(vec![], now);
+        assert!(!relay.is_idle());
+        assert_eq!(counts(relay.on_poll(now)), [(quiet.group, 1)]);
+        assert!(relay.is_idle());
     }
 
     #[test]
