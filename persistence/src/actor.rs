@@ -3,7 +3,7 @@
 //! A single group with pending records commits to its own journal. If several groups have pending
 //! records, they commit to the shared journal with one write and one sync for all.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{
@@ -29,9 +29,11 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// from its durable state and catches up once there is space.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// A group with more pending bytes than this commits to its own journal. Writing them twice would
-/// cost more than a sync.
-const SHARED_BYTES_MAX: usize = 256 * 1024;
+/// Shared records are written twice. A group may share this many bytes for each µs that its own sync would hold up each
+/// other group.
+const SHARED_BYTES_PER_US: usize = 4;
+/// The bounds of that size. A commit of its own would write a page again anyway.
+const SHARED_BYTES: RangeInclusive<usize> = 4 * 1024..=256 * 1024;
 /// Maximum number of groups in one shared commit. It keeps the commit below the size limit.
 const SHARED_GROUPS_MAX: usize = 1024;
 /// The target size of the shared journal, in segments. Above it, each commit is followed by moving
@@ -91,8 +93,8 @@ impl Stream {
         self.written.is_none() && self.appended != self.reported && !self.full
     }
 
-    fn can_share(&self) -> bool {
-        self.has_committed && self.waiting_bytes <= SHARED_BYTES_MAX
+    fn can_share(&self, bytes_max: usize) -> bool {
+        self.is_due() && self.has_committed && self.waiting_bytes <= bytes_max
     }
 
     /// Notes that the waiting records are written to `owner`'s journal. Returns their count.
@@ -124,6 +126,8 @@ pub struct JournalActor {
     subscribers: JournalSubscribers,
     restarted: bool,
     has_failed: bool,
+    /// A moving average of the time that a sync takes.
+    usual_sync: Duration,
     /// Time of the last free space check. The next field holds the bytes committed by then.
     space_check: Option<Duration>,
     space_check_bytes: u64,
@@ -163,6 +167,7 @@ impl JournalActor {
             subscribers,
             restarted,
             has_failed: false,
+            usual_sync: Duration::ZERO,
             space_check: None,
             space_check_bytes,
         }
@@ -315,7 +320,7 @@ impl JournalActor {
             if self.streams.values().any(|stream| stream.written.is_some()) {
                 return Ok(());
             }
-            if self.write_shared()? {
+            if self.write_shared(self.usual_sync.max(delay))? {
                 match delay.is_zero() {
                     true => self.sync_shared(ctx)?,
                     false => ctx.set_timer(JournalTimer::SyncShared, delay),
@@ -336,9 +341,12 @@ impl JournalActor {
 
     /// Writes the waiting records of several groups as one block. Returns false if fewer than two
     /// can share it or the disk is full. Each group then tries its own journal.
-    fn write_shared(&mut self) -> Result<bool, Failure> {
+    fn write_shared(&mut self, sync_time: Duration) -> Result<bool, Failure> {
         let Some(shared) = &mut self.shared else { return Ok(false) };
-        let due = self.streams.iter_mut().filter(|(_, own)| own.is_due() && own.can_share());
+        let others = self.streams.values().filter(|own| own.is_due()).skip(1).count();
+        let bytes_max = SHARED_BYTES_PER_US * others * sync_time.as_micros() as usize;
+        let bytes_max = bytes_max.clamp(*SHARED_BYTES.start(), *SHARED_BYTES.end());
+        let due = self.streams.iter_mut().filter(|(_, own)| own.can_share(bytes_max));
         let due: Vec<_> = due.take(SHARED_GROUPS_MAX).collect();
         if due.len() < 2 {
             return Ok(false);
@@ -365,13 +373,14 @@ impl JournalActor {
         let groups = shared.sync().map_err(unsynced)?;
         let took = ctx.node().uptime() - begun;
         self.subscribers.synced(took);
+        self.usual_sync = moving_average(self.usual_sync, took);
         self.subscribers.count_commits(Owner::Shared, shared.journal.commits());
         for group in groups {
             if let Some(stream) = self.streams.get_mut(&group) {
                 stream.on_synced(ctx.name());
             }
         }
-        shared.journal.prepare(took)?;
+        shared.journal.prepare(begun, took)?;
         self.shrink_shared(ctx)
     }
 
@@ -453,6 +462,7 @@ impl JournalActor {
         stream.journal.sync().map_err(unsynced)?;
         let took = ctx.node().uptime() - begun;
         self.subscribers.synced(took);
+        self.usual_sync = moving_average(self.usual_sync, took);
         self.subscribers.count_commits(owner, stream.journal.commits());
         stream.on_synced(ctx.name());
         if let Some(shared) = &mut self.shared {
@@ -461,7 +471,7 @@ impl JournalActor {
         if let Some(below) = stream.trim_below.take() {
             stream.journal.begin_trim(below);
         }
-        Ok(stream.journal.prepare(took)?)
+        Ok(stream.journal.prepare(begun, took)?)
     }
 
     /// Writes to a group's own journal, and syncs it. Returns false if the disk is full.
@@ -552,6 +562,10 @@ impl JournalActor {
             watcher.send(me, room);
         }
     }
+}
+
+fn moving_average(average: Duration, next: Duration) -> Duration {
+    (average * 15 + next) / 16
 }
 
 /// Describes a failed sync. A full disk at write time is retried, but a disk that reports it only at

@@ -118,6 +118,8 @@ pub struct Journal {
     spare: Option<Spare>,
     /// Whether the next segment is short.
     begins_short: bool,
+    /// See [`Journal::set_busy`].
+    is_busy: bool,
     sequence_next: u64,
     /// Room for a block's header, then the records appended since the last `write`.
     buffer: Vec<u8>,
@@ -171,6 +173,7 @@ impl Journal {
             current: None,
             spare: None,
             begins_short: false,
+            is_busy: false,
             sequence_next: 1,
             buffer: vec![0; HEADER_BYTES],
             buffer_mark: 0,

@@ -18,6 +18,10 @@ const PREPARE_BYTES: usize = 128 * 1024;
 /// segment at once delays fewer commits.
 const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
 
+/// A journal is busy if it writes this many bytes within [`BUSY_TIME`].
+const BUSY_BYTES: u64 = 3 << 20;
+const BUSY_TIME: Duration = Duration::from_secs(1);
+
 /// The segments that one step of a trim drops. Each costs a sync, for which all commits wait. A
 /// commit adds at most one segment, so trimming keeps up.
 const TRIM_SEGMENTS: usize = 2;
@@ -31,6 +35,8 @@ pub(crate) struct TrackedJournal {
     extent: Extent,
     /// The bound of the trim that is under way.
     trims_below: Option<u64>,
+    /// When it was last judged whether the journal is busy, and the bytes written by then.
+    judged: (Duration, u64),
 }
 
 impl TrackedJournal {
@@ -45,7 +51,8 @@ impl TrackedJournal {
         let extent = Extent::open(disk.clone(), home, owner, dir)?;
         let (mut journal, records) = Journal::open(disk.clone(), dir, options)?;
         journal.continue_at(extent.sequence_min());
-        Ok((TrackedJournal { journal, extent, trims_below: None }, records))
+        let judged = (Duration::ZERO, 0);
+        Ok((TrackedJournal { journal, extent, trims_below: None, judged }, records))
     }
 
     pub(crate) fn commits(&self) -> u64 {
@@ -86,8 +93,14 @@ impl TrackedJournal {
         }
     }
 
-    /// Preallocates a part of the next segment, after a sync that `took` this long.
-    pub(crate) fn prepare(&mut self, took: Duration) -> Result<(), JournalError> {
+    /// Preallocates a part of the next segment, after a sync that began at `begun` and `took` this long.
+    pub(crate) fn prepare(&mut self, begun: Duration, took: Duration) -> Result<(), JournalError> {
+        let (written, (since, before)) = (self.journal.stats().bytes_written, self.judged);
+        let is_late = begun > since + BUSY_TIME;
+        if is_late || written - before >= BUSY_BYTES {
+            self.journal.set_busy(!is_late);
+            self.judged = (begun, written);
+        }
         if took < PREPARE_SYNC_MAX { self.journal.prepare(PREPARE_BYTES) } else { Ok(()) }
     }
 

@@ -20,6 +20,9 @@ const BULK_BLOCKS: usize = 8;
 /// as written again with each block.
 static ZEROS: [u8; 4096] = [0; 4096];
 
+/// A busy journal gets zeros while its blocks have at most this size on average.
+const BUSY_BLOCK_BYTES: u64 = 32 * 1024;
+
 /// The size of a short segment: see [`Journal::begin_short`].
 const SHORT_BYTES: usize = 256 * 1024;
 
@@ -28,6 +31,11 @@ impl Journal {
     /// time and space.
     pub(crate) fn begin_short(&mut self) {
         self.begins_short = self.options.zero_fill;
+    }
+
+    /// Says whether commits come so fast that cheap syncs matter more than few writes.
+    pub(crate) fn set_busy(&mut self, is_busy: bool) {
+        self.is_busy = is_busy;
     }
 
     /// Zero-fills up to `bytes_max` of the next segment once the current one is half full. Call it
@@ -49,9 +57,13 @@ impl Journal {
     }
 
     /// Whether the next segment is filled with zeros, judging by the blocks of the last one. Zeros double the bytes of
-    /// every block, which pays only for small ones.
+    /// every block, which pays only for small ones, and for medium ones in a busy journal.
     fn wants_zeros(&self) -> bool {
-        self.options.zero_fill && self.segments.back().is_none_or(Segment::has_small_blocks)
+        let pays = |last: &Segment| {
+            let blocks = self.sequence_next.saturating_sub(last.first_sequence);
+            last.has_small_blocks() || self.is_busy && last.live <= blocks * BUSY_BLOCK_BYTES
+        };
+        self.options.zero_fill && self.segments.back().is_none_or(pays)
     }
 
     fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {

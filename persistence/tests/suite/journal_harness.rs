@@ -109,7 +109,11 @@ impl Journals {
     }
 
     pub(crate) fn append(&self, group: u32, number: u64) {
-        let record = [&number.to_le_bytes()[..], &[group as u8; 60]].concat().into();
+        self.append_bytes(group, number, 60);
+    }
+
+    pub(crate) fn append_bytes(&self, group: u32, number: u64, bytes: usize) {
+        let record = [&number.to_le_bytes()[..], &vec![group as u8; bytes]].concat().into();
         let (records, hard_state) = (vec![(record, number)], Bytes::from(vec![group as u8]));
         self.send(JournalMessage::Append { group: GroupId(group), number, records, hard_state });
     }

@@ -82,6 +82,43 @@ fn fifty_concurrent_group_commits_share_one_sync() {
 }
 
 #[test]
+fn large_records_are_written_twice_only_if_that_saves_slow_syncs() {
+    let options = JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
+    for (bytes, sync_ms, syncs) in [(1000, 0, 1), (10_000, 0, 3), (10_000, 5, 1), (500_000, 5, 3)] {
+        let (disk, sync) = (new_disk(1), Duration::from_millis(sync_ms));
+        disk.set_sync_delay(sync..=sync);
+        Journals::run_with(&disk, options, async |journals| {
+            journals.send(JournalMessage::Share);
+            GROUPS.iter().for_each(|group| journals.open(*group));
+            together(journals, &GROUPS, 1..=1).await;
+            let before = journals.counters.syncs();
+            GROUPS.iter().for_each(|group| journals.append_bytes(*group, 2, bytes));
+            journals.settle().await;
+            assert_eq!(journals.counters.syncs() - before, syncs, "{bytes} bytes, {sync_ms} ms");
+        });
+    }
+}
+
+#[test]
+fn medium_commits_get_zeros_only_while_their_journal_is_busy() {
+    let options = JournalOptions { segment_bytes: 1 << 20, zero_fill: true, ..OPTIONS };
+    for (bytes, pause_ms, percent) in
+        [(20_000, 10, 100..115), (20_000, 2, 175..215), (100_000, 2, 100..115)]
+    {
+        let disk = new_disk(1);
+        Journals::run_with(&disk, options, async |journals| {
+            journals.open(1);
+            for number in 1..=20_000_000 / bytes as u64 {
+                journals.append_bytes(1, number, bytes);
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            }
+        });
+        let written = disk.counters().bytes_written / 200_000;
+        assert!(percent.contains(&written), "{written} % for {bytes} bytes every {pause_ms} ms");
+    }
+}
+
+#[test]
 fn segments_start_small_and_grow_only_for_a_busy_group() {
     let (disk, groups) = (new_disk(1), Vec::from_iter(1..=10));
     let options = JournalOptions { segment_bytes: 1 << 20, zero_fill: true, ..OPTIONS };
