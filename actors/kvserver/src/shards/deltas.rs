@@ -1,7 +1,7 @@
 //! Decides for each region of the store whether a checkpoint adds a delta, or merges its deltas into new images.
 //!
-//! Each byte of a delta pays for one byte of merging. So checkpoints write about twice the changes, whatever the size of the
-//! store. The region with the most deltas goes first, which keeps all deltas at about half the size of the store.
+//! Two bytes of a delta pay for one byte of merging. So checkpoints write about 1.5 times the changes, whatever the size of
+//! the store. The region with the most deltas goes first, which keeps all deltas at about the size of the store.
 //!
 //! A delta is stored like an image. Its part number is `1 << 31 | tag << 5 | region`, and its index is that of the
 //! region's last change. Replicas take their checkpoints at different indexes, so a random tag keeps their deltas apart.
@@ -20,10 +20,12 @@ use super::Machine;
 const IS_DELTA: u32 = 1 << 31;
 /// A delta counts as at least this part of an image, which bounds the number of files.
 const SMALLEST_PART: u64 = 4;
+/// The bytes that may be merged, in percent of the new deltas.
+const MERGED_PERCENT: u64 = 50;
 /// A region is merged early only if its deltas have this size, in percent of the cost of merging.
 const WORTHWHILE_PERCENT: u64 = 25;
 /// A region is always merged if its files have this size, in percent of its data.
-const STORED_PERCENT_MAX: u64 = 250;
+const STORED_PERCENT_MAX: u64 = 350;
 /// Tests have too little data for deltas to pay. With an image size of 0, only one of this many checkpoints merges a region.
 const TESTED_CHAIN: usize = 8;
 
@@ -99,7 +101,7 @@ impl MergeBudget {
     /// Removes the regions to merge now.
     fn spend(&mut self, regions: &mut Vec<Region>, plan: &Plan) {
         let all = delta_bytes(&plan.previous, plan);
-        self.bytes += all.saturating_sub(self.kept_bytes.unwrap_or(all));
+        self.bytes += all.saturating_sub(self.kept_bytes.unwrap_or(all)) * MERGED_PERCENT / 100;
         regions.sort_by_key(|region| (region.delta_percent(), Reverse(region.number)));
         while let Some(next) = regions.last() {
             if next.delta_percent() < WORTHWHILE_PERCENT || next.cost > self.bytes {

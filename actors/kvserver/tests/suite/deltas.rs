@@ -183,17 +183,22 @@ fn checkpoints_write_a_bounded_multiple_of_the_changes_at_any_size() {
             for item in 0..items {
                 saved.run(&fill(&load.replace('#', &item.to_string()), 1, VALUE_BYTES, rng));
             }
-            let (whole, rounds, mut written) = (saved.save(), 70, 0);
+            saved.save();
+            let (rounds, mut written) = (70, 0);
             for _ in 0..rounds {
                 for change in changes.repeat(WRITES) {
                     let reply = saved.run(&fill(change, items, VALUE_BYTES, rng));
                     assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
                 }
-                written += saved.save();
-                assert!(saved.stored() < 3 * whole, "{changes:?}: {} of {whole}", saved.stored());
+                let last = saved.save();
+                written += last;
+                let parts = saved.log.machine.parts(saved.image_bytes);
+                let data: u64 = parts.iter().map(|part| part.bytes).sum();
+                let older = (saved.stored() - last) as u64;
+                assert!(2 * older <= 7 * data, "{changes:?}: {older} of {data}");
             }
             let factor = written as f64 / (rounds * WRITES * VALUE_BYTES) as f64;
-            assert!(factor < 2.3, "{changes:?} on {items} items are written {factor:.2} times");
+            assert!(factor < 2.0, "{changes:?} on {items} items are written {factor:.2} times");
             saved.restored(usize::MAX);
         }
     }
