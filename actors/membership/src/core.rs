@@ -387,13 +387,6 @@ impl<R: Clone, O> MembershipCore<R, O> {
         }
     }
 
-    /// MEMBERSHIP-8. Whether the group has moved on from this configuration.
-    fn is_outdated(&self, reported: &Configuration) -> bool {
-        let known = &self.configuration;
-        // A promotion does not count as a change.
-        reported.changes() < known.changes() || !reported.learners.is_disjoint(&known.voters)
-    }
-
     /// Sends a change to all members. The leader executes it.
     fn broadcast_change(&self, change: &Change, out: &mut Out<Self>) {
         self.pass_on(change, out);
@@ -684,7 +677,7 @@ impl<R: Clone, O> Core for MembershipCore<R, O> {
             }
             Inbound::Configured(configuration) => {
                 // A newly admitted replica knows no voters until it has caught up.
-                if !configuration.voters.is_empty() && !self.is_outdated(&configuration) {
+                if !configuration.voters.is_empty() {
                     self.peers.note(self.config.me.node, &configuration);
                     self.on_configuration(&configuration, out);
                     let former = std::mem::replace(&mut self.configuration, configuration);

@@ -47,8 +47,6 @@
 //! reported as supported within the last few seconds: see `feature_level.rs`. A group that is
 //! created in a running cluster starts at the level that its creation requires.
 //! MEMBERSHIP-7. From feature level 5, an added member is a learner until it has the group's state.
-//! MEMBERSHIP-8. The known members do not go back. An engine that restarts reports those of its checkpoint until it hears
-//! from a leader, and the placement would take the missing nodes for gone.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see

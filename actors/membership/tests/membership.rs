@@ -111,24 +111,6 @@ fn blank_node_persists_its_assigned_id_before_starting_its_replica() {
     assert_eq!(*blank.state(), MembershipState::Member(third));
 }
 
-/// MEMBERSHIP-8.
-#[test]
-fn restarted_engine_does_not_take_the_known_members_back() {
-    let (mut one, now) = (supporting(1, 0), replaced(7));
-    let learners = [NodeId(3).in_generation(1)].into();
-    let half_way = Configuration { learners, lives: now.lives.clone(), ..formed() };
-    receive(&mut one, 1, Message::Configured(now.clone()));
-    for former in [formed(), half_way] {
-        receive(&mut one, 1, Message::Configured(former));
-        let asks = Message::JoinRequest { incarnation: Incarnation(9), wants: None };
-        let outbound = receive(&mut one, 2, asks);
-        let [Outbound::Peers(_, Message::Members { configuration })] = &outbound[..] else {
-            panic!("{outbound:?}")
-        };
-        assert_eq!(*configuration, now);
-    }
-}
-
 #[test]
 fn joining_node_repeats_its_request_until_it_is_a_voter() {
     let mut blank = membership(member(3, 7), MembershipState::Member(NodeId(3).in_generation(1)));

@@ -73,6 +73,13 @@ impl MembershipView {
     }
 }
 
+/// Whether a group had the `reported` members before the `known` ones. An engine that restarts reports those of its checkpoint
+/// until it hears from a leader, and the placement would take the missing nodes for gone.
+fn precedes(reported: &Configuration, known: &Configuration) -> bool {
+    // A promotion does not count as a change.
+    reported.changes() < known.changes() || !reported.learners.is_disjoint(&known.voters)
+}
+
 /// A group's replica on this node, which may still be waiting for admission.
 pub struct GroupReplica {
     config: GroupConfig,
@@ -174,6 +181,9 @@ impl GroupReplica {
         let abort = spawn(pending, me, &config, wiring, view.clone(), is_placed.reader());
         let (to, others) = (membership.clone(), config.configured.take());
         config.configured = Some(Sender::from_fn(move |from, configuration: Configuration| {
+            if Option::as_ref(&chosen.get()).is_some_and(|known| precedes(&configuration, known)) {
+                return;
+            }
             chosen.set(Some(configuration.clone()));
             if let Some(others) = &others {
                 others.send(from, configuration.clone());
@@ -278,6 +288,28 @@ pub async fn start_on_admission<E: Display>(
         let Some(replica) = awaited.remove(&group) else { continue };
         if let Err(why) = replica.admitted(node, configuration).begin(&mut start) {
             tracing::error!(%group, "cannot start the replica: {why}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_protocol::{Change, Incarnation};
+
+    use super::*;
+
+    #[test]
+    fn each_stage_of_a_replacement_precedes_only_the_later_ones() {
+        let formed = Configuration::of([1, 2, 3].map(NodeId));
+        let successor = Member { node: NodeId(3), incarnation: Incarnation(7) };
+        let replaced = formed.after(&Change::Replace(successor)).unwrap();
+        let learners = [NodeId(3).in_generation(1)].into();
+        let learning = Configuration { learners, lives: replaced.lives.clone(), ..formed.clone() };
+        let stages = [formed, learning, replaced];
+        for (one, reported) in stages.iter().enumerate() {
+            for (other, known) in stages.iter().enumerate() {
+                assert_eq!(precedes(reported, known), one < other, "{reported} and {known}");
+            }
         }
     }
 }
