@@ -226,11 +226,13 @@ fn every_node_of_a_grown_store_knows_all_leaders() {
     settled(cluster.resp(0), 5);
     let founders = (0..3).map(|i| cluster.resp(i));
     let nodes: Vec<SocketAddr> = founders.chain(joiners.iter().map(|one| one.resp)).collect();
-    let map = wait_until("all nodes have one slot map", || {
-        let first = slots(nodes[0])?;
-        nodes.iter().all(|node| slots(*node).as_ref() == Some(&first)).then_some(first)
+    // Gateways learn of the last handover up to a second late, and may all agree on the map before it.
+    let (map, leaders) = wait_until("all nodes have one slot map, in which each leads", || {
+        let map = slots(nodes[0])?;
+        let leaders: BTreeSet<SocketAddr> = map.iter().map(|(_, _, nodes)| nodes[0]).collect();
+        let is_agreed = nodes.iter().all(|node| slots(*node).as_ref() == Some(&map));
+        (is_agreed && leaders.len() == nodes.len()).then_some((map, leaders))
     });
-    let leaders: BTreeSet<SocketAddr> = map.iter().map(|(_, _, nodes)| nodes[0]).collect();
     let count = |node| redis::cmd("DBSIZE").query::<u64>(&mut connect(node).unwrap()).unwrap();
     assert_eq!(leaders.into_iter().map(count).sum::<u64>(), 200);
     for node in nodes {
