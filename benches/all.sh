@@ -85,7 +85,7 @@ recovery() {
 groups() {
     each groups RUNS=1 SECONDS_EACH=2
     each transactions ENGINES=raft SECONDS_EACH=1
-    each moves SECONDS_EACH=4
+    each moves SECONDS_EACH=8
     run python3 benches/large_moves.py "$new"
 }
 
@@ -99,12 +99,11 @@ commands() {
     each inspect RUNS=7 CLIENTS=64
 }
 
-# The stores of one run share the memory, so the largest runs alone.
+# The stores of one run share the memory, so the largest has one node.
 writes() {
-    run python3 benches/writes.py "$new"
-    run python3 benches/writes.py "$new" --megabytes 5000
+    run python3 benches/writes.py "${builds[@]}"
+    run python3 benches/writes.py "${builds[@]}" --nodes 1 --megabytes 5000
     run python3 benches/writes.py "$new" --nodes 4 --megabytes 1000
-    [[ -z ${BASELINE:-} ]] || run python3 benches/writes.py "${builds[@]}" --seconds 30
 }
 
 failed=()

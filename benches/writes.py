@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the disk writes of a node for each byte that clients write, and its restart afterwards.
 
-Three nodes are filled to each size, grow to `--nodes`, and then get random writes at a steady rate. All stores run
+Up to three nodes are filled to each size, grow to `--nodes`, and then get random writes at a steady rate. All stores run
 side by side, and restart one at a time. The writes are those that the kernel counts for the process, in whole pages.
 """
 
@@ -27,12 +27,13 @@ KEY_BYTES = 16
 
 
 class Store:
-    """Three nodes with a fixed set of keys, or of fields in hashes."""
+    """Nodes with a fixed set of keys, or of fields in hashes."""
 
     def __init__(self, stack: contextlib.ExitStack, binary: str, megabytes: int, args: argparse.Namespace) -> None:
         self.stack, self.binary, self.megabytes, self.args = stack, binary, megabytes, args
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-")), "local")
-        local = events(stack, [binary, "local", "--engine", args.engine, "--dir", str(self.folder), "--port", "0"])
+        options = ["--engine", args.engine, "--nodes", str(min(args.nodes, 3)), "--dir", str(self.folder), "--port", "0"]
+        local = events(stack, [binary, "local", *options])
         self.nodes = next(one for one in local if one["event"] == "ready")["nodes"]
         self.stream = stack.enter_context(connect(self.nodes[0]["resp"])).makefile("rwb")
         self.keys = megabytes * 10**6 // (KEY_BYTES + args.value_bytes)
@@ -74,13 +75,14 @@ class Store:
 
     def restart(self, at: int) -> float:
         """Kills a node and starts it again. Returns the seconds until it answers a read."""
+        at %= len(self.nodes)
         node = self.nodes[at]
         os.kill(node["pid"], signal.SIGKILL)
         while len(list(Path(f"/proc/{node['pid']}/task").glob("*"))) > 1:
             time.sleep(0.01)
         begin = time.monotonic()
         started = events(self.stack, [self.binary, "node", "--config", f"{self.folder}/n{at + 1}/node.toml"])
-        next(one for one in started if one["event"] == "ready")
+        node["pid"] = next(one for one in started if one["event"] == "ready")["pid"]
         if (found := redis.from_url(f"redis://{node['resp']}").dbsize()) != (self.args.hashes or self.keys):
             raise SystemExit(f"the store has {found} keys")
         return time.monotonic() - begin

@@ -265,7 +265,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn on_served(&mut self, served: Served, out: &mut Out<Self>) {
         if let [(_, Answer::Done(Reply::Holdings(holdings)))] = &served.answers[..] {
-            return self.on_families(&holdings.families.families, out.now);
+            return self.on_families(&holdings.extras.families.families, out.now);
         }
         let (routes, sends) = (&mut self.routes, &mut out.sends);
         if served.client_id == self.operations.client_id() {

@@ -213,12 +213,12 @@ impl fmt::Display for Refusal {
 impl<U, A> Inbound<U, A> {
     /// Tells a clerk on the same node the families. They come as a replica's holdings, which no clerk asks for.
     pub fn families(families: Arc<Families>) -> Self {
-        let mut report = FamilyReport::default();
+        let (mut report, mut holdings) = (FamilyReport::default(), Holdings::default());
         report.families = families;
-        let holdings = Reply::Holdings(Holdings { families: report.into(), ..Holdings::default() });
+        holdings.extras.families = report.into();
         Inbound::Served(Served {
             client_id: 0,
-            answers: vec![(0, quorate_rsm::Outcome::Done(holdings))],
+            answers: vec![(0, quorate_rsm::Outcome::Done(Reply::Holdings(holdings)))],
         })
     }
 }

@@ -83,8 +83,8 @@ pub use quorate_redis::{
 };
 pub use request::{Message, Served};
 pub use shards::{
-    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, KEY_COST,
-    LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
+    Chunk, ChunkError, ChunkExtras, ChunkRound, Command, Cursor, Holdings, HoldingsExtras,
+    KEY_COST, LARGE_KEY_BYTES, LargeKey, Load, Machine, MemoryUse, Moving, Phase, ROUNDS_MAX, View,
 };
 pub use store::{Restore, Store};
 

@@ -59,6 +59,9 @@ pub enum Reply {
     Holdings(crate::Holdings),
 }
 
+// A transaction has a reply for each command, and every replica copies them all.
+const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
+
 impl Reply {
     /// Splits the reply to a [read of hash slots](crate::Op::reads_slots) into its result and the epoch of the families.
     pub fn without_epoch(self) -> (Reply, u64) {

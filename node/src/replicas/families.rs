@@ -97,9 +97,9 @@ impl Replicas {
         let Some([(_, Outcome::Done(Reply::Holdings(holdings)))]) = peeked.as_deref() else {
             return Err(ChoiceError::NoReplica);
         };
-        let mut wishes = Wishes::clone(&holdings.families.wishes);
+        let mut wishes = Wishes::clone(&holdings.extras.families.wishes);
         change(&mut wishes).then_some(()).ok_or(ChoiceError::TooMany)?;
-        if wishes == *holdings.families.wishes {
+        if wishes == *holdings.extras.families.wishes {
             return Ok(());
         }
         // Two choices of one millisecond must not count as one request.

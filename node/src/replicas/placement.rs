@@ -355,9 +355,10 @@ fn shards(answers: Answers<OfStore>) -> Option<ShardsReport> {
         sizes: sizes.collect(),
         partners: holdings.partners.clone(),
         may_borrow: holdings.may_borrow,
-        memory: Some(memory(&holdings.memory)),
-        keys: holdings.keys.clone(),
-        families: (!holdings.keys.is_empty()).then(|| FamilyReport::clone(&holdings.families)),
+        memory: Some(memory(&holdings.extras.memory)),
+        keys: holdings.extras.keys.clone(),
+        families: (!holdings.extras.keys.is_empty())
+            .then(|| FamilyReport::clone(&holdings.extras.families)),
         large_keys: view
             .moving
             .iter()

@@ -13,7 +13,7 @@ use quorate_shardmaster::{Configuration, ShardId};
 use super::{
     Machine,
     table::{ShardState, Table},
-    view::Holdings,
+    view::{Holdings, HoldingsExtras},
 };
 use crate::{Op, Reply, long_replies};
 
@@ -58,8 +58,9 @@ impl Machine {
     }
 
     pub(super) fn holdings(&self) -> Holdings {
-        let families = Arc::new(self.family_report());
-        let Some(table) = &self.table else { return Holdings { families, ..Holdings::default() } };
+        let mut extras = Box::<HoldingsExtras>::default();
+        extras.families = Arc::new(self.family_report());
+        let Some(table) = &self.table else { return Holdings { extras, ..Holdings::default() } };
         let size = |shard: ShardId| {
             let slots = shard.slots(table.shards()).map(|slot| self.store.load(slot..=slot).1);
             let (bytes, most) = slots.fold((0, 0), |(sum, most), one| (sum + one, one.max(most)));
@@ -67,8 +68,9 @@ impl Machine {
         };
         let shards = table.served().map(size).collect();
         let (partners, may_borrow) = (self.loans.partners(table.group), self.loans.is_enabled());
-        let keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
-        Holdings { shards, partners, may_borrow, memory: self.memory_use(table), keys, families }
+        extras.keys = self.store.databases(table.served().map(|shard| shard.slots(table.shards())));
+        extras.memory = self.memory_use(table);
+        Holdings { shards, partners, may_borrow, extras }
     }
 }
 

@@ -37,7 +37,9 @@ use quorate_shardmaster::{Configuration, ShardId};
 
 pub use self::messages::{Chunk, ChunkError, ChunkExtras, ChunkRound, Command, KEY_COST};
 pub use self::rounds::{LARGE_KEY_BYTES, ROUNDS_MAX};
-pub use self::view::{Cursor, Holdings, LargeKey, Load, MemoryUse, Moving, Phase, View};
+pub use self::view::{
+    Cursor, Holdings, HoldingsExtras, LargeKey, Load, MemoryUse, Moving, Phase, View,
+};
 use self::{checkpoint::MachineRestore, deltas::MergeBudget, rounds::Round, table::Table};
 use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,

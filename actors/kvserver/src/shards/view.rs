@@ -161,6 +161,14 @@ pub struct Holdings {
     pub partners: BTreeSet<GroupId>,
     /// Whether the group knows that it may borrow keys.
     pub may_borrow: bool,
+    /// Boxed, because every [`Reply`](crate::Reply) is as large as its largest variant.
+    pub extras: Box<HoldingsExtras>,
+}
+
+/// The rest of a group's [`Holdings`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HoldingsExtras {
     /// The memory that it uses.
     pub memory: MemoryUse,
     /// For each database, the keys of the served shards, and how many of them expire.
