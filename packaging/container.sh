@@ -82,4 +82,21 @@ follow operate/packages.md 'podman run' >/dev/null
 wait_for 'the data in a new container' answers green get colour
 ok 'a new container goes on with the volume'
 podman rm --force --time 10 quorate >/dev/null
+
+ip link add eth0 type veth peer name port
+ip addr add 10.0.0.1/24 dev eth0
+ip link set eth0 up
+ip link set port up
+follow operate/packages.md 'podman run -d --name node' >/dev/null
+is_founded() { follow operate/packages.md 'podman logs' >"$work/founded" && grep -q 'is ready' "$work/founded"; }
+wait_for 'a cluster' is_founded
+QUORATE_URL=$(sed -n 's/^ *export QUORATE_URL=//p' "$work/founded")
+export QUORATE_URL
+"$binary" put colour red >/dev/null
+podman run -d --name second --network host -v second:/var/lib/quorate quorate join "$(awk '$2 == "join" { print $3 }' "$work/founded")" >/dev/null
+podman restart node >/dev/null
+has_colour() { [ "$("$binary" get colour --node 10.0.0.1:7002)" = red ]; }
+wait_for 'the data in a second container' has_colour
+ok 'containers found and join a cluster'
+podman rm --force --time 10 node second >/dev/null
 echo "all done in $SECONDS s"

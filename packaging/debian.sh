@@ -66,7 +66,7 @@ END
 mkdir "$root/DEBIAN"
 printf 'Source: quorate\n\nPackage: quorate\nArchitecture: any\n' >"$work/debian/control"
 libraries=$(cd "$work" && dpkg-shlibdeps -O "$quorate" | sed -n 's/^shlibs:Depends=//p')
-[ -n "$libraries" ] || die "dpkg-shlibdeps names no packages for $binary"
+[ -n "$libraries" ] || ! readelf --dynamic "$quorate" | grep -q NEEDED || die "dpkg-shlibdeps names no packages for $binary"
 
 install -m 755 "$here"/debian/{postinst,prerm,postrm} "$root/DEBIAN"
 echo /etc/quorate/node.toml >"$root/DEBIAN/conffiles"
@@ -78,7 +78,7 @@ Version: $version
 Architecture: $arch
 Maintainer: $maintainer
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f1)
-Depends: $libraries, passwd
+Depends: ${libraries:+$libraries, }passwd
 Section: database
 Priority: optional
 Description: replicated, linearizable key/value store

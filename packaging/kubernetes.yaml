@@ -1,23 +1,89 @@
-# Three nodes of Quorate. docs/operate/kubernetes.md tells how to use this file.
-apiVersion: v1
-kind: ConfigMap
+# Three nodes of Quorate. docs/operate/kubernetes.md tells how to use this file. kubernetes/manifest.sh makes it from the chart.
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
 metadata:
   name: quorate
-data:
-  # Set it to "false" once the cluster is formed.
-  bootstrap: "true"
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+      app.kubernetes.io/instance: "quorate"
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+---
+# A pod reads the zone of its machine.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: "default-quorate-zones"
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+rules:
+  - { apiGroups: [""], resources: [nodes], verbs: [get] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: "default-quorate-zones"
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: "default-quorate-zones" }
+subjects:
+  - { kind: ServiceAccount, name: "quorate", namespace: "default" }
+---
+# A pod reads how many pods there should be, and which others are stopping.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+rules:
+  - { apiGroups: [apps], resources: [statefulsets], resourceNames: ["quorate"], verbs: [get] }
+  - { apiGroups: [""], resources: [pods], verbs: [list] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: "quorate" }
+subjects:
+  - { kind: ServiceAccount, name: "quorate" }
 ---
 # The names of the nodes.
 apiVersion: v1
 kind: Service
 metadata:
   name: quorate-nodes
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
 spec:
   clusterIP: None
   # A node is ready once it reaches a majority, so the nodes have to find each other before.
   publishNotReadyAddresses: true
-  selector: { app: quorate }
+  selector:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
   ports:
+    - { name: clients, port: 7001 }
     - { name: nodes, port: 7201 }
 ---
 # For clients: any node that is ready.
@@ -25,103 +91,112 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
 spec:
-  selector: { app: quorate }
+  selector:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
   ports:
     - { name: redis, port: 6379, targetPort: clients }
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: quorate
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: { app: quorate }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
 spec:
   serviceName: quorate-nodes
   replicas: 3
-  # The first pod alone is never ready. Updates still take one pod at a time.
+  # After a stop of all pods, the first alone would never be ready.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
   selector:
-    matchLabels: { app: quorate }
+    matchLabels:
+      app.kubernetes.io/name: quorate
+      app.kubernetes.io/instance: "quorate"
   template:
     metadata:
-      labels: { app: quorate }
+      labels:
+        app.kubernetes.io/name: quorate
+        app.kubernetes.io/instance: "quorate"
     spec:
+      serviceAccountName: quorate
       enableServiceLinks: false
-      automountServiceAccountToken: false
-      securityContext: { runAsNonRoot: true, runAsUser: 700, runAsGroup: 700, fsGroup: 700 }
+      terminationGracePeriodSeconds: 86400
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 700
+        runAsGroup: 700
+        fsGroup: 700
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
       topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: quorate
+              app.kubernetes.io/instance: "quorate"
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: { app: quorate }
+            matchLabels:
+              app.kubernetes.io/name: quorate
+              app.kubernetes.io/instance: "quorate"
       containers:
         - name: quorate
-          image: quorate
+          image: "quorate:0.1.1"
           imagePullPolicy: IfNotPresent
+          command: [quorate, pod, run, --engine, paxos]
+          lifecycle:
+            # A rollout deletes a pod even while another is down, and ignores the disruption budget.
+            preStop:
+              exec:
+                command: [quorate, pod, stop]
           env:
-            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            - { name: NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
-            - { name: BOOTSTRAP, valueFrom: { configMapKeyRef: { name: quorate, key: bootstrap } } }
-            - { name: TOKEN, valueFrom: { secretKeyRef: { name: quorate, key: token } } }
-          command:
-            - sh
-            - -ec
-            - |
-              node=$((${POD##*-} + 1))
-              domain=quorate-nodes.$NAMESPACE.svc
-              cat >/run/quorate/node.toml <<END
-              cluster_id = "quorate"
-              node = $node
-              dir = "/var/lib/quorate/data"
-              bootstrap = $BOOTSTRAP
-              listen_peer = "0.0.0.0:7201"
-              listen_resp = "0.0.0.0:7001"
-              listen_debug = "0.0.0.0:7101"
-              debug_token = "$TOKEN"
-              nodes = [
-                { node = 1, peer = "quorate-0.$domain:7201", resp = "quorate-0.$domain:7001" },
-                { node = 2, peer = "quorate-1.$domain:7201", resp = "quorate-1.$domain:7001" },
-                { node = 3, peer = "quorate-2.$domain:7201", resp = "quorate-2.$domain:7001" },
-              ]
-              [tls]
-              ca = "/etc/quorate/certs/ca.crt"
-              certificate = "/etc/quorate/certs/n$node.crt"
-              key = "/etc/quorate/certs/n$node.key"
-              nodes = "require"
-              END
-              exec quorate node --config /run/quorate/node.toml
+            - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+            - { name: QUORATE_CA, value: /etc/quorate/certs/ca.crt }
+            - name: QUORATE_PASSWORD
+              valueFrom: { secretKeyRef: { name: "quorate", key: password } }
+            - name: QUORATE_METRICS_PASSWORD
+              valueFrom: { secretKeyRef: { name: "quorate", key: metrics-password, optional: true } }
+            - name: QUORATE_SETTINGS
+              value: ""
           ports:
             - { name: clients, containerPort: 7001 }
-            - { name: debug, containerPort: 7101 }
             - { name: nodes, containerPort: 7201 }
           readinessProbe:
-            httpGet: { path: /readyz, port: debug }
+            httpGet: { path: /readyz, port: clients, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 2
-          livenessProbe:
-            httpGet: { path: /healthz, port: debug }
-            timeoutSeconds: 5
-            failureThreshold: 6
           resources:
-            requests: { cpu: 250m, memory: 512Mi }
-            limits: { memory: 2Gi }
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 250m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
             - { name: certs, mountPath: /etc/quorate/certs, readOnly: true }
-            - { name: run, mountPath: /run/quorate }
       volumes:
-        - { name: certs, secret: { secretName: quorate, defaultMode: 288 } }
-        - { name: run, emptyDir: {} }
+        - name: certs
+          secret:
+            secretName: quorate
+            defaultMode: 288
+            items:
+              - { key: ca.crt, path: ca.crt }
+              - { key: ca.key, path: ca.key }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,155 +1,11 @@
 #!/usr/bin/env bash
-# Follows the pages on three machines as a new operator would: packaging/three-machines.sh BINARY
-# The commands and node.toml are those of docs/. A machine is a network, an /etc and a disk of its own, in
-# namespaces that end with this process. Needs root, or a system that lets others make namespaces.
+# Sets up three machines by hand, as the manual says: packaging/three-machines.sh BINARY
 # FORMER=BINARY: begins with this older version, and upgrades node after node.
 set -euo pipefail
 export LC_ALL=C
 
-say_failed() {
-  echo "FAILED: $*" >&2
-  exit 1
-}
-
-# shellcheck source=packaging/pages.sh
-. "$(dirname "$(realpath "$0")")/pages.sh"
-
-# Of the process that started all: what is in its directory is in namespaces, and goes with them.
-cleanup() {
-  local status=$?
-  trap - EXIT
-  [ -z "$inside" ] || { kill -KILL "$inside" && wait "$inside"; } 2>/dev/null || true
-  rmdir "$work"
-  exit "$status"
-}
-
-case ${2:-outside} in
-  outside)
-    [ $# = 1 ] || say_failed "usage: $0 BINARY"
-    binary=$(realpath -e -- "$1")
-    [ -z "${FORMER:-}" ] || FORMER=$(realpath -e -- "$FORMER")
-    for command in unshare nsenter setpriv ip redis-cli; do
-      command -v $command >/dev/null ||
-        say_failed "$command is missing: apt-get install util-linux iproute2 redis-tools"
-    done
-    work=$(mktemp -d)
-    inside=
-    trap cleanup EXIT
-    trap 'exit 130' INT TERM
-    as=()
-    [ "$(id -u)" = 0 ] || as=(--map-root-user)
-    setpriv --pdeathsig KILL unshare "${as[@]}" --net --mount --pid --ipc --fork --kill-child --mount-proc \
-      "$0" "$binary" all "$work" </dev/null &
-    inside=$!
-    wait "$inside" || exit
-    inside=
-    exit
-    ;;
-  machine)
-    # $0 BINARY machine DIRECTORY: holds the namespaces of a machine.
-    mount --bind "$3/etc" /etc
-    mount -t tmpfs tmpfs /var/lib
-    mkdir /var/lib/quorate
-    mount -t tmpfs disk /var/lib/quorate
-    ip link set lo up
-    echo up >"$3/up"
-    exec sleep infinity
-    ;;
-esac
-
-# From here on in the namespaces of this run.
-work=$3
-mount -t tmpfs tmpfs "$work"
-mkdir "$work/bin"
-touch "$work/bin/quorate" "$work/bin/newest"
-mount --bind "${FORMER:-$1}" "$work/bin/quorate"
-mount --bind "$1" "$work/bin/newest"
-PATH=$work/bin:$PATH
-unset "${!QUORATE_@}"
-ip link add switch type bridge
-ip link set switch up
-
-declare -A machine=() node=()
-password=
-net=10.0.0.
-
-# A command that fails without a word of its own ends all too.
-explained=
-trap 'status=$?; [ "$status" = 0 ] || [ -n "$explained" ] || echo "FAILED, $status: $BASH_COMMAND" >&2' EXIT
-
-die() {
-  local log
-  explained=yes
-  for log in "$work"/*/log; do
-    echo "--- the log of machine $(basename "$(dirname "$log")")"
-    tail -n 20 "$log"
-  done >&2
-  say_failed "$@"
-}
-
-from=${EPOCHREALTIME/./}
-ok() { printf 'ok, %5.1f s: %s\n' "$(((${EPOCHREALTIME/./} - from) / 100000))e-1" "$*"; }
-
-# wait_for WHAT COMMAND...: until the command succeeds, 60 seconds at most.
-wait_for() {
-  local what=$1 end=$((SECONDS + 60))
-  shift
-  until "$@" >"$work/last" 2>&1; do
-    ((SECONDS < end)) || die "waited 60 s for $what; at last: $(<"$work/last")"
-    sleep 0.05
-  done
-}
-
-# on MACHINE COMMAND: runs a line of shell there, in /etc/quorate if that exists.
-on() {
-  # shellcheck disable=SC2016
-  timeout -k 1 60 nsenter --target "${machine[$1]}" --net --mount \
-    bash -c 'cd /etc/quorate 2>/dev/null || cd /; eval "$1"' - "$2"
-}
-
-# follow MACHINE PAGE START: does there what the page tells.
-follow() {
-  local command
-  command=$(page_command "$2" "$3") || exit
-  on "$1" "$command"
-}
-
-# plug MACHINE ADDRESS: gives it this address in place of those that it has.
-plug() { on "$1" "ip addr flush dev eth0 && ip addr add $2/24 dev eth0"; }
-
-boot() {
-  local here=$work/$1
-  mkdir -p "$here/etc"
-  unshare --net --mount "$0" "$work/bin/quorate" machine "$here" &
-  machine[$1]=$!
-  wait_for "machine $1" test -s "$here/up"
-  ip link add "port$1" type veth peer name eth0 netns "${machine[$1]}"
-  ip link set "port$1" master switch up
-  on "$1" 'ip link set eth0 up'
-  plug "$1" "10.0.0.$1"
-}
-
-ended() { ! kill -0 "${node[$1]}"; }
-ready_or_ended() { grep -q ' is ready: ' "$work/$1/log" || ended "$1"; }
-
-# start MACHINE COMMAND: starts a node and waits until it says that it is ready.
-start() {
-  : >"$work/$1/log"
-  nsenter --target "${machine[$1]}" --net --mount bash -c "cd / && exec env $2" >"$work/$1/log" 2>&1 &
-  node[$1]=$!
-  wait_for "the node of machine $1" ready_or_ended "$1"
-  grep -q ' is ready: ' "$work/$1/log" || die "the node of machine $1 did not start"
-}
-
-# stop MACHINE...: as systemd does; a node that was asked to stop ends with 0.
-stop() {
-  local i
-  for i; do kill -TERM "${node[$i]}"; done
-  for i; do
-    wait "${node[$i]}" || die "the node of machine $i ended with $?"
-    unset "node[$i]"
-  done
-}
+# shellcheck source=packaging/namespaces.sh
+. "$(dirname "$(realpath "$0")")/namespaces.sh"
 
 # give MACHINE NUMBER: copies the certificate of a node there.
 give() {
@@ -157,9 +13,9 @@ give() {
   cp "$work/1/etc/quorate/certs/"{ca.crt,"n$2.crt","n$2.key"} "$work/$1/etc/quorate"
 }
 
-members() { follow 1 operate/machines.md 'QUORATE_PASSWORD=... quorate members list'; }
+members() { follow 1 operate/by-hand.md 'QUORATE_PASSWORD=... quorate members list'; }
 
-# well NODES: whether the members are these, and all is well as docs/operate/machines.md says.
+# well NODES: whether the members are these, and all is well as docs/operate/by-hand.md says.
 well() {
   members | tee "$work/members" | awk -v nodes="$1" '
     NR > 1 { seen[$2]; if ($3 != "voter" || $5 != "yes" || $7 !~ /^[0-9][0-9]?$/) bad = 1 }
@@ -173,17 +29,17 @@ well() {
 # abreast NODES: the same, and none is behind.
 abreast() { well "$1" && awk 'NR > 1 && $7 != 0 { exit 1 }' "$work/members"; }
 
-start_command=$(page_command operate/machines.md 'quorate node --config')
+start_command=$(page_command operate/by-hand.md 'quorate node --config')
 
 # found: makes a cluster of the first three machines, which has no password yet.
 found() {
   local i adapt
-  follow 1 operate/machines.md 'mkdir /etc/quorate'
-  follow 1 operate/machines.md 'quorate certs' >/dev/null
+  follow 1 operate/by-hand.md 'mkdir /etc/quorate'
+  follow 1 operate/by-hand.md 'quorate certs' >/dev/null
   awk '/^ *```toml/ { fence = 1; next } /^ *```/ { fence = 0 } fence { sub(/^   /, ""); print }' \
-    "$pages/operate/machines.md" >"$work/1/etc/quorate/node.toml"
+    "$pages/operate/by-hand.md" >"$work/1/etc/quorate/node.toml"
   for i in 1 2 3; do give "$i" "$i"; done
-  adapt=$(page_command operate/machines.md "sed -i '2s")
+  adapt=$(page_command operate/by-hand.md "sed -i '2s")
   for i in 2 3; do
     cp "$work/1/etc/quorate/node.toml" "$work/$i/etc/quorate"
     # The page has it for the second machine.
@@ -213,9 +69,9 @@ stranger_node() {
 # protect: gives the cluster a password, and ends its foundation.
 protect() {
   local i
-  password=$(follow 1 operate/machines.md 'quorate password')
+  password=$(follow 1 operate/by-hand.md 'quorate password')
   for i in 1 2 3; do
-    follow "$i" operate/machines.md "sed -i '/^bootstrap"
+    follow "$i" operate/by-hand.md "sed -i '/^bootstrap"
     wait_for "the password at n$i" refused NOAUTH "quorate get colour --node 10.0.0.$i:7001"
   done
   wait_for 'three members' well 'n1 n2 n3'
@@ -361,16 +217,16 @@ ok 'a debug port that is open wants its token'
 boot 4
 mkdir -p "$work/4/etc/quorate"
 cp "$work/1/etc/quorate/ca.crt" "$work/4/etc/quorate"
-join=$(page_command operate/members.md 'QUORATE_PASSWORD=... quorate node --join')
+join=$(page_command operate/by-hand.md 'QUORATE_PASSWORD=... quorate node --join')
 if answer=$(on 4 "$join" 2>&1) || [[ $answer != *'this is its node 4'* ]]; then
   die "a node without a certificate is not told to get one: $answer"
 fi
-follow 1 operate/members.md 'quorate certs 4=' >/dev/null
+follow 1 operate/by-hand.md 'quorate certs 4=' >/dev/null
 give 4 4
 start 4 "$join"
 wait_for 'the fourth member' well 'n1 n2 n3.1 n4.1'
 stop 4
-joined_command=$(page_command operate/members.md 'quorate node --config')
+joined_command=$(page_command operate/by-hand.md 'quorate node --config /var')
 start 4 "$joined_command"
 wait_for 'the fourth member to come back' well 'n1 n2 n3.1 n4.1'
 ok 'a fourth machine has joined'
@@ -387,12 +243,12 @@ for i in 1 2 3 4; do
     printf '\n[[nodes]]\nnode = 4\npeer = "10.7.0.4:7201"\nresp = "10.7.0.4:7001"\njoined = true\n' >>"$file"
   fi
 done
-on 1 "$(page_command operate/machines.md 'quorate certs') 4=${net}4" >/dev/null
+on 1 "$(page_command operate/by-hand.md 'quorate certs') 4=${net}4" >/dev/null
 for i in 1 2 3 4; do give "$i" "$i"; done
 for i in 1 2 3; do start "$i" "$start_command"; done
 start 4 "$joined_command"
 wait_for 'a majority at the new addresses' ask colour
-follow 1 operate/machines.md 'QUORATE_PASSWORD=... quorate members replace' >/dev/null
+follow 1 operate/by-hand.md 'QUORATE_PASSWORD=... quorate members replace' >/dev/null
 wait_for 'all at the new addresses' well 'n1 n2 n3.1 n4.1'
 grep -q ' 10.7.0.4:7201  *10.7.0.4:7001$' "$work/members" || die "n4 is still elsewhere: $(<"$work/members")"
 all_there

@@ -43,28 +43,57 @@ jobs:
   package:
     if: github.ref_type == 'tag'
     needs: [check, minimum-rust]
-    runs-on: ubuntu-latest
-    container: rust:bookworm
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install -y python3 redis-tools && rustup component add llvm-tools
-      - run: packaging/guided.sh
-      - run: packaging/debian.sh target/guided/*/release/quorate target
+      - run: mkdir dist && packaging/guided.sh
+      - run: packaging/debian.sh target/guided/*/release/quorate dist
+      - run: cp "$(packaging/static.sh)" dist
       - uses: actions/upload-artifact@v4
         with:
-          name: package
-          path: target/*.deb
+          name: package-${{ runner.arch }}
+          path: dist
+
+  image:
+    needs: package
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          name: package-${{ runner.arch }}
+          path: dist
+      - run: docker build --tag "quorate:${GITHUB_REF_NAME#v}" --file packaging/Containerfile dist
+      - run: docker run --rm "quorate:${GITHUB_REF_NAME#v}" demo
+      - run: docker save "quorate:${GITHUB_REF_NAME#v}" | gzip >"quorate-image-$(uname -m).tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ runner.arch }}
+          path: quorate-image-*.tar.gz
 
   release:
-    needs: package
+    needs: image
     runs-on: ubuntu-latest
     permissions:
       contents: write
     steps:
+      - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          name: package
-      - run: gh release create "$GITHUB_REF_NAME" ./*.deb --repo "$GITHUB_REPOSITORY" --draft --notes "See CHANGELOG.md."
+          path: dist
+          merge-multiple: true
+      - run: helm package packaging/chart --destination dist
+      - run: sha256sum -- * >../SHA256SUMS
+        working-directory: dist
+      - run: gh release create "$GITHUB_REF_NAME" dist/* SHA256SUMS --draft --notes "See CHANGELOG.md."
         env:
           GH_TOKEN: ${{ github.token }}

@@ -24,7 +24,7 @@ use crate::output::{say, thousands};
 use crate::progress::Progress;
 use rand::{TryRngCore, rngs::OsRng};
 
-use crate::{clock, discovery, http, overview, status};
+use crate::{clock, discovery, http, node_url, overview, status};
 
 /// The delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -49,6 +49,9 @@ pub(crate) struct Args {
 /// The running store to read.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Nodes {
+    /// Client address or URL of any node [default: QUORATE_URL]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = node_url::address)]
+    node: Vec<String>,
     /// Debug URLs of one or more nodes [default: the `quorate local` cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
@@ -63,13 +66,11 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Writes a backup of the store.
     pub(crate) fn save(self, file: &mut impl Write, json: bool) -> Result<(Heading, End), Failure> {
-        let Nodes { mut debug, dir, wait_ms } = self;
+        let Nodes { node, mut debug, dir, wait_ms } = self;
         if let Some(dir) = dir {
             debug.extend(status::debug_urls(&dir)?);
         }
-        if debug.is_empty() {
-            debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
-        }
+        let debug = discovery::urls(debug, &node);
         let (plan, streams) = look(&debug, Duration::from_millis(wait_ms), json)?;
         let headings: Vec<Heading> = streams.iter().map(|open| open.heading.clone()).collect();
         let heading = plan.heading(&headings);
@@ -194,6 +195,8 @@ struct Replicas<'a> {
     silent: Vec<String>,
     /// The errors of the other nodes that do not answer.
     absent: Vec<String>,
+    /// Whether a node has refused the login.
+    is_denied: bool,
 }
 
 impl<'a> Replicas<'a> {
@@ -206,7 +209,10 @@ impl<'a> Replicas<'a> {
                     named.push(status.node);
                     relay = relay.or(status.is_sharded().then_some(url));
                 }
-                Err(error) => replicas.silent.push(error.to_string()),
+                Err(error) => {
+                    replicas.is_denied |= error.is_denial();
+                    replicas.silent.push(error.to_string());
+                }
             }
         }
         let Some(url) = relay else { return replicas };
@@ -232,11 +238,15 @@ impl<'a> Replicas<'a> {
 }
 
 fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
-    let Replicas { mut routes, serving, mut silent, absent } = Replicas::find(urls);
+    let Replicas { mut routes, serving, mut silent, absent, is_denied } = Replicas::find(urls);
     if routes.is_empty() {
         silent.extend(absent);
-        let text = format!("{}; specify the nodes with --debug or --dir", silent.join("; "));
-        return Err(AttemptError::Transient(Failure::unreachable(text)));
+        let text =
+            format!("{}; specify the nodes with --debug or --dir, or --node", silent.join("; "));
+        return Err(match is_denied {
+            true => AttemptError::Final(Failure::unreachable(silent.join("; "))),
+            false => AttemptError::Transient(Failure::unreachable(text)),
+        });
     }
     let known: Vec<u32> = routes.keys().copied().collect();
     // The id names a consistent snapshot: all groups capture their state at one moment.
@@ -247,9 +257,12 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     // locks on all keys.
     let mut opened = vec![];
     if let Some((group, routes)) = serving.and_then(|group| routes.remove_entry(&group)) {
-        let first = open(group, snapshot_id, &routes).map_err(|error| {
-            let text = [&[format!("g{group}: {error}")], &absent[..]].concat().join("; ");
-            AttemptError::Transient(Failure::refused(text))
+        let first = open(group, snapshot_id, &routes).map_err(|error| match error {
+            AttemptError::Transient(error) => {
+                let text = [&[format!("g{group}: {error}")], &absent[..]].concat().join("; ");
+                AttemptError::Transient(Failure::refused(text))
+            }
+            denial => denial,
         })?;
         opened.push((group, Ok(first)));
     }
@@ -261,7 +274,8 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
             .map(|(group, routes)| (*group, scope.spawn(move || open(*group, snapshot_id, routes))))
             .collect();
         opened.extend(asked.into_iter().map(|(group, thread)| {
-            (group, thread.join().unwrap_or_else(|_| Err(Failure::refused("the request failed"))))
+            let failed = AttemptError::Transient(Failure::refused("the request failed"));
+            (group, thread.join().unwrap_or(Err(failed)))
         }));
     });
     opened.sort_by_key(|(group, _)| *group);
@@ -269,7 +283,8 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
     for (group, opened) in opened {
         match opened {
             Ok(open) => streams.push(open),
-            Err(error) => failures.push(format!("g{group}: {error}")),
+            Err(AttemptError::Transient(error)) => failures.push(format!("g{group}: {error}")),
+            Err(denial) => return Err(denial),
         }
     }
     let headings: Vec<Heading> = streams.iter().map(|open| open.heading.clone()).collect();
@@ -294,12 +309,15 @@ fn attempt(urls: &[String]) -> Result<(Plan, Vec<GroupStream>), AttemptError> {
 }
 
 /// Opens a group's stream on the first node that provides it.
-fn open(group: u32, snapshot_id: u64, routes: &[Route<'_>]) -> Result<GroupStream, Failure> {
+fn open(group: u32, snapshot_id: u64, routes: &[Route<'_>]) -> Result<GroupStream, AttemptError> {
     let mut failures = vec![];
     for (url, node) in routes {
         let node = node.map(|node| format!("&node={node}")).unwrap_or_default();
         let opened =
             http::stream(url, &format!("/debug/backup?group={group}&cut={snapshot_id}{node}"));
+        if let Some(denial) = opened.as_ref().err().filter(|error| error.is_denial()) {
+            return Err(AttemptError::Final(Failure::refused(denial)));
+        }
         let begun = opened.map_err(Failure::unreachable).and_then(|stream| {
             Decoder::begin(stream)
                 .map_err(|error| Failure::refused(format!("the stream from {url}: {error}")))
@@ -311,7 +329,7 @@ fn open(group: u32, snapshot_id: u64, routes: &[Route<'_>]) -> Result<GroupStrea
             Err(failure) => failures.push(failure.text),
         }
     }
-    Err(Failure::refused(failures.join("; ")))
+    Err(AttemptError::Transient(Failure::refused(failures.join("; "))))
 }
 
 /// Reads all streams concurrently and writes the data that the plan selects.

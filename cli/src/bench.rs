@@ -6,13 +6,15 @@ use clap::Args as ClapArgs;
 use quorate_tools::bench::{Error, Load, measure};
 
 use crate::exit::{Done, Failure, Kind};
+use crate::node_url;
 use crate::output;
 
 /// `quorate bench`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
     /// Nodes to spread the clients over; separate them with commas or repeat the option
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7001")]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: Vec<String>,
     /// Operations that each client sends per batch
     #[arg(long, value_name = "N", default_value_t = 1)]

@@ -1,25 +1,21 @@
 //! `quorate certs`: the certificates that a cluster needs to encrypt its connections.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args as ClapArgs;
 use quorate_protocol::NodeId;
-use quorate_tls::{Authority, KeyPair};
+use quorate_tls::{Authority, KeyPair, LOCAL_HOSTS};
 use serde_json::json;
-use tempfile::NamedTempFile;
 
 use crate::exit::{Done, Failure};
 use crate::output::say;
+use crate::setup::write_file;
 
 /// The default validity of certificates.
 const DAYS: u32 = 365;
-
-/// The names by which local clients reach a node.
-const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// `quorate certs`.
 #[derive(Debug, ClapArgs)]
@@ -75,7 +71,7 @@ fn make(args: Args) -> Done {
     let authority = authority(&dir)?;
     let mut files = vec![];
     for Node { number, hosts } in &nodes {
-        let own = OWN_HOSTS.iter().map(|host| (*host).to_string());
+        let own = LOCAL_HOSTS.iter().map(|host| (*host).to_string());
         let hosts: Vec<String> = hosts.iter().cloned().chain(own).collect();
         let signed = authority.issue(NodeId(*number), &hosts, days).map_err(Failure::usage)?;
         let name = dir.join(format!("n{number}"));
@@ -106,7 +102,7 @@ pub(crate) fn of_local(dir: &Path, nodes: u16) -> Result<(), Failure> {
     for number in 1..=nodes {
         let name = dir.join(format!("n{number}"));
         if !name.with_extension("crt").exists() {
-            let hosts = OWN_HOSTS.map(str::to_string);
+            let hosts = LOCAL_HOSTS.map(str::to_string);
             let signed = authority.issue(NodeId(number.into()), &hosts, DAYS);
             write(&name, &signed.map_err(Failure::usage)?)?;
         }
@@ -162,16 +158,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
 fn write(name: &Path, pair: &KeyPair) -> Result<(), Failure> {
     for (extension, text, mode) in [("key", &pair.key, 0o600), ("crt", &pair.certificate, 0o644)] {
         let path = name.with_extension(extension);
-        let dir = name.parent().unwrap_or(Path::new("."));
-        let written = || -> io::Result<()> {
-            let mut file = NamedTempFile::new_in(dir)?;
-            file.write_all(text.as_bytes())?;
-            file.as_file().set_permissions(fs::Permissions::from_mode(mode))?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            File::open(dir)?.sync_all()
-        };
-        written().map_err(|error| unusable(&path, &error))?;
+        write_file(&path, text.as_bytes(), mode, None).map_err(|error| unusable(&path, &error))?;
     }
     Ok(())
 }

@@ -1,10 +1,12 @@
-//! Finds the debug endpoints of a cluster when no flag names them.
+//! Finds the debug endpoints of a cluster when --debug does not name them.
 
 use std::time::Duration;
 
 use quorate_client::Value;
 use quorate_node::client_id;
 
+use crate::http;
+use crate::node_url::NodeUrl;
 use crate::remote::Client;
 use crate::status::{self, Status};
 
@@ -67,8 +69,28 @@ pub(crate) fn local_clients() -> [String; 3] {
     USUAL.map(|port| format!("127.0.0.1:{port}"))
 }
 
+/// Returns the address of the URL that this process uses, if any.
+pub(crate) fn of_url() -> Option<String> {
+    NodeUrl::current().map(|url| url.address.clone())
+}
+
+/// Returns the URLs of the named debug ports and client ports. The default is the node in QUORATE_URL, or else the local cluster.
+pub(crate) fn urls(mut debug: Vec<String>, nodes: &[String]) -> Vec<String> {
+    debug.extend(nodes.iter().map(|node| http::of_node(node)));
+    match of_url() {
+        _ if !debug.is_empty() => debug,
+        Some(node) => vec![http::of_node(&node)],
+        None => local_endpoints().into_iter().map(|endpoint| endpoint.url).collect(),
+    }
+}
+
+/// Returns the endpoints on the client ports of a whole cluster, given one of them.
+pub(crate) fn client_ports(node: &str) -> Vec<Endpoint> {
+    clients(node).iter().map(|node| Endpoint::at(http::of_node(node))).collect()
+}
+
 /// Discovers the debug endpoints of the local cluster, or returns the defaults if no node answers.
-pub(crate) fn local_endpoints() -> Vec<Endpoint> {
+fn local_endpoints() -> Vec<Endpoint> {
     let found = local_clients().map(|client| endpoints(&client));
     let usual = |port: &u16| Endpoint::at(format!("http://127.0.0.1:{}", port + ABOVE));
     found.into_iter().find(|found| !found.is_empty()).unwrap_or(USUAL.iter().map(usual).collect())

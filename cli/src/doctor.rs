@@ -1,12 +1,12 @@
 //! `quorate doctor`: diagnoses a machine and its node, and suggests fixes.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
-use quorate_tools::doctor::{Section, examine, show, to_json};
+use quorate_tools::doctor::{INSTALLED, Section, examine, examine_remote, show, to_json};
 
 use crate::exit::{Done, Failure};
-use crate::{discovery, output};
+use crate::{discovery, node_url, output};
 
 /// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 nothing is wrong, though there may be warnings; \
@@ -19,6 +19,9 @@ pub(crate) struct Args {
     /// cluster on port 7001]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Examine only the cluster, through this node, from any machine [default: QUORATE_URL, unless a node is installed]
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_url::address, conflicts_with = "config")]
+    node: Option<String>,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
@@ -26,8 +29,14 @@ pub(crate) struct Args {
 
 /// Runs `quorate doctor`.
 pub(crate) fn run(args: &Args) -> Done {
-    let sections = examine(args.config.as_deref(), &discovery::local_clients())
-        .map_err(|error| Failure::usage(error).in_json(args.json))?;
+    let has_own = args.config.is_some() || Path::new(INSTALLED).exists();
+    let sections = match args.node.clone().or(discovery::of_url().filter(|_| !has_own)) {
+        Some(node) => examine_remote(&node).map(|section| vec![section]).map_err(Failure::refused),
+        None => {
+            examine(args.config.as_deref(), &discovery::local_clients()).map_err(Failure::usage)
+        }
+    };
+    let sections = sections.map_err(|failure| failure.in_json(args.json))?;
     let text = match args.json {
         true => to_json(&sections).to_string(),
         false => show(&sections, output::colours()),

@@ -29,7 +29,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE", default_value = "dump.rdb")]
     out: PathBuf,
     /// Convert this backup instead of reading a running store; - is standard input
-    #[arg(long, value_name = "BACKUP", conflicts_with_all = ["debug", "dir"])]
+    #[arg(long, value_name = "BACKUP", conflicts_with_all = ["node", "debug", "dir"])]
     from: Option<PathBuf>,
     #[command(flatten)]
     nodes: Nodes,

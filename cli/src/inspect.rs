@@ -4,15 +4,7 @@ use quorate_dashboard::Answers;
 use serde::de::DeserializeOwned;
 
 use crate::exit::Failure;
-use crate::{discovery, http};
-
-/// Returns the given debug URLs, or else those of the local cluster.
-pub(crate) fn urls(given: Vec<String>) -> Vec<String> {
-    match given.is_empty() {
-        true => discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect(),
-        false => given,
-    }
-}
+use crate::http;
 
 /// Calls `ask` with each URL until it succeeds. If all fail, returns the first error.
 pub(crate) fn first<T, E>(
@@ -21,7 +13,7 @@ pub(crate) fn first<T, E>(
 ) -> Result<T, E> {
     let mut errors = vec![];
     let found = urls.iter().find_map(|url| ask(url).map_err(|error| errors.push(error)).ok());
-    found.ok_or_else(|| errors.into_iter().next().expect("`urls` returns at least one"))
+    found.ok_or_else(|| errors.into_iter().next().expect("`discovery::urls` returns at least one"))
 }
 
 fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T, Failure> {
@@ -32,9 +24,7 @@ fn request<T: DeserializeOwned>(method: &str, url: &str, path: &str) -> Result<T
             Failure::unreachable(format!("{url} has sent no valid answer: {error}"))
         });
     }
-    let body: serde_json::Value = serde_json::from_str(&answer.body).unwrap_or_default();
-    let why = body["error"].as_str().unwrap_or("the request was refused");
-    Err(Failure::refused(format!("{url}: {why}")))
+    Err(Failure::refused(format!("{url}: {}", answer.reason())))
 }
 
 /// Fetches the answers of all nodes through one node.

@@ -12,6 +12,7 @@ use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
 use crate::exit::{Done, Failure, Kind};
+use crate::node_url;
 use crate::remote::{Client, RequestError};
 use crate::{collection, output};
 
@@ -19,7 +20,8 @@ use crate::{collection, output};
 #[derive(Debug, Args)]
 pub(crate) struct Target {
     /// Client address of a node; any node serves any key
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
+    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: String,
     /// Milliseconds to wait for the answer
     #[arg(long, value_name = "N", default_value_t = 12_000, value_parser = limit)]

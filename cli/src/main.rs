@@ -19,11 +19,11 @@ mod export;
 mod fork;
 mod import;
 mod inspect;
-mod join;
 mod killed;
 mod kv;
 mod local;
 mod logs;
+mod may_stop;
 mod members;
 mod new_file;
 mod node;
@@ -32,6 +32,7 @@ mod packaged;
 mod password;
 mod recover;
 mod restore;
+mod setup;
 mod shards;
 mod sim;
 mod status;
@@ -44,7 +45,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use quorate_tools::{clock, encryption, formed_marker, http, output, pipe, progress, remote, tcp};
+use quorate_tools::{
+    clock, encryption, formed_marker, http, node_url, output, pipe, progress, remote, tcp,
+};
 
 /// The version, and the commit of a release.
 fn version() -> String {
@@ -72,9 +75,24 @@ enum Command {
     /// Watch a cluster survive a dead leader and a lost disk, in half a minute
     #[command(after_help = exit::HELP)]
     Demo(demo::Args),
+    /// Found a protected cluster on this machine, and print how others join it
+    #[command(after_help = exit::NODE_HELP)]
+    Init(setup::init::Args),
+    /// Add this machine to a cluster
+    #[command(after_help = exit::NODE_HELP)]
+    Join(setup::join::Args),
+    /// Create, list and revoke the tokens with which machines join
+    #[command(after_help = exit::HELP)]
+    Token(setup::token::Args),
     /// Run one node, until Ctrl-C; with --join, add it to a running cluster
     #[command(after_help = exit::NODE_HELP)]
     Node(node::Args),
+    /// Say whether a node may stop now
+    #[command(after_help = may_stop::HELP)]
+    MayStop(may_stop::Args),
+    /// Run or stop the node of a pod of the Helm chart
+    #[command(after_help = exit::NODE_HELP)]
+    Pod(setup::pod::Args),
     /// Read the value of a key
     #[command(after_help = exit::HELP)]
     Get(kv::Get),
@@ -156,20 +174,34 @@ enum Command {
     Man(packaged::Man),
 }
 
+/// Sets the login and the CA of all connections. A URL on the command line has come first.
+fn choose_cluster(ca: Option<PathBuf>) -> exit::Done {
+    let invalid = |error| exit::Failure::usage(format!("{}: {error}", node_url::VARIABLE));
+    if let Some(url) = node_url::NodeUrl::of_environment().map_err(invalid)? {
+        url.adopt();
+    }
+    encryption::trust(ca).map_err(exit::Failure::usage)
+}
+
 fn main() -> ExitCode {
     let Cli { ca, command } = Cli::parse();
     // These commands take their TLS settings from the node configuration.
     let is_own = match &command {
-        Command::Local(_) => true,
+        Command::Local(_) | Command::Demo(_) | Command::Init(_) | Command::Pod(_) => true,
         Command::Node(args) => !args.joins(),
         _ => false,
     };
-    if !is_own && let Err(error) = encryption::trust(ca) {
-        return exit::Failure::usage(error).report();
+    if !is_own && let Err(failure) = choose_cluster(ca) {
+        return failure.report();
     }
     let done = match command {
         Command::Local(args) => local::run(args),
         Command::Node(args) => node::run(args),
+        Command::Init(args) => setup::init::run(&args),
+        Command::Join(args) => setup::join::run(&args),
+        Command::Token(args) => setup::token::run(&args),
+        Command::MayStop(args) => may_stop::run(&args),
+        Command::Pod(args) => setup::pod::run(&args),
         Command::Get(args) => kv::get(args),
         Command::Put(args) => kv::put(args),
         Command::Append(args) => kv::append(args),

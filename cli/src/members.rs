@@ -7,6 +7,7 @@ use serde_json::{Value as Json, json};
 
 use crate::discovery;
 use crate::exit::{Done, Failure, Kind};
+use crate::node_url;
 use crate::output;
 use crate::remote::{RequestError, ask};
 use crate::shards::placement;
@@ -17,7 +18,8 @@ pub(crate) struct Args {
     #[command(subcommand)]
     what: Action,
     /// Client address of a node
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: String,
     /// Print the result as JSON
     #[arg(long, global = true)]

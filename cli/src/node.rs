@@ -1,22 +1,22 @@
 //! `quorate node`: one node in this process.
 
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::exit;
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
-use quorate_node::config::NodeConfig;
+use quorate_node::config::NodeFile;
 use quorate_node::process::{self, ExitReason, Ready};
-use quorate_tools::members;
+use quorate_tools::status::ask_local;
 use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::clock;
 use crate::exit::{Done, Failure, Kind};
 use crate::output::say;
-use crate::{encryption, formed_marker, join, killed, logs};
+use crate::setup::{self, Place, PreparedNode};
+use crate::{formed_marker, killed, logs, node_url, tcp};
 
 /// How long a graceful stop may take before the process exits.
 const STOP: Duration = Duration::from_secs(3);
@@ -32,14 +32,26 @@ const WAITS: Duration = Duration::from_secs(10);
 pub(crate) struct Args {
     /// The node's configuration (TOML); `quorate local` writes one for each of its nodes
     #[arg(long, value_name = "FILE", required_unless_present = "join", conflicts_with = "join")]
+    #[arg(conflicts_with_all = setup::OPTIONS)]
     config: Option<PathBuf>,
+    /// Join a running cluster through the client address or URL of any node. The node keeps its identity
+    /// across restarts
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_url::address)]
+    join: Option<String>,
     #[command(flatten)]
-    join: join::Join,
+    place: Place,
+    #[command(flatten)]
+    running: Running,
+}
+
+/// The options of every command that runs a node.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Running {
     #[command(flatten)]
     log: logs::LogArgs,
     /// Print `ready` and `stopped` as JSON, one line each
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     /// Stop when standard input ends, as it does when the parent process exits
     #[arg(long)]
     stop_with_stdin: bool,
@@ -54,39 +66,34 @@ impl Args {
 
 /// Runs `quorate node`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    let loses_disk = killed::stay_down();
-    let (mut config, file, _lock, ports) = match &args.config {
-        Some(file) => {
-            let config = NodeConfig::read(file);
-            let config = config.map_err(|error| Failure::usage(error).in_json(json))?;
-            formed_marker::check(file, &config)
-                .map_err(|error| Failure::refused(error).in_json(json))?;
-            (config, file.clone(), None, vec![])
-        }
-        None => {
-            let joined = join::join(&args.join).map_err(|failure| failure.in_json(json))?;
-            if let Some(note) = &joined.note
-                && !json
-            {
-                let _ = say(note);
-            }
-            (joined.config, joined.file, Some(joined.lock), joined.ports)
-        }
+    let prepared = match args.config {
+        Some(path) => read(path),
+        None => setup::join::join(&args.place, &args.join.unwrap_or_default()),
     };
-    if loses_disk {
-        killed::wipe(&mut config).map_err(|failure| failure.in_json(json))?;
+    serve(prepared.map_err(|failure| failure.in_json(args.running.json))?, &args.running)
+}
+
+fn read(path: PathBuf) -> Result<PreparedNode, Failure> {
+    let file = NodeFile::read(&path).map_err(Failure::usage)?;
+    formed_marker::check(&path, &file.config).map_err(Failure::refused)?;
+    Ok(PreparedNode { file, path, note: None, lock: None, ports: vec![] })
+}
+
+/// Runs a node until it stops.
+pub(crate) fn serve(node: PreparedNode, args: &Running) -> Done {
+    let (PreparedNode { mut file, path, note, lock, ports }, json) = (node, args.json);
+    if killed::stay_down() {
+        killed::wipe(&mut file.config).map_err(|failure| failure.in_json(json))?;
     }
-    let logs = logs::start(&args.log, &config).map_err(|failure| failure.in_json(json))?;
+    if let Some(note) = note.filter(|_| !json) {
+        let _ = say(&note);
+    }
+    setup::peers::follow(&path, &mut file.config);
+    let config = &file.config;
+    let logs = logs::start(&args.log, config).map_err(|failure| failure.in_json(json))?;
     // A joined node's configuration belongs to its generation too.
-    let obsolete =
-        file.parent().filter(|_| args.config.is_none()).unwrap_or(&config.dir).to_owned();
-    logs.obey(file);
-    if let Some(tls) = &config.tls {
-        // The check for membership connects to this node.
-        encryption::trust(Some(tls.ca.clone()))
-            .map_err(|error| Failure::usage(error).in_json(json))?;
-    }
+    let obsolete = path.parent().filter(|_| lock.is_some()).unwrap_or(&config.dir).to_owned();
+    logs.obey(path.clone());
     let (stop, stopped) = oneshot::channel();
     let stop = if args.stop_with_stdin {
         // Fail without the watcher thread, since the node could otherwise become an orphan.
@@ -96,11 +103,12 @@ pub(crate) fn run(args: Args) -> Done {
         Some(stop)
     };
     let number = config.node;
-    let forms = args.config.filter(|_| config.bootstrap).map(|file| (file, config.clone()));
+    let forms = config.bootstrap.then(|| (path, config.clone()));
+    let token = config.debug_token.clone();
     let (cluster, dir) = (config.cluster_id.clone(), config.dir.clone());
     let on_ready = move |ready: Ready| {
         if !ready.awaited.is_empty() {
-            report_admission(ready.node, ready.resp, json);
+            report_admission(&ready, token, json);
         } else if let Some(note) =
             forms.and_then(|(file, config)| formed_marker::remember(&file, &config))
         {
@@ -115,7 +123,7 @@ pub(crate) fn run(args: Args) -> Done {
         let _stop = stop;
         let _ = stopped.await;
     };
-    let ended = process::run_killable(config, on_ready, stopped, Some(killed::kill));
+    let ended = process::run_file(file, on_ready, stopped, Some(killed::kill));
     match ended {
         Ok(()) => {}
         Err(ExitReason::Failed(text)) => {
@@ -162,15 +170,12 @@ fn ready_line(ready: Ready, cluster: &str, dir: &Path, json: bool) -> String {
 }
 
 /// Spawns a thread that reports when the node has been admitted.
-fn report_admission(node: u32, mut resp: SocketAddr, json: bool) {
-    if resp.ip().is_unspecified() {
-        let loopback = if resp.is_ipv4() { "127.0.0.1" } else { "::1" };
-        resp.set_ip(loopback.parse().unwrap_or(resp.ip()));
-    }
+fn report_admission(ready: &Ready, token: Option<String>, json: bool) {
+    let (node, resp, debug) = (ready.node, tcp::reached(ready.resp), ready.debug);
     let look = move || {
         let begun = clock::now();
         let mut is_reported = false;
-        while !members::is_member(&resp.to_string(), node) {
+        while !ask_local(debug, token.as_deref()).is_ok_and(|status| status.is_member()) {
             if begun.elapsed() >= WAITS && !std::mem::replace(&mut is_reported, true) {
                 let _ = writeln!(
                     io::stderr(),

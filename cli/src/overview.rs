@@ -15,7 +15,7 @@ pub(crate) type NodeReplicas = (u32, Result<Vec<GroupStatus>, Failure>);
 /// The node does not answer.
 pub(crate) fn replicas(url: &str) -> Result<Vec<NodeReplicas>, Failure> {
     let answers: Answers<Replicas> = match http::get(url, "/debug/v1/groups") {
-        Err(http::Error::Status(_, 404)) => return Ok(vec![]),
+        Err(http::Error::Status(_, 404, _)) => return Ok(vec![]),
         answers => answers.map_err(Failure::unreachable)?,
     };
     let of_node = |NodeAnswer { node, error, view }: NodeAnswer<Replicas>| {

@@ -19,6 +19,7 @@ use serde_json::json;
 
 use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure, Kind};
+use crate::node_url;
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
 use crate::remote::{Client, RequestError};
@@ -47,7 +48,8 @@ pub(crate) struct Args {
     /// The backup; - is standard input
     file: PathBuf,
     /// Client address of any node of the new cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
+    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: String,
     /// Resume an interrupted restore; existing keys are kept and must match the backup
     #[arg(long = "continue")]

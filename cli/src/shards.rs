@@ -18,6 +18,7 @@ use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
 use crate::exit::{Done, Failure};
+use crate::node_url;
 use crate::remote::{self, RequestError};
 use crate::{clock, output, status};
 
@@ -32,7 +33,8 @@ pub(crate) struct Args {
     #[command(subcommand)]
     what: Option<Action>,
     /// Client address of a node
-    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:7001")]
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: String,
     /// Debug URLs of the nodes, to show migration progress [default: each client port plus 100, as
     /// in `quorate local`]
@@ -280,7 +282,10 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
         endpoints.extend(urls.into_iter().map(Endpoint::at));
     }
     if endpoints.is_empty() {
-        endpoints = discovery::endpoints(&args.node);
+        endpoints = match discovery::of_url() {
+            Some(_) => discovery::client_ports(&args.node),
+            None => discovery::endpoints(&args.node),
+        };
     }
     let is_terminal = io::stderr().is_terminal();
     let bar = is_terminal.then(ProgressBar::new_spinner);

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::exit::{Done, Failure};
 use crate::remote::{self, RequestError};
-use crate::{clock, discovery, http, output, overview};
+use crate::{clock, discovery, http, node_url, output, overview};
 
 /// How long a node may take to answer PING.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -28,8 +28,9 @@ pub(crate) struct Args {
     /// cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
     debug: Vec<String>,
-    /// Client addresses to ping
+    /// Client addresses or URLs of nodes; one answers for all [default: QUORATE_URL]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', num_args = 1..)]
+    #[arg(value_parser = node_url::address)]
     node: Vec<String>,
     /// Query all nodes of the `quorate local` cluster in this directory
     #[arg(long)]
@@ -56,20 +57,19 @@ pub(crate) fn run(args: Args) -> Done {
         let found = debug_urls(&dir).map_err(|failure| failure.in_json(json))?;
         debug.extend(found);
     }
-    if debug.is_empty() && node.is_empty() {
-        debug = discovery::local_endpoints().into_iter().map(|endpoint| endpoint.url).collect();
-    }
-    let by_debug = debug.into_iter().map(|address| {
-        let answer = ask(&address).map(Some).map_err(Failure::unreachable);
-        Row { address, answer, serves: false }
-    });
-    let by_resp = node.into_iter().map(|address| {
-        let answer = ping(&address).map(|()| None).map_err(Failure::unreachable);
-        Row { address, answer, serves: false }
-    });
-    let mut rows: Vec<Row> = by_debug.collect();
-    rows.extend(unnamed(&rows).into_iter().chain(by_resp));
-    ask_whether_they_serve(&mut rows);
+    let row = |url: &String| {
+        let answer = ask(url).map(Some).map_err(Failure::unreachable);
+        let Some(node) = http::node_of(url) else {
+            return Row { address: url.clone(), answer, serves: false };
+        };
+        // An older node, or a user with few rights, can only show that the node is up.
+        let answer = answer.or_else(|_| ping(node).map(|()| None).map_err(Failure::unreachable));
+        Row { address: node.into(), answer, serves: false }
+    };
+    let urls = discovery::urls(debug, &node);
+    let mut rows: Vec<Row> = urls.iter().map(row).collect();
+    rows.extend(unnamed(&rows, &urls));
+    ask_whether_they_serve(&mut rows, &urls);
     let text = if json {
         let nodes: Vec<Json> = rows.iter().map(|row| row.to_json(&rows)).collect();
         json!({ "nodes": nodes }).to_string()
@@ -85,11 +85,16 @@ pub(crate) fn run(args: Args) -> Done {
     Ok(())
 }
 
-/// Returns the nodes of a sharded store that the user did not name, queried through a named node.
-fn unnamed(rows: &[Row]) -> Vec<Row> {
-    let named = || rows.iter().filter_map(|row| Some((row, row.answer.as_ref().ok()?.as_ref()?)));
-    let Some((via, _)) = named().find(|(_, status)| status.is_sharded()) else { return vec![] };
-    let mut nodes = match overview::replicas(&via.address) {
+/// Returns the nodes that the user did not name, queried through a client port or a node of a sharded store.
+fn unnamed(rows: &[Row], urls: &[String]) -> Vec<Row> {
+    let named = || {
+        let all = rows.iter().zip(urls);
+        all.filter_map(|(row, url)| Some(((row, url), row.answer.as_ref().ok()?.as_ref()?)))
+    };
+    let relay =
+        named().find(|((_, url), status)| status.is_sharded() || http::node_of(url).is_some());
+    let Some(((via, url), _)) = relay else { return vec![] };
+    let mut nodes = match overview::replicas(url) {
         Ok(nodes) if nodes.len() > rows.len() => nodes,
         Ok(_) => return vec![],
         Err(error) => {
@@ -108,15 +113,15 @@ fn unnamed(rows: &[Row]) -> Vec<Row> {
 
 /// Asks the reachable nodes whether they are ready, since the others may be unreachable only from
 /// this machine.
-fn ask_whether_they_serve(rows: &mut [Row]) {
-    let doubted: Vec<usize> = (0..rows.len()).filter(|at| rows[*at].lacks_majority(rows)).collect();
+fn ask_whether_they_serve(rows: &mut [Row], urls: &[String]) {
+    let doubted: Vec<usize> = (0..urls.len()).filter(|at| rows[*at].lacks_majority(rows)).collect();
     let serves = |address: &str| {
         http::request("GET", address, "/readyz").is_ok_and(|answer| answer.status == 200)
     };
     for at in doubted {
-        rows[at].serves = serves(&rows[at].address) && {
+        rows[at].serves = serves(&urls[at]) && {
             clock::pause(NOTICED);
-            serves(&rows[at].address)
+            serves(&urls[at])
         };
     }
 }

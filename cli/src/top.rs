@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
 use crate::output::{self, say, table};
-use crate::{clock, http};
+use crate::{clock, discovery, http, node_url};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Rates are averages over this many intervals.
@@ -25,6 +25,9 @@ const ACTORS_SHOWN: usize = 10;
 /// `quorate top`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
+    /// Client address or URL of any node [default: QUORATE_URL]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = node_url::address)]
+    node: Vec<String>,
     /// Debug URLs of the nodes. One suffices, but only a node's own names an actor that blocks it [default: the
     /// `quorate local` cluster on port 7001]
     #[arg(long, value_name = "URL", value_delimiter = ',', num_args = 1..)]
@@ -47,12 +50,13 @@ struct Sample {
 
 /// Runs `quorate top`.
 pub(crate) fn run(args: Args) -> Done {
-    let (urls, json) = (inspect::urls(args.debug), args.json);
+    let (urls, json) = (discovery::urls(args.debug, &args.node), args.json);
     let is_screen = io::stdout().is_terminal() && !json;
     let own_urls = urls.iter().filter_map(|url| Some((node_at(url)?, url.as_str()))).collect();
     let take = || inspect::first(&urls, |url| Sample::take(url, &own_urls));
     let unreachable = |why| {
-        Failure::unreachable(format!("{why}; name a running node with --debug")).in_json(json)
+        Failure::unreachable(format!("{why}; name a running node with --debug or --node"))
+            .in_json(json)
     };
     let mut samples = VecDeque::from([take().map_err(unreachable)?]);
     let mut begun = clock::now();

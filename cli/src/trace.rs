@@ -12,11 +12,14 @@ use serde_json::json;
 use crate::exit::{Done, Failure};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
-use crate::{clock, http, pipe};
+use crate::{clock, discovery, http, node_url, pipe};
 
 /// `quorate trace`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
+    /// Client address or URL of any node [default: QUORATE_URL]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = node_url::address)]
+    node: Vec<String>,
     /// The debug URL of any node [default: the `quorate local` cluster on port 7001]
     #[arg(long, value_name = "URL")]
     debug: Option<String>,
@@ -63,7 +66,7 @@ fn follow(args: &Args) -> Done {
     for (name, value) in filters.iter().filter_map(|(name, value)| Some((name, value.as_ref()?))) {
         path += &format!("&{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
     }
-    let urls = inspect::urls(args.debug.iter().cloned().collect());
+    let urls = discovery::urls(args.debug.iter().cloned().collect(), &args.node);
     let stream =
         inspect::first(&urls, |url| http::stream(url, &path)).map_err(Failure::unreachable)?;
     let name = args.out.as_ref().map_or(String::new(), |path| path.display().to_string());

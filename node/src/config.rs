@@ -3,9 +3,11 @@
 //! A renamed key is read under both names but written under its released name. A node of the
 //! previous version must be able to read the file after a downgrade, and when it joins.
 
+mod file;
+
 use std::{
     collections::BTreeSet,
-    fmt, fs, io,
+    fmt, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     str::FromStr,
@@ -14,6 +16,8 @@ use std::{
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
+
+pub use self::file::{AuthorityConfig, Enrollment, Extras, NodeFile};
 
 /// The maximum `log_bytes_max`: one pebibyte. A larger value is a mistake, and TOML integers end at
 /// 2^63.
@@ -127,9 +131,11 @@ pub struct TlsConfig {
     /// The CA certificates that signed the node certificates (PEM).
     pub ca: PathBuf,
     /// The node's certificate (PEM). Peers expect a name with the node's number, such as
-    /// `n1.quorate`.
+    /// `n1.quorate`. Empty if the node issues it with an [`AuthorityConfig`].
+    #[serde(default, skip_serializing_if = "is_unset")]
     pub certificate: PathBuf,
-    /// The node's private key (PEM).
+    /// The node's private key (PEM). Empty if the certificate is.
+    #[serde(default, skip_serializing_if = "is_unset")]
     pub key: PathBuf,
     /// The mode for client connections: "prefer" or "require".
     #[serde(default)]
@@ -264,6 +270,10 @@ pub struct NodeConfig {
     pub sharding: Option<Sharding>,
 }
 
+fn is_unset(path: &Path) -> bool {
+    path.as_os_str().is_empty()
+}
+
 fn log_bytes_max() -> u64 {
     64 * 1024 * 1024
 }
@@ -341,41 +351,13 @@ fn check_members(group: &str, nodes: &[u32], numbers: &BTreeSet<u32>) -> Result<
     }
 }
 
-/// Expands a leading `~/` as a shell does, unless an older version has created the literal path.
-fn in_home(path: PathBuf, home: Option<PathBuf>) -> PathBuf {
-    match (path.strip_prefix("~"), home) {
-        (Ok(rest), Some(home)) if !path.exists() => home.join(rest),
-        _ => path,
-    }
-}
-
 impl NodeConfig {
     /// Reads and validates a configuration file.
     ///
     /// # Errors
     /// The file is unreadable, malformed or invalid.
     pub fn read(path: &Path) -> Result<NodeConfig, ConfigError> {
-        let unreadable = |error| ConfigError::Unreadable(path.into(), error);
-        // UTF-16 without a byte order mark is valid UTF-8, with a zero beside each letter.
-        let text = String::from_utf8(fs::read(path).map_err(unreadable)?)
-            .ok()
-            .filter(|text| !text.contains('\0'));
-        let other_encoding = "it is in UTF-16 or another encoding; save it as UTF-8";
-        let text = text.ok_or_else(|| {
-            unreadable(io::Error::new(io::ErrorKind::InvalidData, other_encoding))
-        })?;
-        let mut config: NodeConfig = toml::from_str(&text)
-            .map_err(|error| ConfigError::Malformed(path.into(), Box::new(error)))?;
-        let home = std::env::var_os("HOME").map(PathBuf::from);
-        config.dir = in_home(config.dir, home.clone());
-        config.log_file = config.log_file.map(|file| in_home(file, home.clone()));
-        if let Some(TlsConfig { ca, certificate, key, .. }) = &mut config.tls {
-            for path in [ca, certificate, key] {
-                *path = in_home(std::mem::take(path), home.clone());
-            }
-        }
-        config.check()?;
-        Ok(config)
+        NodeFile::read(path).map(|file| file.config)
     }
 
     /// Parses a configuration without validating it.
@@ -383,7 +365,7 @@ impl NodeConfig {
     /// # Errors
     /// The text is malformed.
     pub fn of_toml(text: &str) -> Result<NodeConfig, ConfigError> {
-        toml::from_str(text).map_err(|error| ConfigError::Invalid(error.to_string()))
+        NodeFile::of_toml(text).map(|file| file.config)
     }
 
     /// Validates the configuration.
@@ -474,19 +456,5 @@ impl NodeConfig {
     /// Never for a configuration that passes [`NodeConfig::check`] and whose paths are UTF-8.
     pub fn to_toml(&self) -> Result<String, ConfigError> {
         toml::to_string(self).map_err(|error| ConfigError::Invalid(error.to_string()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn leading_tilde_in_a_configured_path_expands_to_the_home_directory() {
-        let home = || Some(PathBuf::from("/me"));
-        assert_eq!(in_home("~/data".into(), home()), PathBuf::from("/me/data"));
-        assert_eq!(in_home("~data".into(), home()), PathBuf::from("~data"));
-        assert_eq!(in_home("~/data".into(), None), PathBuf::from("~/data"));
-        assert_eq!(in_home("/data/~".into(), home()), PathBuf::from("/data/~"));
     }
 }

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    config::NodeConfig,
+    config::{NodeConfig, NodeFile},
     error::NodeError,
     host::{
         damage::{heal_if_damaged, say},
@@ -109,24 +109,37 @@ pub fn run_killable(
     stop: impl Future<Output = ()> + 'static,
     kill: Option<fn(Kill)>,
 ) -> Result<(), ExitReason> {
+    run_file(config.into(), on_ready, stop, kill)
+}
+
+/// Like [`run_killable`], with all keys of a `node.toml`.
+///
+/// # Errors
+/// As for [`run`].
+pub fn run_file(
+    file: NodeFile,
+    on_ready: impl FnOnce(Ready) + 'static,
+    stop: impl Future<Output = ()> + 'static,
+    kill: Option<fn(Kill)>,
+) -> Result<(), ExitReason> {
     if Handle::try_current().is_ok() {
         let text = "a node blocks its thread: in async code, run it in `std::thread::spawn`";
         return Err(ExitReason::Failed(text.into()));
     }
-    config.check().map_err(NodeError::Config)?;
+    file.check().map_err(NodeError::Config)?;
     let system = System::new();
-    system.block_on(serve(config, on_ready, stop, kill))
+    system.block_on(serve(file, on_ready, stop, kill))
 }
 
 async fn serve(
-    config: NodeConfig,
+    file: NodeFile,
     on_ready: impl FnOnce(Ready),
     stop: impl Future<Output = ()>,
     kill: Option<fn(Kill)>,
 ) -> Result<(), ExitReason> {
-    let (version, cluster) = (env!("CARGO_PKG_VERSION"), &config.cluster_id);
-    tracing::info!(node = config.node, %cluster, version, pid = std::process::id(), "the node starts");
-    let resources = Resources { kill, ..open(config)? };
+    let (version, cluster) = (env!("CARGO_PKG_VERSION"), &file.config.cluster_id);
+    tracing::info!(node = file.config.node, %cluster, version, pid = std::process::id(), "the node starts");
+    let resources = Resources { kill, ..open(file)? };
     let ports = ClientPorts::open(&resources)?;
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
     let (ends, expulsion) = (Mutex::new(()), resources.expulsion.clone());

@@ -26,15 +26,15 @@ use std::{
 use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
-    BackupOf, Exchange, GroupStatus, Kill, Measured, Message as ToMonitor, Monitor, NodeStatus,
-    Sources,
+    BackupOf, ClientPort, Exchange, Extras, GroupStatus, Kill, Measured, Message as ToMonitor,
+    Monitor, NodeStatus, Sources,
 };
 use quorate_gateway::{
-    AccessControl, Config as GatewayConfig, Counts, Message as ToGateway, NodeInfo,
+    AccessControl, Config as GatewayConfig, Counts, HttpSink, Message as ToGateway, NodeInfo,
     Redirect as GatewayRedirect, Totals,
 };
 use quorate_placement::Message as ToPlacement;
-use quorate_protocol::{Division, GroupId, Name, NodeId, Role};
+use quorate_protocol::{Division, FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Changed, Stages};
 use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
@@ -45,7 +45,7 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    config::{NodeConfig, Redirect},
+    config::{NodeConfig, NodeFile, Redirect},
     error::NodeError,
     frontend::{
         admin::{self, AdminService},
@@ -53,6 +53,7 @@ use crate::{
         gateway_threads::{self, PendingGateway},
         log_windows,
         monitor::{self, Meters},
+        upgrade,
     },
     group::{
         actors::{Directories, Services},
@@ -63,7 +64,7 @@ use crate::{
         protection::remember_users,
         resources::{ClientPorts, Resources},
         threads::{Host, OwnedThread, giving_way, wall_ms, wall_us},
-        usage::{host_usage, usage},
+        usage::{host_usage, site, usage},
     },
     members::{
         peer_directory::PeerDirectory,
@@ -72,6 +73,7 @@ use crate::{
     },
     published::Publisher,
     replicas::{
+        handover::hand_over,
         hosting::{self, Hosted, HostingConfig, NodeState},
         list::ReplicaList,
         placement,
@@ -147,6 +149,7 @@ struct Groups<'a> {
 struct Frontend<'a> {
     groups: Groups<'a>,
     totals: Arc<Totals>,
+    client_port: ClientPort,
 }
 
 /// A node that accepts connections from clients, peers and debug tools.
@@ -252,6 +255,7 @@ impl<'a> Wiring<'a> {
             members: Some(members.clone()),
             reachable: self.reachable.clone(),
             listener,
+            site: site(&resources.extras),
         };
         let Hosted { replicas, placement } = hosting::spawn_in_node(services, config, list, state)?;
         let awaited = replicas.awaited();
@@ -265,7 +269,12 @@ impl<'a> Groups<'a> {
         let counts = Counts::default();
         let totals = counts.totals();
         let newest = self.start_clerk(actors.clerk);
-        self.start_gateway(actors.gateway, actors.listener, &newest, counts)?;
+        let (http, connections) = tokio::sync::mpsc::channel(quorate_dashboard::CONNECTIONS_MAX);
+        self.start_gateway((actors.gateway, http), actors.listener, &newest, counts)?;
+        let asked = gateway.clone();
+        let users =
+            Sender::from_fn(move |from, reply| asked.send(from, ToGateway::AskUsers(reply)));
+        let client_port = ClientPort::new(self.wiring.name, connections, users);
         let meters = Meters {
             node: host.node.clone(),
             replicas: self.replicas.clone(),
@@ -280,7 +289,7 @@ impl<'a> Groups<'a> {
             (gateway.name(), gateway.inbox()),
             (monitor.name(), monitor.inbox()),
         ]);
-        Ok(Frontend { groups: self, totals })
+        Ok(Frontend { groups: self, totals, client_port })
     }
 
     fn start_clerk(&self, actor: PendingActor<Clerk>) -> ConfigurationCache {
@@ -337,7 +346,7 @@ impl<'a> Groups<'a> {
 
     fn start_gateway(
         &self,
-        actor: PendingGateway,
+        (actor, http): (PendingGateway, HttpSink),
         listener: Publisher<Option<Sender<Changed>>>,
         newest: &ConfigurationCache,
         counts: Counts,
@@ -355,7 +364,8 @@ impl<'a> Groups<'a> {
         };
         let admin = AdminService {
             me: name,
-            config: resources.config.clone(),
+            file: NodeFile { config: resources.config.clone(), extras: resources.extras.clone() },
+            tls: resources.encryptions.as_ref().map(|both| both.clients.tls.clone()),
             clerk: clerk.clone(),
             memberships: directories.memberships.clone(),
             replicas: replicas.clone(),
@@ -384,7 +394,7 @@ impl<'a> Groups<'a> {
         let changes = changes(listener, replicas, gateway, name);
         let (settings, clients_max) = (resources.config.clone(), resources.clients_max);
         let (clerk, is_divided) = (clerk.clone(), replicas.sharding().is_placed());
-        actor.spawn(reachable.clone(), move || GatewayConfig {
+        actor.spawn(reachable.clone(), http, move || GatewayConfig {
             others,
             listen,
             listen_sentinel,
@@ -416,6 +426,10 @@ impl<'a> Frontend<'a> {
         let Groups { wiring, replicas, .. } = &self.groups;
         let Wiring { resources, host, clerk, gateway, links, inboxes, members, .. } = wiring;
         let link_events = wiring.link_events.clone();
+        let is_pinned =
+            resources.config.feature_level_max.is_some_and(|it| it < FeatureLevel::NEWEST);
+        let (own, known) = (replicas.clone(), members.clone());
+        actix_rt::spawn(upgrade::report(own, links.clone(), known, is_pinned, wiring.name));
         let (replicas, users, routes) = (replicas.clone(), gateway.clone(), clerk.clone());
         let peer_events = Sender::from_fn(move |from, (node, up)| {
             link_events.send(from, (node, up));
@@ -429,14 +443,14 @@ impl<'a> Frontend<'a> {
         links::start(resources, host, links, inboxes, peers, peer_events)?;
         // The members may have changed while there were no links.
         members.tell(wiring.name);
-        let http = self.start_dashboard(exchange)?;
+        let (sources, mut extras) = (self.sources(exchange)?, Extras::default());
+        (extras.zone, extras.client_port) = (resources.extras.zone.clone(), Some(self.client_port));
+        let listener = duplicate(&wiring.ports.debug)?;
+        let http = giving_way(|| quorate_dashboard::spawn_thread_with(listener, sources, extras))?;
         Ok(LiveNode { http, groups: self.groups, totals: self.totals })
     }
 
-    fn start_dashboard(
-        &self,
-        exchange: Arc<Exchange>,
-    ) -> Result<quorate_dashboard::Handle, NodeError> {
+    fn sources(&self, exchange: Arc<Exchange>) -> Result<Sources, NodeError> {
         let Groups { wiring, replicas, stages, .. } = &self.groups;
         let Wiring { resources, ports, host, links, monitor, members, .. } = wiring;
         let measured = Measured {
@@ -446,7 +460,7 @@ impl<'a> Frontend<'a> {
         };
         let (name, faults_allowed) = (wiring.name, resources.config.allow_fault_injection);
         let (members, own) = (members.clone(), replicas.clone());
-        let sources = Sources {
+        Ok(Sources {
             node: host.node.clone(),
             cluster: links.get().cloned(),
             exchange,
@@ -457,8 +471,9 @@ impl<'a> Frontend<'a> {
             journal: host.subscribers.clone(),
             measured,
             ask_status: Sender::from_fn(move |_, reply: Sender<NodeStatus>| {
-                let is_member = !is_removed(&members, &own);
-                let reply = Sender::from_fn(move |from, groups| {
+                let (is_member, stays) = (!is_removed(&members, &own), !own.is_stopping());
+                let reply = Sender::from_fn(move |from, mut groups: Vec<GroupStatus>| {
+                    groups.iter_mut().for_each(|group| group.status.ready &= stays);
                     let mut status = NodeStatus::of(groups);
                     status.whole.ready &= is_member;
                     reply.send(from, status);
@@ -481,9 +496,7 @@ impl<'a> Frontend<'a> {
             version: env!("CARGO_PKG_VERSION").to_string(),
             names: names(&resources.config),
             token: resources.config.debug_token.clone(),
-        };
-        let listener = duplicate(&ports.debug)?;
-        Ok(giving_way(|| quorate_dashboard::spawn_thread(listener, sources))?)
+        })
     }
 }
 
@@ -533,20 +546,24 @@ impl LiveNode<'_> {
         let _ = timeout(LAST_SAVE, ask(|reply| members.save(*name, reply))).await;
     }
 
-    /// Serves the clients' last commands, and then stops the actors.
+    /// Hands over the leaders, serves the clients' last commands, and then stops the actors.
     pub(crate) async fn stop(self) {
-        let Wiring { resources, name, gateway, clerk, .. } = &self.groups.wiring;
+        let Groups { wiring, replicas, placement, .. } = &self.groups;
+        let Wiring { resources, name, gateway, clerk, reachable, .. } = wiring;
+        replicas.begin_stop();
+        placement.send(*name, ToPlacement::Revised);
         gateway.send(*name, ToGateway::Stop);
         let drained = async {
             while self.totals.counters().clients > 0 {
                 sleep(LOOK).await;
             }
         };
+        let drained = async { tokio::join!(drained, hand_over(replicas, reachable, *name)) };
         let deadline = Duration::from_millis(resources.config.request_deadline_ms);
         // The commands that remain get an error.
         let _ = timeout(deadline + DRAIN_MARGIN, drained).await;
         clerk.send(*name, ToClerk::Stop);
-        self.groups.replicas.stop(*name);
+        replicas.stop(*name);
         sleep(GOODBYE).await;
         self.http.stop();
     }

@@ -23,9 +23,12 @@ macro_rules! exhaustive {
     (membership, Inbound, $check:expr) => {};
     (placement, Outbound, $check:expr) => {};
     (placement, Progress, $check:expr) => {};
+    (placement, Report, $check:expr) => {};
     (placement, ShardsReport, $check:expr) => {};
     (protocol, Bug, $check:expr) => {};
     (protocol, Change, $check:expr) => {};
+    (shardmaster, Plan, $check:expr) => {};
+    (sim, Schedule, $check:expr) => {};
     ($library:ident, $($name:ident)::+, $check:expr) => {
         $check
     };

@@ -377,7 +377,7 @@ fn only_persistence_touches_files() {
     let excused = [
         "persistence/src/",
         // The configuration, including certificates, is read before the node exists.
-        "node/src/config.rs",
+        "node/src/config/file.rs",
         "node/src/host/encryption.rs",
         // Process statistics from the OS are not node data.
         "node/src/host/usage.rs",

@@ -9,7 +9,7 @@ use std::{
     process::Command,
 };
 
-use quorate_node::config::NodeConfig;
+use quorate_node::config::{Extras, NodeConfig};
 
 use crate::source::files;
 
@@ -163,14 +163,15 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
     ("docs/operate/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
     ("docs/start/import.md", "quorate ", "tests/processes/import.rs"),
     ("docs/operate/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
-    ("docs/operate/kubernetes.md", "quorate certs", "tests/processes/kubernetes.rs"),
-    ("docs/operate/kubernetes.md", "kubectl ", "nothing: it needs a cluster, and the page says so"),
-    ("docs/operate/machines.md", "cd ", "packaging/three-machines.sh is there"),
+    (
+        "docs/operate/machines.md",
+        "export QUORATE_URL",
+        "packaging/zones.sh takes the line of `init`",
+    ),
+    ("docs/operate/by-hand.md", "cd ", "packaging/three-machines.sh is there"),
     ("docs/operate/packages.md", "cargo build", "cargo"),
     ("docs/operate/packages.md", "packaging/debian.sh", "packaging/test.sh and .ci/run"),
     ("docs/operate/packages.md", "sudo apt install", "packaging/test.sh"),
-    ("docs/operate/packages.md", "cd ", "packaging/three-packages.sh is there"),
-    ("docs/operate/packages.md", "sudo systemctl stop", "packaging/test.sh"),
     ("docs/operate/operating.md", "sudo quorate doctor", "tests/processes/doctor.rs"),
     ("docs/use/families.md", "quorate shards family", "tests/processes/families.rs"),
     ("docs/use/own-service.md", "cargo run", "tests/processes/service.rs"),
@@ -186,7 +187,14 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
 
 #[test]
 fn every_command_of_the_manual_is_covered_by_a_test() {
-    let scripts = ["one-machine", "three-machines", "three-packages", "container"];
+    let scripts = [
+        "one-machine",
+        "three-machines",
+        "three-packages",
+        "container",
+        "zones",
+        "kubernetes/test",
+    ];
     let scripts = scripts.map(|name| page(&format!("packaging/{name}.sh"))).concat();
     // The scripts name a page, followed by a quoted command prefix.
     let followed = scripts.match_indices(".md ").filter_map(|(at, dot)| {
@@ -364,7 +372,7 @@ fn page(name: &str) -> String {
 
 #[test]
 fn the_configuration_of_the_manual_is_valid() {
-    let page = page("docs/operate/machines.md");
+    let page = page("docs/operate/by-hand.md");
     let example = page.split("```toml").nth(1).and_then(|rest| rest.split("```").next());
     let config = NodeConfig::of_toml(example.expect("it shows a configuration")).unwrap();
     config.check().unwrap();
@@ -393,8 +401,9 @@ fn every_key_of_the_configuration_is_described() {
     let page = page("docs/reference/configuration.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let described: BTreeSet<String> = rows.map(str::to_string).collect();
-    let known: BTreeSet<String> =
-        ["", "[[nodes]]", "[sharding]", "[tls]"].into_iter().flat_map(keys).collect();
+    let tables = ["", "[[nodes]]", "[sharding]", "[tls]", "[authority]"];
+    let extras = Extras::KEYS.iter().map(ToString::to_string);
+    let known: BTreeSet<String> = tables.into_iter().flat_map(keys).chain(extras).collect();
     assert_eq!(described.difference(&known).count(), 0, "of {described:?} there are {known:?}");
     // Old key names appear in the prose, not in the table.
     let missing: Vec<_> = known.iter().filter(|key| !page.contains(&format!("`{key}`"))).collect();

@@ -6,9 +6,12 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 use quorate_clerk::Message as ToClerk;
 use quorate_node::config::Engine;
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
+use quorate_shardmaster::Site;
 use quorate_sim::{
     Client, ENGINES, Growth, Options, World,
-    chaos::{Ask, Op, Plan, Resize, Schedule, Step, play, play_traced, resize, schedule::Action},
+    chaos::{
+        Ask, Fault, Op, Plan, Resize, Schedule, Step, play, play_traced, resize, schedule::Action,
+    },
     run, seeds,
 };
 
@@ -57,6 +60,7 @@ fn messages(engine: Engine, servers: u32) -> (u64, u64) {
         expects_loss: false,
         sync_ms_max: 0,
         growth: Some(Growth { shards: 64 }),
+        sites: vec![],
         steps: (1..=servers).map(add).chain((0..1000).map(put)).collect(),
         ..draw(engine, 1, "none")
     };
@@ -173,5 +177,39 @@ fn fault_free_placement_changes_cause_no_command_timeouts() {
                 assert!(slow.is_empty(), "{engine}, seed {seed}: {slow:#?}");
             });
         }
+    }
+}
+
+/// PLACEMENT-8. Each zone is cut off in turn, for longer than a node may be silent.
+#[test]
+#[ignore = "long"]
+fn six_and_seven_servers_in_three_zones_lose_each_zone_in_turn() {
+    const CUT_MS: u64 = 8000;
+    for (engine, servers) in ENGINES.into_iter().zip([6, 7]) {
+        let nodes = || (1..=servers).map(NodeId);
+        let resize = |at_ms, change| Step { at_ms, action: Action::Resize(change) };
+        let cut = |zone: u32| {
+            let (inside, outside) = nodes().partition(|node| node.0 % 3 == zone);
+            let fault = Fault::Partition { sets: vec![inside, outside], ms: CUT_MS };
+            Step { at_ms: 20_000 + u64::from(zone) * 2 * CUT_MS, action: Action::Fault(fault) }
+        };
+        let append = |number| {
+            let ask = Ask { client: number as usize % 4, key: number % 16, op: Op::Append, number };
+            Step { at_ms: 15_000 + number * 250, action: Action::Ask(ask) }
+        };
+        let changes =
+            nodes().map(Resize::Add).chain([Resize::LostAfter(4)]).map(|it| resize(0, it));
+        let mut steps = Vec::from_iter(changes.chain((0..3).map(cut)).chain((0..200).map(append)));
+        steps.sort_by_key(|step| step.at_ms);
+        let schedule = Schedule {
+            servers,
+            clients: vec![true; 4],
+            keys: 16,
+            sites: nodes().map(|node| Site::new(Some(format!("z{}", node.0 % 3)), 0)).collect(),
+            steps,
+            ..draw(engine, 1, "none")
+        };
+        let played = play(&schedule).unwrap_or_else(|failed| panic!("{engine}: {failed:?}"));
+        assert_eq!((played.faults, played.unanswered), (3, 0));
     }
 }

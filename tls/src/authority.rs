@@ -9,13 +9,22 @@ use rcgen::{
 };
 use rustls::pki_types::{ServerName, UnixTime};
 
-use crate::{error::TlsError, name_of};
+use crate::{
+    credentials::{certificates as read_certificates, letters},
+    error::TlsError,
+    name_of,
+};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The validity period of the CA certificate: ten years.
 const AUTHORITY_DAYS: u32 = 3650;
 
 /// Certificates are backdated by this much to allow for clock skew.
 const EARLIER: Duration = Duration::from_secs(60 * 60);
+
+/// The names by which local clients reach a node.
+pub const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// A certificate and its private key, in PEM format.
 #[derive(Clone)]
@@ -41,11 +50,11 @@ fn authority(key: &Key) -> CertificateParams {
     params
 }
 
-/// Sets the validity period: slightly backdated, and ending in `days` days.
-fn hold(params: &mut CertificateParams, days: u32) {
+/// Sets the validity period: slightly backdated, and ending after `lifetime`.
+fn hold(params: &mut CertificateParams, lifetime: Duration) {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(UnixTime::now().as_secs());
     params.not_before = now - EARLIER;
-    params.not_after = now + Duration::from_secs(24 * 60 * 60) * days;
+    params.not_after = now + lifetime;
 }
 
 impl Authority {
@@ -60,7 +69,7 @@ impl Authority {
     pub fn generate() -> Result<(Authority, KeyPair), TlsError> {
         let key = Key::generate().map_err(TlsError::Signing)?;
         let mut params = authority(&key);
-        hold(&mut params, AUTHORITY_DAYS);
+        hold(&mut params, DAY * AUTHORITY_DAYS);
         let certificate = params.self_signed(&key).map_err(TlsError::Signing)?;
         let kept = KeyPair { certificate: certificate.pem(), key: key.serialize_pem() };
         Ok((Authority::of(key), kept))
@@ -75,11 +84,35 @@ impl Authority {
         Ok(Authority::of(key))
     }
 
+    /// Loads a CA that any program has made. Its certificate comes first in `certificates`.
+    ///
+    /// # Errors
+    /// Fails if the certificate or the key is invalid.
+    pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Authority, TlsError> {
+        let key = Key::from_pem(&String::from_utf8_lossy(&letters(key)));
+        let key = key.map_err(TlsError::Signing)?;
+        let own = read_certificates(certificates, "ca")?.swap_remove(0);
+        Issuer::from_ca_cert_der(&own, key).map(Authority).map_err(TlsError::Signing)
+    }
+
     /// Issues a certificate for a node that clients reach at these host names and IP addresses.
     ///
     /// # Errors
     /// Fails if a host name is invalid.
     pub fn issue(&self, node: NodeId, hosts: &[String], days: u32) -> Result<KeyPair, TlsError> {
+        self.issue_for(node, hosts, DAY * days)
+    }
+
+    /// Like [`Authority::issue`], with any lifetime.
+    ///
+    /// # Errors
+    /// Fails if a host name is invalid.
+    pub fn issue_for(
+        &self,
+        node: NodeId,
+        hosts: &[String],
+        lifetime: Duration,
+    ) -> Result<KeyPair, TlsError> {
         let is_name = |host: &&String| ServerName::try_from(host.as_str()).is_ok();
         if let Some(host) = hosts.iter().find(|host| !is_name(host)) {
             return Err(TlsError::InvalidHost(host.clone()));
@@ -93,7 +126,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        hold(&mut params, days);
+        hold(&mut params, lifetime);
         let key = Key::generate().map_err(TlsError::Signing)?;
         let signed = params.signed_by(&key, &self.0).map_err(TlsError::Signing)?;
         Ok(KeyPair { certificate: signed.pem(), key: key.serialize_pem() })

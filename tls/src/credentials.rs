@@ -9,14 +9,17 @@ use std::{
 use quorate_protocol::NodeId;
 use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore, ServerConfig,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier, verify_server_name},
+    client::{
+        WebPkiServerVerifier, danger::ServerCertVerifier,
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
     crypto::{CryptoProvider, aws_lc_rs},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
     server::{ParsedCertificate, WebPkiClientVerifier},
     version::TLS13,
 };
 
-use crate::{Handshakes, error::TlsError};
+use crate::{Fingerprint, Handshakes, error::TlsError};
 
 /// The content of the three files, in the PEM format.
 #[derive(Clone, PartialEq, Eq)]
@@ -60,6 +63,7 @@ pub struct Tls {
 struct Settings {
     credentials: Credentials,
     expires: Option<u64>,
+    authority: Option<Fingerprint>,
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
@@ -97,6 +101,11 @@ impl Tls {
         self.of(|settings| settings.expires)
     }
 
+    /// Returns the fingerprint of the CA that has signed the certificate.
+    pub fn authority(&self) -> Option<Fingerprint> {
+        self.of(|settings| settings.authority)
+    }
+
     /// Returns the configuration for connections from clients.
     pub fn for_clients(&self) -> Arc<ServerConfig> {
         self.of(|settings| settings.for_clients.clone())
@@ -122,6 +131,10 @@ impl Settings {
             .map_err(|error| TlsError::Unreadable("key", error))?;
         check(node, &certificates, &roots, &provider)?;
         let expires = expires(node, &certificates, &roots, &provider);
+        // A client that knows only the CA's fingerprint needs its certificate.
+        let signer = signer(node, &certificates, authorities)?;
+        let mut shown = certificates.clone();
+        shown.extend(signer.clone().filter(|signer| !certificates.contains(signer)));
         let unusable = |error| TlsError::Unusable("certificate", error);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
@@ -130,7 +143,7 @@ impl Settings {
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
             .with_no_client_auth()
-            .with_single_cert(certificates.clone(), key.clone_key())
+            .with_single_cert(shown, key.clone_key())
             .map_err(unusable)?;
         let for_nodes = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
@@ -147,6 +160,7 @@ impl Settings {
         Ok(Settings {
             credentials,
             expires,
+            authority: signer.as_ref().map(Fingerprint::of),
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(for_nodes),
             to_nodes: Arc::new(to_nodes),
@@ -154,16 +168,19 @@ impl Settings {
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
 /// Strips the byte order marks and UTF-16 zero bytes that Windows may add to a PEM file.
-fn letters(pem: &[u8]) -> Vec<u8> {
+pub(crate) fn letters(pem: &[u8]) -> Vec<u8> {
     pem.iter().copied().filter(|byte| byte.is_ascii() && *byte != 0).collect()
 }
 
-fn certificates(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn certificates(
+    pem: &[u8],
+    what: &'static str,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&letters(pem)).collect();
     let read = read.map_err(|error| TlsError::Unreadable(what, error))?;
     match read.is_empty() {
@@ -178,6 +195,33 @@ fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
         roots.add(authority).map_err(|error| TlsError::Unusable("ca", error))?;
     }
     Ok(Arc::new(roots))
+}
+
+/// Finds the authority that has signed a valid certificate.
+fn signer(
+    node: NodeId,
+    chain: &[CertificateDer<'static>],
+    authorities: &[u8],
+) -> Result<Option<CertificateDer<'static>>, TlsError> {
+    let (own, between) = chain.split_first().ok_or(TlsError::NoCertificate)?;
+    let has_signed = |authority: &CertificateDer<'_>| {
+        verify_by(authority, (own, between), &server_name(node), UnixTime::now()).is_ok()
+    };
+    Ok(certificates(authorities, "ca")?.into_iter().find(has_signed))
+}
+
+/// Checks that one authority has signed a certificate for `name`.
+pub(crate) fn verify_by(
+    authority: &CertificateDer<'_>,
+    (own, between): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+    name: &ServerName<'_>,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (mut roots, own) = (RootCertStore::empty(), ParsedCertificate::try_from(own)?);
+    roots.add(authority.clone())?;
+    let algorithms = provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&own, &roots, between, now, algorithms)?;
+    verify_server_name(&own, name)
 }
 
 /// Checks that other nodes will accept the certificate. An expired certificate does not prevent

@@ -45,6 +45,9 @@ pub enum TlsError {
     /// A key cannot be generated or read, or cannot sign.
     #[error(transparent)]
     Signing(rcgen::Error),
+    /// A fingerprint is malformed.
+    #[error("the fingerprint of the CA must have 64 hexadecimal digits")]
+    InvalidFingerprint,
     /// This host is invalid.
     #[error("`{0}` is neither a host name nor an IP address")]
     InvalidHost(String),

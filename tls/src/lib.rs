@@ -15,16 +15,18 @@ mod authority;
 mod credentials;
 mod deprecated;
 mod error;
+mod fingerprint;
 mod handshakes;
 
 #[expect(deprecated, reason = "released paths")]
 pub use self::deprecated::{holds_until, names_host, of_client};
 pub use self::{
-    authority::{Authority, KeyPair},
+    authority::{Authority, KeyPair, LOCAL_HOSTS},
     credentials::{
         Credentials, Encryption, Tls, client_config, covers_host, expiry_of, is_for, name_of,
         server_name,
     },
     error::TlsError,
+    fingerprint::Fingerprint,
     handshakes::Handshakes,
 };

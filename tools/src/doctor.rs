@@ -12,19 +12,21 @@ mod others;
 mod reports;
 mod running;
 mod settings;
+mod zones;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_node::config::{NodeConfig, Peer};
+use quorate_node::config::{NodeFile, Peer};
 
 pub use self::finding::{Section, show, to_json};
 use self::running::NodeState;
-use crate::encryption;
+use crate::remote::RequestError;
 use crate::tcp::reached;
+use crate::{encryption, http, members};
 
 /// Where packages put the configuration.
-const INSTALLED: &str = "/etc/quorate/node.toml";
+pub const INSTALLED: &str = "/etc/quorate/node.toml";
 
 /// No configuration is installed, and no local cluster runs.
 #[derive(Debug, thiserror::Error)]
@@ -48,44 +50,60 @@ struct Targets {
 pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, NothingToExamine> {
     let Targets { files, mut nodes } = find(named, local)?;
     let (mut sections, mut process, mut own) = (vec![], None, None);
-    let mut reports = vec![];
+    let mut url = None;
     for file in &files {
-        let config = match NodeConfig::read(file) {
-            Ok(config) => config,
+        let whole = match NodeFile::read(file) {
+            Ok(whole) => whole,
             Err(error) => {
                 let findings = vec![settings::unreadable(&error)];
                 sections.push(Section::new(file.display(), None, findings));
                 continue;
             }
         };
+        let config = &whole.config;
         if let Some(tls) = &config.tls {
             // The certificate check reports an unusable file.
             let _ = encryption::trust(Some(tls.ca.clone()));
         }
-        let node = running::gather(&config);
+        let node = running::gather(config);
         process = process.or(node.process);
-        sections.push(examine_node(file, &config, &node));
-        if node.is_up && reports.is_empty() {
-            reports = reports::gather(&format!("http://{}", reached(config.listen_debug)));
-        }
+        sections.push(examine_node(file, &whole, &node));
+        url = url.or(node.is_up.then(|| format!("http://{}", reached(config.listen_debug))));
         if nodes.is_empty() {
-            (own, nodes) = (Some(config.node), config.nodes);
+            (own, nodes) = (Some(config.node), config.nodes.clone());
         }
     }
     sections.push(Section::new("this machine", None, machine::examine(process)));
     if !nodes.is_empty() {
-        sections.push(Section::new("the cluster", None, others::examine(own, &nodes, &reports)));
+        sections.push(examine_cluster(own, &nodes, url.as_deref()));
     }
     Ok(sections)
 }
 
+/// Examines the cluster of the node at a client address, from any machine.
+///
+/// # Errors
+/// The node does not list its members.
+pub fn examine_remote(address: &str) -> Result<Section, RequestError> {
+    let nodes = others::peers(&members::groups(address)?);
+    Ok(examine_cluster(None, &nodes, Some(&http::of_node(address))))
+}
+
+/// `url` has the debug endpoints of any node that runs.
+fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Section {
+    let mut findings = others::examine(own, nodes, &url.map(reports::gather).unwrap_or_default());
+    findings.extend(url.into_iter().flat_map(zones::examine));
+    Section::new("the cluster", None, findings)
+}
+
 /// Examines one node on this machine.
-fn examine_node(file: &Path, config: &NodeConfig, node: &NodeState) -> Section {
+fn examine_node(file: &Path, whole: &NodeFile, node: &NodeState) -> Section {
+    let config = &whole.config;
     let mut findings = vec![running::judge(node)];
     findings.extend(settings::examine(file, config, node.is_up));
     findings.extend(directory::examine(file, config));
     findings.extend(machine::open_files(config, node.process));
-    findings.extend(config.tls.iter().flat_map(|tls| certificates::examine(config, tls)));
+    findings.extend(config.tls.iter().flat_map(|tls| certificates::examine(whole, tls)));
     let title = format!("node {} of {} ({})", config.node, config.cluster_id, file.display());
     Section::new(title, Some(config.node), findings)
 }

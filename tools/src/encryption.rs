@@ -1,10 +1,12 @@
-//! TLS for connections to nodes. Every subcommand uses it once a CA is set.
+//! TLS for connections to nodes. Every subcommand uses it once a CA is set, as a file or in a URL.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
 use rustls::ClientConfig;
+
+use crate::node_url::{NodeUrl, Trust};
 
 /// The environment variable that names the CA file if --ca is absent.
 const CA: &str = "QUORATE_CA";
@@ -22,6 +24,9 @@ pub enum TrustError {
     /// It holds no usable certificate.
     #[error("--ca {0}: {1}")]
     Invalid(PathBuf, quorate_tls::TlsError),
+    /// The URL asks for TLS, and names no CA.
+    #[error("rediss:// needs --ca or {CA}; a quorate:// URL needs neither")]
+    Missing,
 }
 
 /// Enables TLS for all connections, trusting the CA in the given file.
@@ -30,7 +35,10 @@ pub enum TrustError {
 /// The file is unreadable or invalid.
 pub fn trust(ca: Option<PathBuf>) -> Result<(), TrustError> {
     let variable = || std::env::var_os(CA).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let Some(path) = ca.or_else(variable) else { return Ok(()) };
+    let Some(path) = ca.or_else(variable) else {
+        let needs_file = NodeUrl::current().is_some_and(|url| url.trust == Trust::File);
+        return if needs_file { Err(TrustError::Missing) } else { Ok(()) };
+    };
     let authorities =
         fs::read(&path).map_err(|error| TrustError::Unreadable(path.clone(), error))?;
     let config = quorate_tls::client_config(&authorities)
@@ -40,6 +48,14 @@ pub fn trust(ca: Option<PathBuf>) -> Result<(), TrustError> {
 }
 
 /// Returns the TLS configuration, if TLS is enabled.
-pub(crate) fn config() -> Option<Arc<ClientConfig>> {
-    CONFIG.get().cloned()
+pub fn config() -> Option<Arc<ClientConfig>> {
+    static PINNED: OnceLock<Arc<ClientConfig>> = OnceLock::new();
+    let Some(Trust::Pinned(ca)) = NodeUrl::current().map(|url| url.trust) else {
+        return CONFIG.get().cloned();
+    };
+    Some(
+        PINNED
+            .get_or_init(|| ca.client_config().expect("rustls supports its own defaults"))
+            .clone(),
+    )
 }

@@ -2,13 +2,18 @@
 //! streams the response.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::Duration;
 
+use base64::{Engine, prelude::BASE64_STANDARD};
+use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use serde::de::DeserializeOwned;
 
 use crate::tcp::connect;
+use crate::{encryption, login};
 
+/// Marks the base of a client port.
+const NODE: &str = "quorate://";
 /// How long a request may take, connecting included.
 const LIMIT: Duration = Duration::from_secs(3);
 /// The read timeout of a stream.
@@ -31,9 +36,9 @@ pub enum Error {
     /// The response is not HTTP.
     #[error("{0} does not look like a debug endpoint")]
     NotHttp(String),
-    /// The response has this unwanted status.
-    #[error("{0} answered {1}")]
-    Status(String, u16),
+    /// The response has this unwanted status, for this reason.
+    #[error("{0} answered {1}: {2}")]
+    Status(String, u16, String),
     /// The node gave this reason instead of a stream.
     #[error("{0}: {1}")]
     Refused(String, String),
@@ -52,40 +57,128 @@ pub struct Answer {
     pub body: String,
 }
 
-/// Fetches the JSON at `path`. Any status but 200 is an error.
-pub fn get<T: DeserializeOwned>(url: &str, path: &str) -> Result<T, Error> {
-    let answer = request("GET", url, path)?;
-    match answer.status {
-        200 => serde_json::from_str(&answer.body).map_err(|error| Error::Json(url.into(), error)),
-        status => Err(Error::Status(url.into(), status)),
+impl Error {
+    /// Whether the node has refused the login or the token, or the user lacks a right.
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Error::Status(_, 401 | 403, _))
     }
 }
 
-/// Returns the Authorization header if QUORATE_TOKEN is set.
-fn authorization() -> String {
-    let token = std::env::var("QUORATE_TOKEN").ok().filter(|token| !token.is_empty());
-    token.map_or(String::new(), |token| format!("Authorization: Bearer {token}\r\n"))
+impl Answer {
+    /// Returns the reason that an error response gives.
+    pub fn reason(&self) -> String {
+        let body: serde_json::Value = serde_json::from_str(&self.body).unwrap_or_default();
+        body["error"].as_str().unwrap_or("the request was refused").into()
+    }
 }
 
-/// Requests `path` from `base`, which is `http://host:port` or `host:port`.
+/// Returns the base of the debug endpoints on a node's client port. Requests to it use the TLS and login of this process.
+pub fn of_node(address: &str) -> String {
+    format!("{NODE}{address}")
+}
+
+/// Returns the client address of a base that [`of_node`] has made.
+pub fn node_of(base: &str) -> Option<&str> {
+    base.strip_prefix(NODE)
+}
+
+/// An HTTP server, and how to reach it.
+pub struct Server {
+    pub(crate) host: String,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) authorization: Option<String>,
+}
+
+/// A connection, with or without TLS.
+trait Connection: Read + Write + Send {}
+
+impl<T: Read + Write + Send> Connection for T {}
+
+impl Server {
+    /// The server at `base`, which is `http://host:port`, `host:port`, or made by [`of_node`].
+    fn at(base: &str) -> Result<Server, Error> {
+        let Some(node) = node_of(base) else {
+            let token = std::env::var("QUORATE_TOKEN").ok().filter(|token| !token.is_empty());
+            return Ok(Server::debug(host(base)?, token.as_deref()));
+        };
+        let basic = |(user, password): (Vec<u8>, Vec<u8>)| {
+            format!("Basic {}", BASE64_STANDARD.encode([user, password].join(&b':')))
+        };
+        let (tls, authorization) = (encryption::config(), login::current().map(basic));
+        Ok(Server { host: host(node)?.into(), tls, authorization })
+    }
+
+    /// The debug port at `host:port`, with its token.
+    pub fn debug(host: &str, token: Option<&str>) -> Server {
+        let authorization = token.map(|token| format!("Bearer {token}"));
+        Server { host: host.into(), tls: None, authorization }
+    }
+
+    fn send(&self, method: &str, path: &str, limit: Duration) -> io::Result<Box<dyn Connection>> {
+        let Server { host, tls, authorization } = self;
+        let stream = connect(host, LIMIT)?;
+        stream.set_read_timeout(Some(limit))?;
+        stream.set_write_timeout(Some(LIMIT))?;
+        let mut stream: Box<dyn Connection> = match tls {
+            None => Box::new(stream),
+            Some(config) => {
+                let name = host.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+                let name = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+                let session =
+                    ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
+                Box::new(StreamOwned::new(session, stream))
+            }
+        };
+        let authorization = authorization.as_ref().map(|it| format!("Authorization: {it}\r\n"));
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
+             Accept: application/json\r\nContent-Length: 0\r\n{}\r\n",
+            authorization.unwrap_or_default()
+        );
+        stream.write_all(head.as_bytes()).and_then(|()| stream.flush())?;
+        Ok(stream)
+    }
+
+    fn request(&self, method: &str, path: &str) -> Result<Answer, Error> {
+        let mut bytes = Vec::new();
+        self.send(method, path, LIMIT)
+            .and_then(|stream| stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes))
+            .map_err(|error| Error::Unreachable(self.host.clone(), error))?;
+        parse(&bytes).ok_or_else(|| not_http(&self.host, &bytes))
+    }
+
+    /// Fetches the JSON at `path`. Any status but 200 is an error.
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        let (answer, host) = (self.request("GET", path)?, self.host.clone());
+        match answer.status {
+            200 => serde_json::from_str(&answer.body).map_err(|error| Error::Json(host, error)),
+            status => Err(Error::Status(host, status, answer.reason())),
+        }
+    }
+}
+
+/// A client port answers in RESP if it requires TLS, or if its version is older.
+fn not_http(host: &str, answer: &[u8]) -> Error {
+    match answer.strip_prefix(b"-ERR this node") {
+        Some(rest) => Error::Refused(
+            host.into(),
+            format!("this node{}", String::from_utf8_lossy(rest).trim_end()),
+        ),
+        None => Error::NotHttp(host.into()),
+    }
+}
+
+/// Fetches the JSON at `path` from `base`. Any status but 200 is an error.
+pub fn get<T: DeserializeOwned>(base: &str, path: &str) -> Result<T, Error> {
+    Server::at(base)?.get(path)
+}
+
+/// Requests `path` from `base`.
 ///
 /// # Errors
 /// No valid response arrived.
 pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
-    let host = host(base)?;
-    let fail = |error| Error::Unreachable(host.into(), error);
-    let mut stream = connect(host, LIMIT).map_err(fail)?;
-    stream.set_read_timeout(Some(LIMIT)).map_err(fail)?;
-    stream.set_write_timeout(Some(LIMIT)).map_err(fail)?;
-    let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
-         Accept: application/json\r\nContent-Length: 0\r\n{}\r\n",
-        authorization()
-    );
-    stream.write_all(head.as_bytes()).map_err(fail)?;
-    let mut bytes = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).map_err(fail)?;
-    parse(&bytes).ok_or_else(|| Error::NotHttp(host.into()))
+    Server::at(base)?.request(method, path)
 }
 
 /// Requests `path` from `base` and returns the body as a stream.
@@ -93,16 +186,10 @@ pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
 /// # Errors
 /// The request failed, or the node returned an error.
 pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
-    let host = host(base)?;
+    let server = Server::at(base)?;
+    let host = server.host.as_str();
     let fail = |error| Error::Unreachable(host.into(), error);
-    let mut stream = connect(host, LIMIT).map_err(fail)?;
-    stream.set_read_timeout(Some(STREAM_LIMIT)).map_err(fail)?;
-    stream.set_write_timeout(Some(LIMIT)).map_err(fail)?;
-    let head = format!(
-        "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n{}\r\n",
-        authorization()
-    );
-    stream.write_all(head.as_bytes()).map_err(fail)?;
+    let stream = server.send("GET", path, STREAM_LIMIT).map_err(fail)?;
     let mut input = BufReader::with_capacity(256 * 1024, stream);
     let mut head = vec![];
     while !head.ends_with(b"\r\n\r\n") {
@@ -110,7 +197,7 @@ pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
         let room = HEAD_BYTES_MAX - before as u64;
         input.by_ref().take(room).read_until(b'\n', &mut head).map_err(fail)?;
         if head.len() == before {
-            return Err(Error::NotHttp(host.into()));
+            return Err(not_http(host, &head));
         }
     }
     let (status, is_chunked) = parse_head(&head).ok_or_else(|| Error::NotHttp(host.into()))?;
@@ -120,17 +207,16 @@ pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
     let mut body = String::new();
     // Report the HTTP error even if its body is unreadable.
     let _ = input.take(HEAD_BYTES_MAX).read_to_string(&mut body);
-    let message = serde_json::from_str(&body).ok();
-    let message =
-        message.and_then(|message: serde_json::Value| Some(message["error"].as_str()?.to_string()));
-    let message = message.unwrap_or_else(|| format!("the node answered {status}"));
-    Err(Error::Refused(host.into(), message))
+    let reason = Answer { status, body }.reason();
+    Err(match status {
+        401 | 403 => Error::Status(host.into(), status, reason),
+        _ => Error::Refused(host.into(), reason),
+    })
 }
 
 /// A chunked response body. A truncated body is an error.
-#[derive(Debug)]
 pub struct Stream {
-    input: BufReader<TcpStream>,
+    input: BufReader<Box<dyn Connection>>,
     /// The bytes left in the current chunk.
     left: u64,
     is_first: bool,

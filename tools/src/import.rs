@@ -47,6 +47,7 @@ pub use self::{
     error::{Error, ErrorKind},
     target::MARKER,
 };
+use crate::node_url;
 use crate::{clock, output::thousands};
 
 /// Changes to one key within this interval cause a single copy.
@@ -61,7 +62,8 @@ pub struct Args {
     )]
     source: String,
     /// Client addresses of Quorate's nodes; with several, one may fail
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:7001")]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: Vec<String>,
     /// The master to import, if the source is a Sentinel that watches several
     #[arg(long, value_name = "NAME")]

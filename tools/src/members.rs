@@ -95,18 +95,6 @@ pub fn read(answer: &Value) -> Option<Vec<Group>> {
     items(answer)?.iter().map(group).collect()
 }
 
-/// Whether a node reports itself as a voter in every group that it knows.
-pub fn is_member(client: &str, node: u32) -> bool {
-    let groups = ask(client, LOOK, &LIST).ok().and_then(|answer| read(&answer));
-    let votes = |group: &Group| {
-        // Skip the old member whose directory was lost. It is still listed, but unreachable.
-        let is_own = |member: &Member| member.number == i64::from(node) && member.reachable;
-        group.members.iter().any(|member| is_own(member) && member.role == "voter")
-            && group.members.iter().all(|member| member.role != "leaving")
-    };
-    groups.is_some_and(|groups| !groups.is_empty() && groups.iter().all(votes))
-}
-
 /// Queries each member for its applied index, and adds the groups that only other nodes host.
 fn look(groups: &mut Vec<Group>) {
     let mut clients: Vec<String> = groups

@@ -31,7 +31,7 @@ pub enum RequestError {
     #[error(transparent)]
     NoAnswer(LinkError),
     /// The node rejected the password with this reply, so the request was not sent.
-    #[error("{0} rejected {user} and {password}: {1}", user = login::USER, password = login::PASSWORD)]
+    #[error("{0} rejected {source}: {1}", source = login::source())]
     Login(String, String),
     /// The node sent this error reply.
     #[error("{0}")]
@@ -99,6 +99,15 @@ impl Client {
         let runtime = runtime.map_err(|error| unreachable(node, error))?;
         let connection = runtime.block_on(open(node, timeout))?;
         Ok(Client { node: node.to_string(), connection, runtime, timeout })
+    }
+
+    /// Like [`Client::connect`], without TLS and without a login.
+    ///
+    /// # Errors
+    /// The node cannot be reached.
+    pub fn plain(node: &str, timeout: Duration) -> Result<Client, RequestError> {
+        let open = DirectConnection::open(node, CONNECT);
+        Client::over(node, timeout, open).map_err(|error| unreachable(node, error))
     }
 
     /// Uses a connection to a server with other credentials than Quorate's.

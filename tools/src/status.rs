@@ -1,10 +1,12 @@
 //! A node's status, read from its debug endpoints.
 
+use std::net::SocketAddr;
+
 use quorate_dashboard::{GroupStatus, NodeStatus};
 use quorate_protocol::{FeatureLevel, GroupId, ShardingStage};
 use serde::Deserialize;
 
-use crate::http;
+use crate::{http, tcp::reached};
 
 /// The response to GET /debug/status. Unknown fields are ignored.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -51,6 +53,13 @@ impl Status {
         self.groups.iter().map(stage).any(ShardingStage::is_sharded)
     }
 
+    /// Whether the node votes in every group that it serves.
+    pub fn is_member(&self) -> bool {
+        let votes =
+            |group: &GroupStatus| group.members.as_ref().is_some_and(|members| members.voter);
+        !self.groups.is_empty() && self.groups.iter().all(votes)
+    }
+
     /// Sums up the replicas of a node.
     pub fn of(node: u32, groups: Vec<GroupStatus>) -> Status {
         let NodeStatus { whole, groups } = NodeStatus::of(groups);
@@ -73,4 +82,9 @@ impl Status {
 /// Fetches the status of the node with this debug URL.
 pub fn ask(url: &str) -> Result<Status, http::Error> {
     http::get(url, "/debug/status")
+}
+
+/// Fetches the status of a node of this machine, whose debug port listens at `listen`.
+pub fn ask_local(listen: SocketAddr, token: Option<&str>) -> Result<Status, http::Error> {
+    http::Server::debug(&reached(listen).to_string(), token).get("/debug/status")
 }

@@ -1,7 +1,7 @@
 //! Plain TCP connections, for HTTP requests and reachability checks.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 /// Connects to the first reachable address of `host:port`.
@@ -29,4 +29,21 @@ pub fn reached(listen: SocketAddr) -> SocketAddr {
         IpAddr::V6(ip) if ip.is_unspecified() => (Ipv6Addr::LOCALHOST, listen.port()).into(),
         _ => listen,
     }
+}
+
+/// Returns the address at which other machines probably reach this one: that of the default route, or else the only one.
+pub fn own_ip() -> Option<IpAddr> {
+    let routed = || -> io::Result<IpAddr> {
+        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        // This only looks up a route, and sends nothing. The address is reserved for examples.
+        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
+        Ok(socket.local_addr()?.ip())
+    };
+    routed().ok().or_else(|| {
+        let mut all = if_addrs::get_if_addrs().ok()?;
+        all.retain(|one| !one.is_loopback() && !one.is_link_local());
+        let ips = all.iter().map(if_addrs::Interface::ip);
+        let (v4, v6): (Vec<IpAddr>, Vec<IpAddr>) = ips.partition(IpAddr::is_ipv4);
+        if let ([only], _) | ([], [only]) = (&v4[..], &v6[..]) { Some(*only) } else { None }
+    })
 }

@@ -25,7 +25,6 @@ enum Support {
 }
 
 /// How the outcomes of an operation's parts are combined.
-#[expect(clippy::large_enum_variant, reason = "its round is boxed")]
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
@@ -41,7 +40,6 @@ pub(crate) struct Round {
 }
 
 /// What the clerk does next for an operation.
-#[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(crate) enum Next {
     /// Send these parts, and pass their outcomes to the round.
     Send(Box<Round>, Vec<Op>),

@@ -19,7 +19,7 @@ const FORWARDING: [&str; 6] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"];
 
 /// Whether the caller is on this machine. Requests through a local reverse proxy count as remote.
-fn is_local(request: &ServiceRequest) -> bool {
+pub(crate) fn is_local(request: &ServiceRequest) -> bool {
     // By default nginx adds no forwarding header, but it uses HTTP/1.0.
     let is_forwarded = request.version() < Version::HTTP_11
         || FORWARDING.iter().any(|name| request.headers().contains_key(*name));
@@ -39,20 +39,44 @@ fn is_own_host(host: &str, names: &[String]) -> bool {
         || names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
+pub(crate) fn is_health(path: &str) -> bool {
+    HEALTH.contains(&path)
+}
+
+/// The user and password in an `Authorization` header.
+pub(crate) fn basic(authorization: &str) -> Option<(Vec<u8>, Vec<u8>)> {
+    let pair = BASE64_STANDARD.decode(authorization.strip_prefix("Basic ")?).ok()?;
+    let mut parts = pair.splitn(2, |byte| *byte == b':').map(<[u8]>::to_vec);
+    parts.next().zip(parts.next())
+}
+
 /// Whether the header carries the token, as `Bearer` (programs) or as a `Basic` password
 /// (browsers). The comparison takes constant time.
 fn has_token(token: &str, authorization: &str) -> bool {
     let (scheme, shown) = authorization.split_once(' ').unwrap_or_default();
     let shown = match scheme {
         "Bearer" => shown.as_bytes().to_vec(),
-        "Basic" => {
-            let pair = BASE64_STANDARD.decode(shown).unwrap_or_default();
-            pair.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default().to_vec()
-        }
-        _ => vec![],
+        _ => basic(authorization).unwrap_or_default().1,
     };
     let differs = shown.iter().zip(token.as_bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
     shown.len() == token.len() && differs == 0
+}
+
+/// Enforces DASHBOARD-6 for a node with these names.
+pub(crate) fn check_host(request: &ServiceRequest, names: &[String]) -> Result<(), Refusal> {
+    let host = request.headers().get(header::HOST).and_then(|value| value.to_str().ok());
+    let is_for_all = is_health(request.path()) || request.path() == "/metrics";
+    match host.filter(|host| !is_for_all && !is_own_host(host, names)) {
+        None => Ok(()),
+        Some(host) => Err(Refusal::new(
+            StatusCode::MISDIRECTED_REQUEST,
+            format!(
+                "`{}` is not a name of this node: use its IP address, or add the name to `nodes` of its \
+                 configuration",
+                host.escape_debug()
+            ),
+        )),
+    }
 }
 
 /// Enforces DASHBOARD-6 and DASHBOARD-7 for a node with these names and this token.
@@ -62,20 +86,9 @@ pub(crate) fn check(
     token: Option<&str>,
 ) -> Result<(), Refusal> {
     let text = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
-    let is_health = HEALTH.contains(&request.path());
-    let is_for_all = is_health || request.path() == "/metrics";
-    if let Some(host) = text(header::HOST).filter(|host| !is_for_all && !is_own_host(host, names)) {
-        return Err(Refusal::new(
-            StatusCode::MISDIRECTED_REQUEST,
-            format!(
-                "`{}` is not a name of this node: use its IP address, or add the name to `nodes` of its \
-                 configuration",
-                host.escape_debug()
-            ),
-        ));
-    }
+    check_host(request, names)?;
     match token {
-        Some(token) if !is_local(request) && !is_health => {
+        Some(token) if !is_local(request) && !is_health(request.path()) => {
             let shown = text(header::AUTHORIZATION).unwrap_or_default();
             has_token(token, shown).then_some(()).ok_or_else(|| {
                 Refusal::new(

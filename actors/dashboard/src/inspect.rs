@@ -15,6 +15,7 @@ mod faults;
 pub(crate) mod inspector;
 mod local;
 mod lock;
+mod may_stop;
 mod queries;
 mod relay;
 mod relayed;
@@ -31,8 +32,9 @@ pub(crate) use relay::relay;
 pub(crate) use routes::{configure, member};
 pub use stream::RATE_MAX;
 pub use views::{
-    ActorMailbox, Answers, KindTimes, LinkState, LinkView, LogWindow, Mailboxes, NodeAnswer,
-    NodeState, RecentMessage, ReplicaView, Replicas, SlotState, SlotView, Step, StuckActor,
+    ActorMailbox, Answers, KindTimes, LinkState, LinkView, Located, LogWindow, Mailboxes,
+    NodeAnswer, NodeState, RecentMessage, ReplicaView, Replicas, SlotState, SlotView, Step,
+    StuckActor,
 };
 
 /// Starts to answer the queries of other nodes, on the current thread.

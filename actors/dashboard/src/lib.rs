@@ -4,6 +4,7 @@
 //!   GET  /                                   the live page
 //!   GET  /debug/v1/{nodes,mailboxes,groups}  links, mailboxes and logs of all nodes
 //!   GET  /debug/v1/trace                     the steps of all actors, as server-sent events
+//!   GET  /debug/v1/may-stop?node=            200 if every group keeps a majority without that node
 //!   POST /debug/v1/faults/{fault}            strike any node             (only with faults on)
 //!   GET  /debug/cluster                      the state of all nodes, as their monitors report it
 //!   GET  /debug/actors                       all actors
@@ -54,11 +55,13 @@
 //!     for the queries of `/debug/v1`.
 //! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its
 //!     reader how many events it has left out. Nothing is recorded while nobody reads.
+//! DASHBOARD-10. On the client port, a request other than a health check needs a login. It may do only
+//!     what its user could do by commands, and its connection ends when that user is removed.
 //!
 //! # Deviations
 //! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to
 //!   actors from outside. It reads counters in shared memory; see `runtime`.
-//! - Nothing is encrypted. Listen on loopback or on a private network.
+//! - The debug port is not encrypted. Listen on loopback or on a private network.
 //! - `GET /debug/faults` shows the faults set at startup or over HTTP. It omits faults set directly
 //!   through the cluster's handle.
 
@@ -66,6 +69,7 @@ mod access;
 mod answer;
 mod asker;
 mod backup;
+mod client_port;
 mod endpoints;
 mod inspect;
 mod messages;
@@ -81,8 +85,9 @@ mod state;
 mod status;
 
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
+pub use client_port::ClientPort;
 pub use inspect::{
-    ActorMailbox, Answers, Exchange, KindTimes, LinkState, LinkView, LogWindow, Mailboxes,
+    ActorMailbox, Answers, Exchange, KindTimes, LinkState, LinkView, Located, LogWindow, Mailboxes,
     NodeAnswer, NodeState, RATE_MAX, RecentMessage, ReplicaView, Replicas, STREAMS_MAX,
     STUCK_AFTER, SlotState, SlotView, Step, StuckActor,
 };
@@ -90,9 +95,11 @@ pub use messages::{Figures, GroupFigures, History, Message, NodeView};
 pub use metrics::{Host, Measured};
 pub use monitor::{Late, Monitor, MonitorConfig, NodeLink};
 pub use replay::serve_replay;
-pub use server::{CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, serve, spawn_thread};
+pub use server::{
+    CONNECTIONS_MAX, Handle, KEEP_ALIVE, REQUEST_TIMEOUT, serve, spawn_thread, spawn_thread_with,
+};
 pub use sources::{
-    BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, Kill, LOOK_TIMEOUT, ReadLogs, STATUS_TIMEOUT,
-    Sources, TARGET_BYTES_MAX,
+    BODY_BYTES_MAX, BODY_TIMEOUT, Extras, HEADERS_BYTES_MAX, Kill, LOOK_TIMEOUT, ReadLogs,
+    STATUS_TIMEOUT, Sources, TARGET_BYTES_MAX,
 };
 pub use status::{GroupStatus, Members, MovingShard, NodeStatus, Shards};

@@ -22,7 +22,7 @@ use crate::{
     access::{self, own_page},
     answer::{Answer, Refusal, json},
     asker::Asker,
-    backup,
+    backup, client_port,
     endpoints::{get_resource, unknown_path, wrong_method},
     inspect,
     metrics::{self, Scrape},
@@ -75,10 +75,13 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
         let text = format!("headers of {headers} bytes; at most {HEADERS_BYTES_MAX}");
         return Err(Refusal::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into());
     }
-    if let Some(Sources { names, token, .. }) =
-        request.app_data::<SharedState>().map(|it| &it.sources)
-    {
-        access::check(&request, names, token.as_deref())?;
+    match request.app_data::<SharedState>() {
+        Some(state) if client_port::has(&request) => client_port::check(&request, state).await?,
+        Some(state) => {
+            let Sources { names, token, .. } = &state.sources;
+            access::check(&request, names, token.as_deref())?;
+        }
+        None => {}
     }
     next.call(request).await
 }

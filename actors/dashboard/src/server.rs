@@ -10,16 +10,21 @@ use std::{
 };
 
 use actix_http::{HttpService, error::DispatchError};
-use actix_service::{ServiceFactoryExt, fn_service, map_config};
+use actix_service::{ServiceFactory, ServiceFactoryExt, fn_service, map_config};
 use actix_web::{
     App,
-    dev::{AppConfig, Server, ServerHandle},
+    body::MessageBody,
+    dev::{AppConfig, Server, ServerHandle, ServiceRequest, ServiceResponse},
     middleware::{DefaultHeaders, from_fn},
     web,
 };
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{inspect, routes, sources::Sources, state::AppState};
+use crate::{
+    client_port, inspect, routes,
+    sources::{Extras, Sources},
+    state::{AppState, SharedState},
+};
 
 /// Maximum number of open connections. Further connections wait until one closes.
 pub const CONNECTIONS_MAX: usize = 64;
@@ -32,7 +37,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENT_PERIODS_MAX: u32 = 5;
 const SILENT_MAX: usize = CONNECTIONS_MAX / 4;
 /// How long a client may take to close its connection before the server drops it.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests in flight may take during a graceful shutdown.
 const SHUTDOWN_SECONDS: u64 = 1;
 
@@ -52,21 +57,41 @@ pub(crate) fn headers() -> DefaultHeaders {
 /// # Errors
 /// The socket cannot be used.
 pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, ServerHandle)> {
-    let state = web::Data::new(AppState::new(sources));
+    serve_with(listener, sources, Extras::default())
+}
+
+/// The routes, behind the checks of every request.
+pub(crate) fn app(
+    state: SharedState,
+) -> App<
+    impl ServiceFactory<
+        ServiceRequest,
+        Config = (),
+        Response = ServiceResponse<impl MessageBody>,
+        Error = actix_web::Error,
+        InitError = (),
+    >,
+> {
+    let app = App::new().app_data(state).configure(routes::configure);
+    app.wrap(from_fn(routes::bounded)).wrap(headers())
+}
+
+fn serve_with(
+    listener: TcpListener,
+    sources: Sources,
+    extras: Extras,
+) -> io::Result<(Server, ServerHandle)> {
+    let state = web::Data::new(AppState::new(sources, extras));
     let address = listener.local_addr()?;
     let service = move || {
         inspect::start(&state);
-        let app = App::new()
-            .app_data(state.clone())
-            .configure(routes::configure)
-            .wrap(from_fn(routes::bounded))
-            .wrap(headers());
+        actix_web::rt::spawn(client_port::serve(state.clone()));
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(REQUEST_TIMEOUT)
             .client_disconnect_timeout(DISCONNECT_TIMEOUT)
             .local_addr(address)
-            .h1(map_config(app, |()| AppConfig::default()));
+            .h1(map_config(app(state.clone()), |()| AppConfig::default()));
         let silent = Rc::new(());
         fn_service(move |stream| first_bytes(stream, silent.clone())).and_then(http.tcp())
     };
@@ -141,6 +166,18 @@ impl Drop for Handle {
 /// # Errors
 /// The socket cannot be used, or the thread cannot be spawned.
 pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handle> {
+    spawn_thread_with(listener, sources, Extras::default())
+}
+
+/// Like [`spawn_thread`], with further sources.
+///
+/// # Errors
+/// As for [`spawn_thread`].
+pub fn spawn_thread_with(
+    listener: TcpListener,
+    sources: Sources,
+    extras: Extras,
+) -> io::Result<Handle> {
     let address = listener.local_addr()?;
     let (sender, receiver) = mpsc::sync_channel(1);
     let name = format!("{}-debug", sources.node.id());
@@ -149,7 +186,7 @@ pub fn spawn_thread(listener: TcpListener, sources: Sources) -> io::Result<Handl
         let served = runtime.and_then(|runtime| {
             // actix-web must be built inside the runtime.
             runtime.block_on(async {
-                let (server, handle) = serve(listener, sources)?;
+                let (server, handle) = serve_with(listener, sources, extras)?;
                 // The send fails only if the caller's thread has exited.
                 let _ = sender.send(Ok(handle));
                 server.await

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     backup::BackupOf,
+    client_port::ClientPort,
     inspect::{exchange::Exchange, views::LogWindow},
     messages::NodeView,
     metrics::Measured,
@@ -100,4 +101,14 @@ pub struct Sources {
     pub names: Vec<String>,
     /// The token that remote requests must present, if any.
     pub token: Option<String>,
+}
+
+/// The sources that a node may lack.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Extras {
+    /// The node's zone.
+    pub zone: Option<String>,
+    /// Serves the endpoints on the client port too.
+    pub client_port: Option<ClientPort>,
 }

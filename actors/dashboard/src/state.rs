@@ -13,13 +13,14 @@ use crate::{
     backup::Backups,
     inspect::inspector::Inspector,
     messages::NodeView,
-    sources::{LOOK_TIMEOUT, STATUS_TIMEOUT, Sources},
+    sources::{Extras, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources},
     status::NodeStatus,
 };
 
 /// State shared by the handlers.
 pub(crate) struct AppState {
     pub(crate) sources: Sources,
+    pub(crate) extras: Extras,
     pub(crate) asker: Asker<NodeStatus>,
     pub(crate) inspector: Inspector,
     pub(crate) looker: Asker<Vec<NodeView>>,
@@ -32,7 +33,7 @@ pub(crate) struct AppState {
 pub(crate) type SharedState = web::Data<AppState>;
 
 impl AppState {
-    pub(crate) fn new(sources: Sources) -> Self {
+    pub(crate) fn new(sources: Sources, extras: Extras) -> Self {
         let me = Name::of_node(sources.node.id(), Role::Outside);
         let asker = Asker::new(me, sources.ask_status.clone(), STATUS_TIMEOUT);
         let looker = Asker::new(me, sources.look.clone(), LOOK_TIMEOUT);
@@ -41,6 +42,7 @@ impl AppState {
         let inspector = Inspector::new(&sources);
         AppState {
             sources,
+            extras,
             asker,
             inspector,
             looker,

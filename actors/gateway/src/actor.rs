@@ -28,7 +28,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcomes};
 use quorate_kvserver::{Changes, KeyEvent, commands};
 use quorate_protocol::{GroupId, Name, NodeId};
-use quorate_runtime::{Actor, Context};
+use quorate_runtime::{Actor, Context, Sender};
 use quorate_shardmaster::Configuration;
 use rand::{TryRngCore, rngs::OsRng};
 use tokio::time::Instant;
@@ -54,8 +54,8 @@ pub use self::{
     timer::Timer,
 };
 use crate::{
-    ClusterStatus, CommandStats, ConnectionId, Connections, GatewayCall, Message, NodeInfo,
-    Publication, Seq, SocketThreads, resp::Value,
+    ClusterStatus, CommandStats, ConnectionId, Connections, GatewayCall, HttpSink, KnownUsers,
+    Message, NodeInfo, Publication, Seq, SocketThreads, UsersCopy, resp::Value,
 };
 
 /// The gateway's actor.
@@ -65,6 +65,9 @@ pub struct Gateway {
     clients: ClientTable,
     listeners: Listeners,
     threads: Rc<SocketThreads>,
+    http: Option<HttpSink>,
+    /// The debug endpoints' request for the users, until the store has answered.
+    asks_users: Option<Sender<KnownUsers>>,
     requests: Requests,
     leaders: LeaderWatch,
     reports: Reports,
@@ -99,6 +102,8 @@ impl Gateway {
             clients: ClientTable::new(config.clone()),
             listeners: Listeners::default(),
             threads: Rc::default(),
+            http: None,
+            asks_users: None,
             requests: Requests::new(config.clone()),
             leaders: LeaderWatch::default(),
             reports: Reports::new(config.counts.clone(), Instant::now()),
@@ -117,6 +122,11 @@ impl Gateway {
     /// Leaves the clients' sockets to these threads.
     pub fn with_threads(self, threads: Rc<SocketThreads>) -> Self {
         Gateway { threads, ..self }
+    }
+
+    /// Passes the clients that speak HTTP to `sink`, instead of disconnecting them.
+    pub fn with_http(self, sink: HttpSink) -> Self {
+        Gateway { http: Some(sink), ..self }
     }
 
     fn look_soon(&mut self, ctx: &mut Context<Self>) {
@@ -447,6 +457,22 @@ impl Gateway {
             let effects = self.users.on_answer(query, outcome, &mut self.info, &mut self.clients);
             self.sync_users(effects, ctx);
         }
+        self.tell_users(ctx);
+    }
+
+    fn on_ask_users(&mut self, reply: Sender<KnownUsers>, ctx: &mut Context<Self>) {
+        self.asks_users = Some(reply);
+        self.users.on_used(ctx.now());
+        if self.require_fresh_users(ctx) || self.info.access.users_copy() == UsersCopy::Lost {
+            self.tell_users(ctx);
+        }
+    }
+
+    fn tell_users(&mut self, ctx: &Context<Self>) {
+        let Some(reply) = self.asks_users.take() else { return };
+        let (is_fresh, access) = (self.users.judge(&mut self.info), &self.info.access);
+        let (users, is_protected) = (access.users().clone(), access.is_protected());
+        reply.send(ctx.name(), KnownUsers { users, is_fresh, is_protected });
     }
 
     fn sync_users(
@@ -768,7 +794,9 @@ impl Actor for Gateway {
         self.update_time(ctx);
         let peers = self.info.topology.peers().to_vec();
         self.info.topology.expect_links(&peers, self.info.now_us);
-        if let Err(error) = self.listeners.start(&self.config, &self.threads, ctx.mailbox()) {
+        if let Err(error) =
+            self.listeners.start(&self.config, &self.threads, self.http.as_ref(), ctx.mailbox())
+        {
             ctx.fatal(format!("cannot listen for clients: {error}"));
         }
         self.look(ctx);
@@ -849,6 +877,7 @@ impl Actor for Gateway {
                 self.sync_users(effects, ctx);
             }
             Message::Configured(configuration) => self.on_configured(configuration, ctx),
+            Message::AskUsers(reply) => self.on_ask_users(reply, ctx),
             Message::Stop => {
                 self.closes_at = Some(ctx.now() + LAST_REQUESTS);
                 self.advance_all(ctx);

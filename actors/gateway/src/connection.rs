@@ -106,6 +106,10 @@ impl Connection {
         &self.session
     }
 
+    pub(crate) fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
     /// The connection's reply counters.
     pub fn tally(&self) -> &Tally {
         self.replies.tally()

@@ -40,6 +40,7 @@
 //! - Any node serves any key, and one command may span hash slots. With `redirect = "always"`, the
 //!   gateway returns MOVED for a command on one slot, as Redis Cluster does.
 //! - One port accepts both TLS and plaintext connections. The first byte distinguishes them.
+//! - It also accepts HTTP, for the debug endpoints. Like Redis, it never executes what follows an HTTP request line.
 //! - READONLY only stops reads from being redirected. A replica's reads are still linearizable.
 //! - The map names a node even for an unassigned slot, since clients treat a gap as an error.
 //!   CLUSTER INFO reports such slots.
@@ -53,6 +54,7 @@ mod command_stats;
 mod connection;
 mod counters;
 mod encrypted;
+mod http;
 mod identity;
 mod load;
 mod messages;
@@ -80,6 +82,7 @@ pub use cmd::{
 pub use command_stats::CommandStats;
 pub use connection::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submission, Work};
 pub use counters::{Counters, Errors, Rates};
+pub use http::{HttpSink, HttpStream, KnownUsers};
 pub use load::{LOAD_INTERVAL, LoadInterval};
 pub use messages::{
     ClusterStatus, ConnectionId, Feed, GroupSummary, Keys, KeyspaceStats, Message, Persistence,

@@ -6,10 +6,11 @@ use bytes::{Bytes, BytesMut};
 use quorate_clerk::{Administered, Outcomes};
 use quorate_kvserver::{Changes, Database, MemoryLimit};
 use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol, families::Families};
+use quorate_runtime::Sender;
 use quorate_shardmaster::Configuration;
 use serde::{Deserialize, Serialize};
 
-use crate::{Member, MembershipOutcome, Publication, Socket};
+use crate::{KnownUsers, Member, MembershipOutcome, Publication, Socket};
 
 /// A connection id. It is unique within a node, even across gateway restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -113,6 +114,9 @@ pub enum Message {
     Leading(NodeId, Vec<GroupId>),
     /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node.
     Relaying(Feed),
+    /// From the debug endpoints: requests the users, for a login on the client port. At most one is in flight.
+    #[serde(skip)]
+    AskUsers(Sender<KnownUsers>),
 }
 
 /// The changes that one node relays to another.
@@ -219,7 +223,8 @@ quorate_runtime::kinds!(Message {
     Counted,
     Families,
     Leading,
-    Relaying
+    Relaying,
+    AskUsers
 });
 
 impl quorate_runtime::WireMessage for Message {
@@ -287,6 +292,7 @@ impl fmt::Display for Message {
             Message::Listening(node) => write!(f, "Listening {node}"),
             Message::Relayed { keys, .. } => write!(f, "Relayed {} keys", keys.len()),
             Message::Changed(None) => f.write_str("Changed anything"),
+            Message::AskUsers(_) => f.write_str("AskUsers"),
             Message::Stop => f.write_str("Stop"),
         }
     }

@@ -34,7 +34,7 @@ impl Footprint {
 
     /// The footprint of a membership request, which never conflicts.
     pub(crate) fn of_members(call: &Manage) -> Footprint {
-        Footprint::without_keys(matches!(call, Manage::List | Manage::Checksum(..)))
+        Footprint::without_keys(matches!(call, Manage::List | Manage::Checksum(..) | Manage::Url))
     }
 
     fn without_keys(is_read: bool) -> Footprint {

@@ -48,6 +48,8 @@ pub struct Session {
     local_host: String,
     /// Whether the client connected to the sentinel port.
     pub(crate) is_at_sentinel: bool,
+    /// Whether the node has TLS, and the client does not use it.
+    pub(crate) skips_tls: bool,
     /// The time of connecting, in microseconds since 1970.
     pub since_us: u64,
     /// The RESP version.
@@ -130,6 +132,7 @@ impl Session {
             peer,
             local,
             is_at_sentinel: false,
+            skips_tls: false,
             since_us,
             protocol: Protocol::default(),
             replies: Replies::default(),

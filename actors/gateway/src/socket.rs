@@ -9,6 +9,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -19,6 +20,7 @@ use tokio::{io::Interest, net::TcpStream, sync::Notify, task::spawn_local, time:
 
 use crate::{
     encrypted::{FIRST_BYTE, TlsSession},
+    http::{self, HttpSink, HttpStream},
     messages::{ConnectionId, Message},
 };
 
@@ -56,6 +58,8 @@ pub struct Socket {
     pub(crate) local: SocketAddr,
     /// The client connected to the sentinel port.
     pub(crate) is_sentinel: bool,
+    /// Takes the socket if the client speaks HTTP.
+    pub(crate) http: Option<HttpSink>,
     closed: AtomicBool,
     /// The gateway has processed the last input and wants more.
     wanted: AtomicBool,
@@ -97,6 +101,7 @@ impl Socket {
             peer,
             local,
             is_sentinel,
+            http: None,
             closed: AtomicBool::new(false),
             wanted: AtomicBool::new(true),
             waits: AtomicBool::new(false),
@@ -164,8 +169,42 @@ impl Socket {
         }
     }
 
+    pub(crate) fn poll_read(
+        &self,
+        cx: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(self.stream.poll_read_ready(cx))?;
+            match self.try_read(buffer) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return Poll::Ready(read),
+            }
+        }
+    }
+
+    pub(crate) fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        loop {
+            ready!(self.stream.poll_write_ready(cx))?;
+            match self.try_write(bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                written => return Poll::Ready(written),
+            }
+        }
+    }
+
+    pub(crate) fn is_encrypted(&self) -> bool {
+        self.encrypted.get().is_some()
+    }
+
+    /// Tells the client that nothing more is written.
+    pub(crate) fn end_output(&self) {
+        self.end_encryption();
+        let _ = SockRef::from(&self.stream).shutdown(Shutdown::Write);
+    }
+
     /// Whether accepted bytes are still buffered. An empty write flushes them.
-    fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.encrypted.get().is_some_and(TlsSession::is_behind)
     }
 
@@ -253,8 +292,14 @@ pub(crate) async fn read(
         };
         bytes = behind;
     }
+    let mut http = socket.http.as_ref();
     loop {
         if !bytes.is_empty() {
+            if let Some(sink) = http.take().filter(|_| http::is_request(&bytes)) {
+                // A copy, so that the connection does not keep the shared buffer.
+                let _ = sink.try_send(HttpStream::new(socket.clone(), BytesMut::from(&bytes[..])));
+                break;
+            }
             socket.wanted.store(false, SeqCst);
             gateway(Message::Input(id, std::mem::take(&mut bytes)));
         }
@@ -292,8 +337,7 @@ fn read_some(socket: &Socket, buffer: &ReadBuffer) -> io::Result<BytesMut> {
 /// Lets a client read its last replies. Closing a socket with unread input resets it, and the
 /// client would get an error instead.
 async fn linger(socket: &Socket) {
-    socket.end_encryption();
-    let _ = SockRef::from(&socket.stream).shutdown(Shutdown::Write);
+    socket.end_output();
     let rest = async { while socket.stream.readable().await.is_ok() && !socket.drain_input() {} };
     // A client that keeps writing is reset after the timeout.
     let _ = timeout(LINGER, rest).await;

@@ -10,7 +10,7 @@ use quorate_protocol::{
     Configuration as Members, Core, Division, FeatureLevel, GroupId, Name, Never, NodeId, Out,
     ShardingStage, log::Request,
 };
-use quorate_shardmaster::{Command, Stage};
+use quorate_shardmaster::{Command, Site, Stage};
 
 use crate::{
     families::{FamilyView, Task},
@@ -61,6 +61,7 @@ pub enum Timer {
 #[derive(Clone, Debug)]
 pub struct Placer {
     config: Config,
+    site: Site,
     division: Option<Division>,
     survey: Survey,
     surveyed_at: Duration,
@@ -92,6 +93,7 @@ impl Placer {
     pub fn new(config: Config, division: Option<Division>) -> Self {
         Placer {
             config,
+            site: Site::default(),
             division,
             survey: Survey::default(),
             surveyed_at: Duration::ZERO,
@@ -108,6 +110,11 @@ impl Placer {
             bytes_left: 0,
             moved: (0, Duration::ZERO),
         }
+    }
+
+    /// Gives the node a zone and a size.
+    pub fn at(self, site: Site) -> Self {
+        Placer { site, ..self }
     }
 
     /// Starts the surveys, if automatic placement is on.
@@ -349,6 +356,7 @@ impl Placer {
             replicas: replicas.clone(),
             load: self.load.by_shard(configuration.shards()),
             lost: lost.map(|(node, _)| *node).collect(),
+            site: (self.level >= FeatureLevel::ONE_STORE).then(|| self.site.clone()),
         });
         let others = self.nodes.keys().copied().filter(|node| *node != me).collect();
         out.send(Outbound::Peers(others, report.clone()));

@@ -32,6 +32,8 @@
 //!     shard would fail halfway.
 //! PLACEMENT-7. A move begins only if it pushes no node above the memory limit. The exception is a
 //! cache that has lost a node: it may evict keys to make room.
+//! PLACEMENT-8. A group's replicas come to rest in as many zones as possible. No move for balance undoes that, and
+//! the silence of a whole zone starts no move.
 
 #[cfg(feature = "actor")]
 mod actor;
@@ -47,6 +49,7 @@ mod messages;
 mod overview;
 mod planner;
 mod progress;
+mod sites;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,7 @@ use quorate_protocol::{
     families::{Families, FamilyReport, Wishes},
     log::Request,
 };
-use quorate_shardmaster::{Command, Configuration, Plan, ShardId};
+use quorate_shardmaster::{Command, Configuration, Plan, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
 /// A message to the placement actor.
@@ -84,6 +84,9 @@ pub struct Report {
     pub load: Vec<Size>,
     /// The nodes that it has not heard from for the plan's `lost_after_s`.
     pub lost: BTreeSet<NodeId>,
+    /// Its zone and memory. Reports omit it until all nodes support [`FeatureLevel::ONE_STORE`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<Site>,
 }
 
 /// The state of one replica.

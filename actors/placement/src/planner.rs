@@ -20,6 +20,7 @@ use crate::{
     families::{FamilyView, Task},
     memory::Memory,
     overview::Overview,
+    sites::Shares,
 };
 
 /// The minimum number of replicas, once the store has enough nodes.
@@ -51,6 +52,10 @@ fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
+fn without(nodes: &[NodeId], gone: NodeId) -> Vec<NodeId> {
+    nodes.iter().copied().filter(|node| *node != gone).collect()
+}
+
 impl Planner<'_> {
     /// Returns the most urgent step, or `None` if nothing can be done now.
     pub(crate) fn next(&self, division: &Division) -> Option<Step> {
@@ -66,6 +71,7 @@ impl Planner<'_> {
                 .then(|| self.step(text, |plan, _| plan.is_splitting = false));
         }
         let finishing = (self.forget_removed())
+            .or_else(|| self.note_sites())
             .or_else(|| self.finish_move())
             .or_else(|| self.undo_move())
             .or_else(|| self.finish_group());
@@ -76,6 +82,7 @@ impl Planner<'_> {
             .or_else(|| self.count_groups())
             .or_else(|| self.repair_replicas())
             .or_else(|| self.spread_shards())
+            .or_else(|| self.spread_over_zones())
             .or_else(|| self.spread_replicas())
             .or_else(|| self.spread_leaders())
     }
@@ -145,11 +152,22 @@ impl Planner<'_> {
         Some(self.step(format!("{node} has left"), |plan, _| _ = plan.leaving.remove(node)))
     }
 
+    fn note_sites(&self) -> Option<Step> {
+        let sites = self.view.new_sites()?;
+        Some(
+            self.step("the nodes' zones or sizes have changed".into(), |plan, _| {
+                plan.sites = sites
+            }),
+        )
+    }
+
     fn give_up_lost(&self) -> Option<Step> {
         let (view, staying) = (self.view, self.view.staying());
         let live = staying.iter().filter(|node| view.is_live(**node)).count();
         let mut members = view.cluster.members().into_iter().map(NodeId::machine);
-        let node = members.find(|node| !view.plan.leaving.contains(node) && view.is_lost(*node))?;
+        let node = members.find(|node| {
+            !view.plan.leaving.contains(node) && view.is_lost(*node) && !view.awaits_zone_of(*node)
+        })?;
         let text =
             format!("{node} has been silent for {} s, and has to leave", view.plan.lost_after_s);
         (live >= view.plan.replicas.into())
@@ -234,7 +252,7 @@ impl Planner<'_> {
 
     /// The number of replicas on each remaining node after all moves have ended. Dissolving groups
     /// do not count.
-    fn counts(&self) -> BTreeMap<NodeId, usize> {
+    fn shares(&self) -> Shares {
         let mut counts: BTreeMap<NodeId, usize> =
             self.view.staying().into_iter().map(|node| (node, 0)).collect();
         for placement in self.view.plan.groups.values().filter(|at| at.stage != Stage::Dissolving) {
@@ -243,16 +261,22 @@ impl Planner<'_> {
                 counts.entry(node).and_modify(|count| *count += 1);
             }
         }
-        counts
+        Shares::new(self.view, counts, self.memory.limit)
     }
 
-    /// The live nodes that are not leaving, ordered by ascending replica count.
+    /// The live nodes that are not leaving. The first would be the least full with another replica.
     fn emptiest(&self) -> Vec<NodeId> {
-        let counts = self.counts();
-        let mut nodes: Vec<NodeId> =
-            counts.keys().copied().filter(|node| self.view.is_live(*node)).collect();
-        nodes.sort_by_key(|node| counts[node]);
+        let (mut nodes, shares) = (self.view.staying(), self.shares());
+        nodes.retain(|node| self.view.is_live(*node));
+        nodes.sort_by_key(|node| shares.fill(*node, 1));
         nodes
+    }
+
+    /// The best node for another replica of a group, whose `kept` replicas stay. Its zone counts first, then its fill.
+    fn best_for(&self, kept: &[NodeId], is_able: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let able =
+            self.emptiest().into_iter().filter(|node| !kept.contains(node) && is_able(*node));
+        able.min_by_key(|node| self.view.zone_mates(*node, kept))
     }
 
     /// Creates or dissolves a group, aiming for one group per node. A store with no more nodes than
@@ -288,14 +312,16 @@ impl Planner<'_> {
                 _ => self.change_group(*group, text, |at| at.stage = Stage::Dissolving),
             });
         }
-        let mut nodes = self.emptiest();
         if groups.count() == wanted
-            || nodes.len() < staying.len()
+            || !staying.iter().all(|node| view.is_live(*node))
             || !view.cluster.learners.is_empty()
         {
             return None;
         }
-        nodes.truncate(view.replicas());
+        let mut nodes = vec![];
+        for _ in 0..view.replicas() {
+            nodes.extend(self.best_for(&nodes, |_| true));
+        }
         let group = GroupId(view.plan.last_group.0.checked_add(1)?);
         let formation = view.cluster.formation(&nodes);
         let text = format!("{group} forms on {}, since {why}", names(&nodes));
@@ -315,7 +341,7 @@ impl Planner<'_> {
     /// Moves replicas off leaving nodes, and brings each group to its target number of replicas.
     fn repair_replicas(&self) -> Option<Step> {
         let (view, wanted) = (self.view, self.view.replicas());
-        let (emptiest, counts) = (self.emptiest(), self.counts());
+        let shares = self.shares();
         let groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Forming);
         groups.filter(|(group, _)| view.is_placed(**group)).find_map(|(&group, placement)| {
             let nodes = &placement.nodes;
@@ -326,11 +352,9 @@ impl Planner<'_> {
             let leaving = nodes.iter().copied().filter(|node| !view.stays(*node));
             let from = leaving.min_by_key(|node| view.is_live(*node));
             if view.lacks_replica(placement) {
-                // Choose the node with the fewest replicas, even if it must finish another copy
-                // first.
-                let fits = |node: &NodeId| self.memory.admits_replica(group, *node);
-                let to =
-                    emptiest.iter().copied().filter(|node| !nodes.contains(node)).find(fits)?;
+                // Choose the best node, even if it must finish another copy first.
+                let kept = Vec::from_iter(nodes.iter().copied().filter(|node| view.stays(*node)));
+                let to = self.best_for(&kept, |node| self.memory.admits_replica(group, node))?;
                 let why = from
                     .map_or(format!("it should have {wanted}"), |from| format!("{from} leaves"));
                 let text = format!("{to} gets a replica of {group}, since {why}");
@@ -339,8 +363,9 @@ impl Planner<'_> {
                     .can_take(to, placement)
                     .then(|| self.change_group(group, text, |at| at.moving = moving));
             }
-            let fullest =
-                nodes.iter().copied().max_by_key(|node| (!view.is_live(*node), counts.get(node)));
+            let fullest = nodes.iter().copied().max_by_key(|node| {
+                (!view.is_live(*node), view.zone_mates(*node, nodes), shares.fill(*node, 0))
+            });
             let from = from.or(fullest.filter(|_| nodes.len() > wanted))?;
             let members = &view.furthest(group)?.members;
             let rest =
@@ -433,29 +458,49 @@ impl Planner<'_> {
             && view.staying().into_iter().all(|node| view.is_live(node))
     }
 
+    /// Moves a replica to a zone that has fewer of its group.
+    fn spread_over_zones(&self) -> Option<Step> {
+        let (view, shares) = (self.view, self.shares());
+        let groups = view.plan.groups.iter().filter(|(group, _)| view.is_placed(**group));
+        groups.filter(|_| self.is_calm()).find_map(|(&group, at)| {
+            let crowding =
+                |node: &NodeId| (view.zone_mates(*node, &at.nodes), shares.fill(*node, 0));
+            let from = at.nodes.iter().copied().max_by_key(crowding)?;
+            let (zone, kept) = (view.zone(from)?, without(&at.nodes, from));
+            let to = self.best_for(&kept, |node| self.memory.admits_replica(group, node))?;
+            let is_better = view.zone_mates(to, &kept) < view.zone_mates(from, &kept);
+            let text = format!("{to} gets a replica of {group}, since {zone} has several");
+            let moving = Some(ReplicaMove { from: Some(from), to });
+            (is_better && self.can_take(to, at))
+                .then(|| self.change_group(group, text, |at| at.moving = moving))
+        })
+    }
+
     fn spread_replicas(&self) -> Option<Step> {
-        let (view, counts) = (self.view, self.counts());
+        let (view, shares) = (self.view, self.shares());
         // Rebalancing may free the space that a leaving node's replicas need.
         let makes_room = view.have_all_adopted() && view.shrinking(self.memory).is_some();
         if !self.is_calm() && !makes_room {
             return None;
         }
-        let emptiest: Vec<(NodeId, usize)> =
-            self.emptiest().into_iter().map(|node| (node, counts[&node])).collect();
+        let emptiest = self.emptiest();
         let mut fullest = emptiest.clone();
-        fullest.sort_by_key(|(_, count)| Reverse(*count));
+        fullest.sort_by_key(|node| Reverse(shares.fill(*node, 0)));
         let pairs = fullest.iter().flat_map(|from| emptiest.iter().map(|to| (*from, *to)));
-        let mut uneven = pairs.filter(|((_, most), (_, least))| *most >= least + 2);
-        let (group, (from, most), (to, least)) = uneven.find_map(|(from, to)| {
+        let mut uneven = pairs.filter(|(from, to)| shares.fill(*to, 1) < shares.fill(*from, 0));
+        let (group, from, to) = uneven.find_map(|(from, to)| {
             let (group, _) = view.plan.groups.iter().find(|(group, at)| {
+                let kept = without(&at.nodes, from);
                 at.stage == Stage::Serving
-                    && at.nodes.contains(&from.0)
-                    && self.can_take(to.0, at)
+                    && at.nodes.contains(&from)
+                    && view.zone_mates(to, &kept) <= view.zone_mates(from, &kept)
+                    && self.can_take(to, at)
                     && view.is_placed(**group)
-                    && self.memory.admits_replica(**group, to.0)
+                    && self.memory.admits_replica(**group, to)
             })?;
             Some((*group, from, to))
         })?;
+        let (least, most) = (shares.count(to), shares.count(from));
         let text =
             format!("{to} gets a replica of {group}, since it has {least} and {from} has {most}");
         Some(

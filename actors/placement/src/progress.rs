@@ -56,6 +56,9 @@ pub struct Progress {
     /// The keys with the most commands, hottest first.
     #[serde(default)]
     pub hot_keys: Vec<HotKey>,
+    /// The zone of each node that has one.
+    #[serde(default)]
+    pub zones: BTreeMap<u32, String>,
 }
 
 /// One change that is under way.
@@ -191,6 +194,11 @@ impl Progress {
         Progress {
             families: key_report::families(view, &families, !has_task),
             hot_keys: key_report::hot_keys(view),
+            zones: plan
+                .sites
+                .keys()
+                .filter_map(|node| Some((node.0, view.zone(*node)?.to_string())))
+                .collect(),
             memory_limit: memory.limit,
             memory_bytes: memory.total(),
             settled: false,
@@ -247,6 +255,9 @@ pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
             let left = furthest.map_or(0, |furthest| furthest.bytes).saturating_sub(here);
             let why = match moving.from {
                 Some(from) if !view.stays(from) => format!("{from} leaves"),
+                Some(from) if view.zone_mates(from, &placement.nodes) > 0 => {
+                    format!("{from} shares its zone")
+                }
                 Some(from) => format!("{from} has more replicas"),
                 None => "the group has too few".into(),
             };

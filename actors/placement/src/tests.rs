@@ -10,7 +10,7 @@ use quorate_protocol::{
     Change, Configuration as Members, Division, FeatureLevel, GroupId, NodeId,
     families::{Cause, Choice, FamilyReport, Pattern},
 };
-use quorate_shardmaster::{Configuration, Plan, Stage};
+use quorate_shardmaster::{Configuration, Plan, Site, Stage};
 
 use crate::{
     Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size,
@@ -38,6 +38,7 @@ struct Cluster {
     limit: u64,
     /// What every group reports about families.
     families: FamilyReport,
+    sites: BTreeMap<NodeId, Site>,
     nodes: BTreeMap<NodeId, Heard>,
 }
 
@@ -61,6 +62,7 @@ impl Cluster {
             bytes,
             limit: 0,
             families: FamilyReport::default(),
+            sites: BTreeMap::new(),
             nodes: heard,
         };
         cluster.settle();
@@ -116,7 +118,8 @@ impl Cluster {
             let replicas = own.chain([(MASTERS, replica(node, self.members.clone()))]).collect();
             let lost =
                 self.down.iter().copied().filter(|_| self.impatient.contains(&node)).collect();
-            let report = Arc::new(Report { replicas, lost, ..Report::default() });
+            let site = Some(self.sites.get(&node).cloned().unwrap_or_default());
+            let report = Arc::new(Report { replicas, lost, site, ..Report::default() });
             let silence = Duration::from_secs(if self.down.contains(&node) { 60 } else { 0 });
             (node, Heard { earlier: report.clone(), report, silence, has_reported: true })
         };
@@ -196,6 +199,35 @@ impl Cluster {
             all.iter().map(of).min().expect("the cluster has it"),
             all.iter().map(of).max().expect("the cluster has it"),
         )
+    }
+
+    /// Grows a cluster node by node. Each letter is a node's zone, and a capital has twice the memory.
+    fn in_zones(zones: &str) -> Cluster {
+        let mut cluster = Cluster::of(3, |_| 1000);
+        for (node, zone) in nodes(1..=9).into_iter().zip(zones.chars()) {
+            cluster.add(node, zone);
+        }
+        cluster
+    }
+
+    fn add(&mut self, node: NodeId, zone: char) {
+        let memory = if zone.is_uppercase() { 2000 } else { 1000 } * MIB + u64::from(node.0);
+        self.sites.insert(node, Site::new(Some(zone.to_lowercase().to_string()), memory));
+        self.members.voters.insert(node);
+        self.settle();
+    }
+
+    fn replica_counts(&self) -> Vec<usize> {
+        crate::Progress::of(self.view()).nodes.iter().map(|node| node.groups.len()).collect()
+    }
+
+    fn check_zones(&self) {
+        let zones =
+            |nodes: &[NodeId]| BTreeSet::from_iter(nodes.iter().map(|it| self.view().zone(*it)));
+        let most = zones(&self.view().staying()).len().min(3);
+        for (group, at) in &self.plan.groups {
+            assert_eq!(zones(&at.nodes).len(), most, "{group} is on {:?}", at.nodes);
+        }
     }
 
     fn check_even(&self) {
@@ -452,4 +484,54 @@ fn family_leaves_the_last_tenth_of_a_node_alone_and_says_so() {
     assert!(cluster.fullest() <= before);
     let shown = crate::Progress::of(cluster.view()).families;
     assert!(shown[0].why.contains("waits for memory"), "{shown:?}");
+}
+
+/// PLACEMENT-8.
+#[test]
+fn replicas_spread_over_the_zones_in_any_order_of_joining() {
+    for number in 0..3_u32.pow(6) {
+        let zone = |place: u32| char::from(b'a' + (number / 3_u32.pow(place) % 3) as u8);
+        let zones: String = (0..6).map(zone).collect();
+        // The names of the zones do not matter.
+        if zones.starts_with('a') && !zones.trim_start_matches('a').starts_with('c') {
+            let mut cluster = Cluster::in_zones(&zones);
+            cluster.check_zones();
+            cluster.plan.leaving.insert(NodeId(2));
+            cluster.settle();
+            cluster.check_zones();
+        }
+    }
+    Cluster::in_zones("aabbcc").check_even();
+    assert_eq!(Cluster::in_zones("abcabca").range(|node| node.groups.len() as u64), (2, 4));
+}
+
+/// PLACEMENT-8.
+#[test]
+fn silent_zone_keeps_its_replicas_until_a_new_node_joins_it() {
+    let mut cluster = Cluster::in_zones("abcabca");
+    let before = cluster.plan.clone();
+    (cluster.down, cluster.impatient) = ([2, 5].map(NodeId).into(), cluster.members.voters.clone());
+    cluster.settle();
+    assert_eq!(cluster.plan, before);
+    cluster.add(NodeId(8), 'b');
+    assert_eq!(cluster.view().staying(), nodes([1, 3, 4, 6, 7, 8]));
+    cluster.check_zones();
+}
+
+#[test]
+fn lost_node_is_replaced_within_its_zone() {
+    let mut cluster = Cluster::in_zones("abcabc");
+    (cluster.down, cluster.impatient) = ([NodeId(2)].into(), cluster.members.voters.clone());
+    cluster.settle();
+    assert_eq!(cluster.replica_counts().len(), 5);
+    cluster.check_zones();
+}
+
+#[test]
+fn nodes_get_replicas_in_proportion_to_their_memory_up_to_the_limit() {
+    let mut cluster = Cluster::in_zones("abcABC");
+    assert_eq!(cluster.replica_counts(), [2, 2, 2, 4, 4, 4]);
+    cluster.limit = 900 * MIB;
+    cluster.settle();
+    assert_eq!(cluster.replica_counts(), [3; 6]);
 }

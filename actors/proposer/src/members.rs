@@ -143,11 +143,13 @@ impl Proposer {
     }
 
     /// Campaigns if this node is the preferred leader. The current leader steps down when it sees
-    /// the higher ballot.
+    /// the higher ballot. It also asks that node itself, which may not have got the request.
     pub(crate) fn on_prefer_leader(&mut self, node: NodeId, out: &mut Out<Self>) {
         let is_following = matches!(self.phase, Phase::Following);
         if node == self.config.me.node && is_following && self.ready() && self.may_campaign() {
             self.campaign(out);
+        } else if node != self.config.me.node && matches!(self.phase, Phase::Leading(_)) {
+            self.forward(node, (vec![], None), Some(self.ballots.highest()), out);
         }
     }
 

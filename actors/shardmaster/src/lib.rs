@@ -48,6 +48,6 @@ pub use balance::rebalance;
 pub use machine::ShardMaster;
 pub use messages::{Command, Configuration, Refusal, Reply, SHARDS_MAX, ShardId};
 pub use plan::{
-    GROUPS_MAX, LOST_AFTER_S, Placement, Plan, REPLICAS_MAX, ReplicaMove, Setting, Stage,
+    GROUPS_MAX, LOST_AFTER_S, Placement, Plan, REPLICAS_MAX, ReplicaMove, Setting, Site, Stage,
 };
 pub use service::{Message, Notice};

@@ -44,6 +44,26 @@ pub struct Plan {
     pub is_splitting: bool,
     /// Why the newest configuration has moved shards.
     pub reason: String,
+    /// The zone and memory that each node has last reported. Empty below feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sites: BTreeMap<NodeId, Site>,
+}
+
+/// Where a node is, and how large.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Site {
+    /// Nodes of one zone may fail together.
+    pub zone: Option<String>,
+    /// The node's memory; 0 if it is unknown.
+    pub memory_bytes: u64,
+}
+
+impl Site {
+    /// Creates a site.
+    pub fn new(zone: Option<String>, memory_bytes: u64) -> Site {
+        Site { zone, memory_bytes }
+    }
 }
 
 /// The nodes of one group.

@@ -100,14 +100,15 @@ pub(crate) fn describe(now: &Progress) -> String {
             (false, true) => "silent, leaving",
         };
         let (bytes, requests) = (thousands(one.bytes), thousands(one.requests_per_s));
-        vec![
+        let cells = [
             format!("n{}", one.node),
             state.into(),
             list('g', &one.groups),
             one.leads.to_string(),
             bytes,
             requests,
-        ]
+        ];
+        cells.into_iter().chain(now.zones.get(&one.node).cloned()).collect()
     };
     let group = |one: &GroupLoad| {
         let live = now.nodes.iter().filter(|node| node.live && one.nodes.contains(&node.node));
@@ -127,7 +128,8 @@ pub(crate) fn describe(now: &Progress) -> String {
         "{} shards, {} replicas of each; a node is lost after {lost}\n\n",
         now.shards, now.replicas
     );
-    text += &table(&["node", "state", "groups", "leads", "bytes", "requests/s"], &nodes);
+    let head = ["node", "state", "groups", "leads", "bytes", "requests/s", "zone"];
+    text += &table(&head[..head.len() - usize::from(now.zones.is_empty())], &nodes);
     text += "\n";
     text +=
         &table(&["group", "stage", "nodes", "leader", "shards", "bytes", "requests/s"], &groups);

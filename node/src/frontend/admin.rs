@@ -20,6 +20,7 @@ use quorate_protocol::{
 };
 use quorate_runtime::{Directory, Mailbox, Sender};
 use quorate_shardmaster::{Command, Plan, Refusal, Reply};
+use quorate_tls::Tls;
 use tokio::{
     sync::{
         Semaphore,
@@ -30,9 +31,9 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    config::NodeConfig,
+    config::NodeFile,
     group::settings::{GROUP, MASTERS, first_stage},
-    host::links::Links,
+    host::{encryption::enrollment, links::Links},
     members::{reachable::Reachable, tracker::Members},
     replicas::{families::ChoiceError, set::Replicas, status},
 };
@@ -54,7 +55,8 @@ const CALLS_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct AdminService {
     pub(crate) me: Name,
-    pub(crate) config: NodeConfig,
+    pub(crate) file: NodeFile,
+    pub(crate) tls: Option<Tls>,
     pub(crate) clerk: Mailbox<ToClerk>,
     pub(crate) memberships: Directory<ToMembership>,
     pub(crate) replicas: Replicas,
@@ -97,6 +99,36 @@ impl AdminService {
     }
 
     async fn answer(&self, call: Manage) -> Managed {
+        match call {
+            Manage::Url => Managed::Done(self.url()),
+            Manage::Enroll(ticket, address) => match self.execute(Manage::Join(ticket, address)).await {
+                Managed::Joined(number, _) => self.enrolled(number),
+                other => other,
+            },
+            Manage::Join(..) if self.file.extras.authority.is_some() => Managed::Refused(
+                "this cluster issues its nodes' certificates: join it with the line that `quorate token create` prints".into(),
+            ),
+            call => self.execute(call).await,
+        }
+    }
+
+    fn url(&self) -> String {
+        let address = self.members.peer_directory().address(self.me.node).client;
+        match self.tls.as_ref().and_then(Tls::authority) {
+            Some(fingerprint) => format!("quorate://{address}/{fingerprint}"),
+            None => format!("redis://{address}"),
+        }
+    }
+
+    fn enrolled(&self, number: NodeId) -> Managed {
+        let settings = self.members.peer_directory().settings(&self.file.config, number);
+        let answer =
+            enrollment(&self.file, settings).inspect_err(|error| tracing::warn!("{error}"));
+        let answer = answer.ok().and_then(|answer| serde_json::to_string(&answer).ok());
+        answer.map_or(Managed::Unknown, |answer| Managed::Joined(number, answer))
+    }
+
+    async fn execute(&self, call: Manage) -> Managed {
         if let Manage::Checksum(group, from) = call {
             let asked = ask(|reply| self.replicas.checksum(group, from, reply, self.me));
             let checksum = timeout(CHECKSUM, asked).await.ok().flatten().flatten();
@@ -123,7 +155,7 @@ impl AdminService {
         if !self.catch_up().await {
             return Managed::NoQuorum;
         }
-        let limit = CHANGE.max(Duration::from_millis(self.config.request_deadline_ms));
+        let limit = CHANGE.max(Duration::from_millis(self.file.config.request_deadline_ms));
         match timeout(limit, self.manage(&call)).await {
             Ok(Ok(managed) | Err(managed)) => managed,
             Err(_) => self.unfinished(&call).await,
@@ -199,14 +231,14 @@ impl AdminService {
     async fn needs_sharding(&self, call: &Manage) -> Result<bool, Managed> {
         let has_level = self.may_shard().await;
         let machines = self.members.peer_directory().machines();
-        if !first_stage(&self.config).is_sharded() && *call != Manage::Divide {
+        if !first_stage(&self.file.config).is_sharded() && *call != Manage::Divide {
             let Manage::Join(ticket, _) = call else { return Ok(false) };
             let is_new = self.members.peer_directory().newest().joined(*ticket).is_none();
             // An even-sized group tolerates no more failures than the next smaller one, so it grows
             // before the store is sharded.
             let is_beyond = is_new && machines.len() >= 3 && machines.len() % 2 == 1;
             let is_pinned =
-                self.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
+                self.file.config.feature_level_max.is_some_and(|most| most < FeatureLevel::GROWTH);
             if !is_beyond || is_pinned && !has_level {
                 return Ok(false);
             }
@@ -251,7 +283,7 @@ impl AdminService {
 
     /// Makes the shardmaster's group responsible for the cluster's membership.
     async fn shard(&self) -> Result<(), Managed> {
-        let (group, machines) = match first_stage(&self.config).is_sharded() {
+        let (group, machines) = match first_stage(&self.file.config).is_sharded() {
             false => (GROUP, vec![]),
             true => {
                 let known = self.members.peer_directory();
@@ -428,7 +460,8 @@ impl AdminService {
         let has_left = |other: NodeId, peer: &str| {
             let Manage::Replace(node, _) = call else { return false };
             let is_up = other == self.me.node || self.reachable.get().contains(&other);
-            !is_up || self.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
+            !is_up
+                || self.file.config.nodes.iter().any(|one| one.node == node.0 && one.peer == peer)
         };
         if let Some(Address { peer, .. }) = wanted
             && let Some(other) = peer_directory.at(peer).filter(|other| Some(*other) != own)
@@ -444,6 +477,8 @@ impl AdminService {
             | Manage::Placement
             | Manage::Divide
             | Manage::Family(..)
+            | Manage::Enroll(..)
+            | Manage::Url
             | Manage::Keep(_) => refused("this changes no members".into()),
             Manage::Remove(node) => Ok(now.removal(*node)),
             Manage::Join(ticket, address) => {
@@ -506,7 +541,7 @@ impl AdminService {
     /// The answer to a node that joins under this number.
     fn joined(&self, number: Option<NodeId>) -> Managed {
         let known = self.members.peer_directory();
-        match number.map(|number| (number, known.settings(&self.config, number).to_toml())) {
+        match number.map(|number| (number, known.settings(&self.file.config, number).to_toml())) {
             Some((number, Ok(settings))) => Managed::Joined(number, settings),
             _ => Managed::Unknown,
         }

@@ -3,7 +3,7 @@
 use std::{env, rc::Rc, thread};
 
 use actix_rt::Arbiter;
-use quorate_gateway::{Config, Gateway, Message, SocketThreads};
+use quorate_gateway::{Config, Gateway, HttpSink, Message, SocketThreads};
 use quorate_protocol::{Name, Role};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::sync::oneshot;
@@ -51,7 +51,7 @@ pub(crate) fn on_this_thread(sender: Sender<()>) -> Sender<()> {
 }
 
 /// A [`Config`] cannot move between threads, so the gateway's thread makes it.
-type Start = (Reachable, Box<dyn FnOnce() -> Config + Send>);
+type Start = (Reachable, HttpSink, Box<dyn FnOnce() -> Config + Send>);
 
 /// A gateway that has a mailbox, and does not run yet.
 pub(crate) struct PendingGateway {
@@ -77,10 +77,11 @@ impl PendingGateway {
         let threads = SocketThreads::start(for_sockets, &mailbox).map_err(|_| NodeError::NoThread);
         let threads = Rc::new(threads?);
         actix_rt::spawn(async move {
-            let Ok((reachable, config)) = started.await else { return };
+            let Ok((reachable, http, config)) = started.await else { return };
             let config = Rc::new(config());
             actor.spawn(move |_| {
-                Gateway::new(config.clone(), &reachable.get()).with_threads(threads.clone())
+                let gateway = Gateway::new(config.clone(), &reachable.get());
+                gateway.with_threads(threads.clone()).with_http(http.clone())
             });
         });
         Ok(PendingGateway { mailbox, start })
@@ -95,10 +96,11 @@ impl PendingGateway {
     pub(crate) fn spawn(
         self,
         reachable: Reachable,
+        http: HttpSink,
         config: impl FnOnce() -> Config + Send + 'static,
     ) {
         // The receiver is gone only if the node has stopped.
-        actix_rt::spawn(async move { _ = self.start.send((reachable, Box::new(config))) });
+        actix_rt::spawn(async move { _ = self.start.send((reachable, http, Box::new(config))) });
     }
 }
 

@@ -5,3 +5,4 @@ pub(crate) mod clients;
 pub(crate) mod gateway_threads;
 pub(crate) mod log_windows;
 pub(crate) mod monitor;
+pub(crate) mod upgrade;

@@ -1,17 +1,18 @@
-//! Loads the TLS files and reloads them when they change.
+//! Loads or issues the node's certificate, and renews it.
 
 use std::{fs, path::Path, time::Duration};
 
 use quorate_protocol::NodeId;
-use quorate_tls::{Credentials, Encryption, Tls};
+use quorate_tls::{Authority, Credentials, Encryption, KeyPair, LOCAL_HOSTS, Tls};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::sleep,
 };
 
 use crate::{
-    config::{NodeConfig, TlsConfig, TlsMode},
+    config::{AuthorityConfig, Enrollment, NodeConfig, NodeFile, TlsConfig, TlsMode},
     error::NodeError,
+    host::threads::wall_ms,
 };
 
 /// The interval between checks for changed files.
@@ -24,45 +25,81 @@ pub(crate) struct Encryptions {
     pub(crate) nodes: Encryption,
 }
 
-fn read(config: &TlsConfig) -> Result<Credentials, NodeError> {
-    let read = |path: &Path| {
-        fs::read(path).map_err(|error| NodeError::Unreadable { path: path.into(), error })
+fn read(path: &Path) -> Result<Vec<u8>, NodeError> {
+    fs::read(path).map_err(|error| NodeError::Unreadable { path: path.into(), error })
+}
+
+/// Reads the node's certificate, or issues a new one.
+fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeError> {
+    let authorities = read(&tls.ca)?;
+    let Some(AuthorityConfig { key, lifetime_s, hosts }) = &file.extras.authority else {
+        let (certificate, key) = (read(&tls.certificate)?, read(&tls.key)?);
+        return Ok(Credentials { authorities, certificate, key });
     };
-    Ok(Credentials {
-        authorities: read(&config.ca)?,
-        certificate: read(&config.certificate)?,
-        key: read(&config.key)?,
+    let config = &file.config;
+    let own = config.nodes.iter().filter(|peer| peer.node == config.node);
+    let own = own.filter_map(|peer| Some(peer.resp.rsplit_once(':')?.0.trim_matches(['[', ']'])));
+    let hosts = own.chain(LOCAL_HOSTS).map(String::from).chain(hosts.iter().cloned());
+    let KeyPair { certificate, key } = Authority::from_pem(&authorities, &read(key)?)?.issue_for(
+        NodeId(config.node),
+        &Vec::from_iter(hosts),
+        Duration::from_secs(*lifetime_s),
+    )?;
+    Ok(Credentials { authorities, certificate: certificate.into(), key: key.into() })
+}
+
+/// Adds the CA of `own` to the `settings` of a node that joins.
+pub(crate) fn enrollment(own: &NodeFile, settings: NodeConfig) -> Result<Enrollment, NodeError> {
+    let text = |path: &Path| read(path).map(|pem| String::from_utf8_lossy(&pem).into_owned());
+    let mut file = NodeFile::from(settings);
+    file.extras.authority.clone_from(&own.extras.authority);
+    Ok(Enrollment {
+        settings: file.to_toml()?,
+        ca: own.config.tls.as_ref().map(|tls| text(&tls.ca)).transpose()?,
+        ca_key: own.extras.authority.as_ref().map(|it| text(&it.key)).transpose()?,
     })
 }
 
-/// Sets up TLS if configured. Later changes to the files apply to new connections.
+/// Sets up TLS if configured. Renewed certificates apply to new connections.
 ///
 /// # Errors
 /// The files are unreadable or invalid.
-pub(crate) fn start(config: &NodeConfig) -> Result<Option<Encryptions>, NodeError> {
-    let Some(files) = config.tls.clone() else { return Ok(None) };
+pub(crate) fn start(file: &NodeFile) -> Result<Option<Encryptions>, NodeError> {
+    let Some(files) = file.config.tls.clone() else { return Ok(None) };
     let named = |error| NodeError::Encryption(Box::new(error));
-    let tls = Tls::from_credentials(NodeId(config.node), read(&files).map_err(named)?);
+    let first = credentials(file, &files).map_err(named)?;
+    let tls = Tls::from_credentials(NodeId(file.config.node), first);
     let tls = tls.map_err(|error| named(error.into()))?;
     let of = |mode: TlsMode| {
         Encryption::new(tls.clone(), mode == TlsMode::Require).map_err(|error| named(error.into()))
     };
     let encryptions = Encryptions { clients: of(files.clients)?, nodes: of(files.nodes)? };
-    actix_rt::spawn(renew(files, tls));
+    actix_rt::spawn(renew(file.clone(), files, tls));
     Ok(Some(encryptions))
 }
 
-/// Reloads the files periodically and on SIGHUP.
-async fn renew(files: TlsConfig, tls: Tls) {
+/// Whether an issued certificate has used a third of its lifetime, or the clock was set back.
+fn is_due(tls: &Tls, lifetime_s: u64) -> bool {
+    let left = tls.expires().unwrap_or_default().saturating_sub(wall_ms() / 1000);
+    !(lifetime_s * 2 / 3..=lifetime_s).contains(&left)
+}
+
+/// Reloads the files periodically, or issues a certificate when one is due. SIGHUP does either at once.
+async fn renew(file: NodeFile, files: TlsConfig, tls: Tls) {
+    let lifetime_s = file.extras.authority.as_ref().map(|authority| authority.lifetime_s);
+    let pause = lifetime_s.map_or(LOOK, |seconds| LOOK.min(Duration::from_secs(seconds) / 10));
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
     let mut last_error = String::new();
     loop {
         tokio::select! {
             _ = hang_up.recv() => {}
-            () = sleep(LOOK) => {}
+            () = sleep(pause) => {
+                if lifetime_s.is_some_and(|seconds| !is_due(&tls, seconds)) {
+                    continue;
+                }
+            }
         }
-        let renewed =
-            read(&files).and_then(|credentials| Ok(tls.replace_credentials(credentials)?));
+        let renewed = credentials(&file, &files).and_then(|new| Ok(tls.replace_credentials(new)?));
         match renewed.map_err(|error| error.to_string()) {
             Ok(is_new) => {
                 if is_new {

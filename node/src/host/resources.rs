@@ -20,7 +20,7 @@ use quorate_protocol::{Configuration, Incarnation, Member, NodeId};
 use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
-    config::NodeConfig,
+    config::{Extras, NodeConfig, NodeFile},
     error::NodeError,
     host::{
         copies,
@@ -35,6 +35,7 @@ use crate::{
 /// Sockets, disk and directory, opened before any actor starts.
 pub(crate) struct Resources {
     pub(crate) config: NodeConfig,
+    pub(crate) extras: Extras,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) full_disk: FullDiskSwitch,
     pub(crate) dir: Rc<DataDir>,
@@ -127,8 +128,9 @@ fn take_directory(
 }
 
 /// Opens everything that `config` names, except the client ports.
-pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
-    let encryptions = encryption::start(&config)?;
+pub(crate) fn open(file: NodeFile) -> Result<Resources, NodeError> {
+    let encryptions = encryption::start(&file)?;
+    let NodeFile { mut config, extras } = file;
     let (clients_max, note) = descriptors::clients_max(config.clients_max)?;
     if let Some(note) = note {
         tracing::warn!("{note}");
@@ -163,6 +165,7 @@ pub(crate) fn open(mut config: NodeConfig) -> Result<Resources, NodeError> {
     Ok(Resources {
         kill: None,
         config,
+        extras,
         disk,
         full_disk,
         dir,

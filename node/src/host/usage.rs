@@ -4,8 +4,9 @@ use std::{env::consts::ARCH, fs, path::Path, sync::Arc, time::Duration};
 
 use quorate_dashboard::Host;
 use quorate_gateway::Usage;
+use quorate_shardmaster::Site;
 
-use crate::host::resources::Resources;
+use crate::{config::Extras, host::resources::Resources};
 
 /// One sixteenth of all memory is reserved for uses other than stored data.
 const SPARE_PART: u64 = 16;
@@ -27,6 +28,12 @@ pub(crate) fn usage() -> Usage {
         user,
         system,
     }
+}
+
+/// Returns the node's zone, and the memory that it may use.
+pub(crate) fn site(extras: &Extras) -> Site {
+    let found = || memory("self").iter().map(|room| room.all).min();
+    Site::new(extras.zone.clone(), extras.memory_bytes.or_else(found).unwrap_or_default())
 }
 
 /// Returns the operating system's name, release and architecture, if available.

@@ -18,6 +18,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Mailbox, Sender};
+use quorate_shardmaster::Site;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
     time::{sleep, timeout},
@@ -87,12 +88,13 @@ pub struct Hosted {
     pub placement: Mailbox<ToPlacement>,
 }
 
-/// The node-wide state that the hosting task reads. The simulator omits it.
+/// The node-wide state that the hosting task reads. The simulator omits most of it.
 #[derive(Default)]
 pub(crate) struct NodeState {
     pub(crate) members: Option<Members>,
     pub(crate) reachable: Reachable,
     pub(crate) listener: Listener,
+    pub(crate) site: Site,
 }
 
 enum Event {
@@ -120,8 +122,20 @@ struct Hosting {
 /// # Errors
 /// A file of the directory is unreadable, or a replica cannot start.
 pub fn spawn(services: Services, config: HostingConfig) -> Result<Hosted, HostingError> {
+    spawn_at(Site::default(), services, config)
+}
+
+/// Like [`spawn`], for a node with a zone and a size.
+///
+/// # Errors
+/// As for [`spawn`].
+pub fn spawn_at(
+    site: Site,
+    services: Services,
+    config: HostingConfig,
+) -> Result<Hosted, HostingError> {
     let list = ReplicaList::load(config.disk.as_ref(), &config.dir)?;
-    spawn_in_node(services, config, list, NodeState::default())
+    spawn_in_node(services, config, list, NodeState { site, ..NodeState::default() })
 }
 
 /// Like [`spawn`], with the list that the caller has read from the data directory.
@@ -129,7 +143,7 @@ pub(crate) fn spawn_in_node(
     services: Services,
     settings: HostingConfig,
     list: Option<ReplicaList>,
-    NodeState { members, reachable, listener }: NodeState,
+    NodeState { members, reachable, listener, site }: NodeState,
 ) -> Result<Hosted, HostingError> {
     let me = services.node.id();
     let sharding = ShardingStage::of_settings(settings.groups.contains_key(&MASTERS));
@@ -150,7 +164,8 @@ pub(crate) fn spawn_in_node(
     let orders = events.clone();
     // The receiver is gone only during shutdown.
     let orders = Sender::from_fn(move |_, order| _ = orders.send(Event::Order(order)));
-    let (placement, tasks) = placement::start(&services, &replicas, routing, config, orders);
+    let (placement, tasks) =
+        placement::start(&services, &replicas, routing, (config, site), orders);
     replicas.adopt(tasks);
     (settings.open)([(placement.name(), placement.inbox())].into());
     let mut hosting = Hosting {

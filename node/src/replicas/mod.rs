@@ -11,6 +11,7 @@
 
 mod capture;
 pub(crate) mod families;
+pub(crate) mod handover;
 pub(crate) mod hosting;
 pub(crate) mod list;
 pub(crate) mod membership;

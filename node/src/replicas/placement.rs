@@ -19,7 +19,7 @@ use quorate_rsm::{
     Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
 };
 use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender};
-use quorate_shardmaster::{Command, Reply, Setting};
+use quorate_shardmaster::{Command, Reply, Setting, Site};
 use tokio::{
     sync::{
         mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -63,7 +63,7 @@ pub(super) fn start(
     services: &Services,
     replicas: &Replicas,
     routing: Publisher<Routing>,
-    config: Config,
+    (config, site): (Config, Site),
     orders: Sender<Order>,
 ) -> (Mailbox<Message>, Vec<AbortHandle>) {
     let name = Name::of_node(config.me, Role::Placement);
@@ -97,7 +97,8 @@ pub(super) fn start(
         actix_rt::spawn(task).abort_handle()
     });
     let actor = pending.spawn(move |_| {
-        PlacementActor::new(Placer::new(config.clone(), wiring.replicas.division()), wiring.clone())
+        let core = Placer::new(config.clone(), wiring.replicas.division()).at(site.clone());
+        PlacementActor::new(core, wiring.clone())
     });
     (mailbox, [surveying, sharing, revising, actor].into_iter().chain(recording).collect())
 }
@@ -330,7 +331,8 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
             name,
             members,
             leads: status.leader == Some(me.node.0),
-            is_ready: status.ready,
+            // Otherwise the other nodes would give a stopping node its leaders back.
+            is_ready: status.ready && !replicas.is_stopping(),
             applied: status.applied,
             level: status.feature_level,
             bytes: status.fetched.map_or(status.size.1, |(here, _)| here),

@@ -37,6 +37,7 @@ pub struct Replicas {
     /// The actors and tasks that serve all replicas.
     tasks: Vec<AbortHandle>,
     is_aborted: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
 }
 
 /// The replicas that run. The hosting task owns it.
@@ -101,7 +102,7 @@ impl Replicas {
         routing: Published<Routing>,
         listener: Listener,
     ) -> Replicas {
-        Replicas { set, routing, listener, tasks: vec![], is_aborted: Arc::default() }
+        Replicas { set, routing, listener, ..Replicas::default() }
     }
 
     /// Makes [`Replicas::abort`] end these tasks too, on this handle and its later clones.
@@ -241,6 +242,15 @@ impl Replicas {
             let snapshot_id = snapshot_id.filter(|_| set.sharding.is_sharded());
             capture::ask(&store.group.rsm, snapshot_id, reply, me);
         })
+    }
+
+    /// Makes the node tell others not to count on its replicas. They still work.
+    pub(crate) fn begin_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Makes every replica answer its pending requests, at shutdown.

@@ -288,7 +288,8 @@ impl World {
         let ctx = services.node.clone();
         let fail =
             |why: HostingError| ctx.fatal(Name::of_node(node, Role::Membership), why.to_string());
-        hosting::spawn(services, config).map_err(fail).ok()
+        let site = self.sites.borrow().get(node.0 as usize - 1).cloned().unwrap_or_default();
+        hosting::spawn_at(site, services, config).map_err(fail).ok()
     }
 
     /// Starts every server.

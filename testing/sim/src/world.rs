@@ -54,6 +54,8 @@ pub struct World {
     pub(crate) is_recovering: Rc<std::cell::Cell<bool>>,
     /// Which feature level the version of each server supports.
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,
+    /// The zone and memory of n1, n2, ..., as far as they have any.
+    pub(crate) sites: Rc<RefCell<Vec<quorate_shardmaster::Site>>>,
     /// Servers that may exit because a disk fault was injected.
     excused: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Servers that have exited or whose disk has stopped, and that must be killed.
@@ -178,6 +180,7 @@ impl World {
             struck: Arc::default(),
             striking: Arc::default(),
             left: Arc::default(),
+            sites: Rc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),
             members: Rc::new(members),

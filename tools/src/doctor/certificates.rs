@@ -4,9 +4,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate_node::config::{NodeConfig, TlsConfig};
+use quorate_node::config::{AuthorityConfig, NodeConfig, NodeFile, TlsConfig};
 use quorate_protocol::NodeId;
-use quorate_tls::{Credentials, Tls, TlsError, covers_host, expiry_of};
+use quorate_tls::{Authority, Credentials, Tls, TlsError, covers_host, expiry_of};
 
 use super::finding::Finding;
 use crate::clock;
@@ -36,9 +36,13 @@ enum Unusable {
     Invalid(#[from] TlsError),
 }
 
-pub(super) fn examine(config: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
-    match gather(config, tls) {
-        Ok(facts) => judge(&facts),
+pub(super) fn examine(file: &NodeFile, tls: &TlsConfig) -> Vec<Finding> {
+    let findings = match &file.extras.authority {
+        Some(authority) => try_to_issue(NodeId(file.config.node), tls, authority),
+        None => gather(&file.config, tls).map(|facts| judge(&facts)),
+    };
+    match findings {
+        Ok(findings) => findings,
         Err(why) => vec![Finding::wrong(
             ABOUT,
             why.to_string(),
@@ -47,9 +51,34 @@ pub(super) fn examine(config: &NodeConfig, tls: &TlsConfig) -> Vec<Finding> {
     }
 }
 
+fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
+    fs::read(path).map_err(|error| Unusable::Unreadable(path.into(), error))
+}
+
+fn is_public(key: &Path) -> bool {
+    fs::metadata(key).is_ok_and(|found| found.permissions().mode() & 0o004 != 0)
+}
+
+fn public_key() -> Finding {
+    let text = "every user of this machine can read the key";
+    Finding::look(ABOUT, text, "restrict access: run `chmod o-r` on the file")
+}
+
+/// Checks that the node can issue a certificate that its peers accept.
+fn try_to_issue(
+    node: NodeId,
+    tls: &TlsConfig,
+    own: &AuthorityConfig,
+) -> Result<Vec<Finding>, Unusable> {
+    let authorities = read(&tls.ca)?;
+    let pair = Authority::from_pem(&authorities, &read(&own.key)?)?.issue(node, &own.hosts, 1)?;
+    let (certificate, key) = (pair.certificate.into(), pair.key.into());
+    Tls::from_credentials(node, Credentials { authorities, certificate, key })?;
+    let well = Finding::well(ABOUT, "the node issues and renews its certificate");
+    Ok([well].into_iter().chain(is_public(&own.key).then(public_key)).collect())
+}
+
 fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
-    let read =
-        |path: &Path| fs::read(path).map_err(|error| Unusable::Unreadable(path.into(), error));
     let credentials = Credentials {
         authorities: read(&tls.ca)?,
         certificate: read(&tls.certificate)?,
@@ -64,12 +93,11 @@ fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
         None => true,
     };
     Tls::from_credentials(node, credentials)?;
-    let mode = fs::metadata(&tls.key).map_or(0, |found| found.permissions().mode());
     Ok(Facts {
         now: clock::wall_ms() / 1000,
         until,
         unnamed: host.filter(|_| !is_named).map(Into::into),
-        is_key_public: mode & 0o004 != 0,
+        is_key_public: is_public(&tls.key),
     })
 }
 
@@ -94,17 +122,12 @@ fn judge(facts: &Facts) -> Vec<Finding> {
             "create a certificate for that host: `quorate certs NODE=HOST`",
         ));
     }
-    if facts.is_key_public {
-        let text = "every user of this machine can read the key";
-        findings.push(Finding::look(ABOUT, text, "restrict access: run `chmod o-r` on the file"));
-    }
+    findings.extend(facts.is_key_public.then(public_key));
     findings
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_tls::Authority;
-
     use super::super::finding::State;
     use super::*;
 
@@ -145,7 +168,7 @@ mod tests {
                 "cluster_id = 'c'\nnode = {node}\ndir = 'd'\nlisten_peer = '127.0.0.1:1'\nlisten_resp = '127.0.0.1:2'\n\
                  listen_debug = '127.0.0.1:3'\nnodes = [{{ node = {node}, peer = 'h:1', resp = '{host}:2' }}]"
             );
-            examine(&NodeConfig::of_toml(&text).unwrap(), &tls)
+            examine(&NodeFile::of_toml(&text).unwrap(), &tls)
         };
         let findings = of(1, "10.0.0.1");
         // The clock may have advanced to the next second.

@@ -116,7 +116,7 @@ pub(super) fn members(client: &str) -> Option<Vec<Peer>> {
 }
 
 /// The members of these groups, excluding nodes that have not joined yet.
-fn peers(groups: &[Group]) -> Vec<Peer> {
+pub(super) fn peers(groups: &[Group]) -> Vec<Peer> {
     let mut nodes: Vec<Peer> = vec![];
     for member in groups.iter().flat_map(|group| &group.members).filter(|it| it.role != "expected")
     {

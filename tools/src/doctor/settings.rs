@@ -66,7 +66,8 @@ fn judge(config: &NodeConfig, is_forgotten: bool) -> Vec<Finding> {
             "remove that line: with an unmounted disk it would form a new, empty cluster",
         ));
     }
-    if config.nodes.len() == 2 {
+    // A node that has joined does not list the later ones.
+    if config.nodes.len() == 2 && config.nodes.iter().all(|peer| !peer.joined) {
         findings.push(look(
             "the cluster has two nodes, so it stops if either fails".into(),
             "add a third node: three nodes tolerate one failure",

@@ -46,7 +46,9 @@ pub(super) enum Query {
 /// Returns the answer as JSON.
 pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawValue>, QueryError> {
     let json = match query {
-        Query::Node => to_raw_value(&node(state)),
+        Query::Node => {
+            to_raw_value(&Located { state: node(state), zone: state.extras.zone.clone() })
+        }
         Query::Mailboxes { actor, last } => {
             let all = state.sources.node.mailboxes();
             let wanted = all.iter().filter(|stats| actor.is_none_or(|actor| actor == stats.name()));

@@ -15,10 +15,11 @@ use super::{
     faults::{Fault, LASTS_MAX},
     inspector::STREAMS_MAX,
     local::Query,
+    may_stop::objection,
     queries::{Failure, ask, nodes},
     stream::{RATE_MAX, Reader},
     trace_log::Filter,
-    views::{Answers, Mailboxes, NodeAnswer, NodeState, Replicas},
+    views::{Answers, Located, Mailboxes, NodeAnswer, Replicas},
 };
 use crate::{
     access::own_page,
@@ -35,6 +36,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
     app.service(get_resource("/debug/v1/nodes", node_states))
         .service(get_resource("/debug/v1/mailboxes", mailboxes))
         .service(get_resource("/debug/v1/groups", groups))
+        .service(get_resource("/debug/v1/may-stop", may_stop))
         .service(get_resource("/debug/v1/trace", trace))
         .service(
             faults.default_service(web::to(async |request| Answer::Err(wrong_method(&request)))),
@@ -140,7 +142,7 @@ async fn gather<T: Serialize + DeserializeOwned>(
 
 async fn node_states(request: HttpRequest, state: SharedState) -> Answer {
     let only = Parameters::of(&request, &["node"])?.node("node", &state)?;
-    gather::<NodeState>(&state, only, Query::Node, |_| {}).await
+    gather::<Located>(&state, only, Query::Node, |_| {}).await
 }
 
 async fn mailboxes(request: HttpRequest, state: SharedState) -> Answer {
@@ -157,6 +159,18 @@ async fn groups(request: HttpRequest, state: SharedState) -> Answer {
     let given = Parameters::of(&request, &["node", "group"])?;
     gather(&state, given.node("node", &state)?, Query::Replicas { group: given.group()? }, set_lag)
         .await
+}
+
+async fn may_stop(request: HttpRequest, state: SharedState) -> Answer {
+    let node = Parameters::of(&request, &["node"])?.node("node", &state)?;
+    let node = node.unwrap_or(state.sources.node.id());
+    let queries = nodes(&state).into_iter().map(|node| (node, Query::Replicas { group: None }));
+    let answers = ask::<Replicas>(&state, queries).await.into_values().flatten();
+    let replicas: Vec<_> = answers.flat_map(|one| one.replicas).map(|one| one.status).collect();
+    let why = objection(node, &replicas);
+    let status = if why.is_none() { StatusCode::OK } else { StatusCode::CONFLICT };
+    let body = json!({ "version": VERSION, "node": node, "may_stop": why.is_none(), "why": why });
+    Ok(HttpResponse::build(status).json(body))
 }
 
 fn set_lag(nodes: &mut [NodeAnswer<Replicas>]) {

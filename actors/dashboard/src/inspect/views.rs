@@ -49,6 +49,18 @@ pub struct NodeState {
     pub links: Vec<LinkView>,
 }
 
+/// A node's state and its zone.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Located {
+    /// The state.
+    #[serde(flatten)]
+    pub state: NodeState,
+    /// The zone, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+}
+
 /// An actor whose current step is taking too long.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StuckActor {

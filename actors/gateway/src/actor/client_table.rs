@@ -90,6 +90,8 @@ impl ClientTable {
         totals.socket_reads.fetch_add(1, Relaxed);
         let Some(client) = self.clients.get_mut(&id) else { return };
         (client.paused, client.active) = (true, now);
+        client.connection.session_mut().skips_tls =
+            self.config.encryption.is_some() && !client.socket.is_encrypted();
         let buffer = client.connection.buffer();
         if buffer.is_empty() {
             *buffer = bytes;

@@ -12,7 +12,7 @@ use quorate_runtime::Mailbox;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::{config::Config, counts::Totals};
-use crate::{ConnectionId, Message, Socket, SocketThreads};
+use crate::{ConnectionId, HttpSink, Message, Socket, SocketThreads};
 
 /// The tasks end when this is dropped.
 #[derive(Default)]
@@ -24,6 +24,7 @@ impl Listeners {
         &mut self,
         config: &Config,
         threads: &Rc<SocketThreads>,
+        http: Option<&HttpSink>,
         gateway: &Mailbox<Message>,
     ) -> io::Result<()> {
         let sentinel = config.listen_sentinel.iter().map(|listen| (listen, true));
@@ -33,7 +34,7 @@ impl Listeners {
             let listen = tokio::net::TcpListener::from_std(listen)?;
             let task = accept(
                 listen,
-                is_sentinel,
+                (is_sentinel, http.filter(|_| !is_sentinel).cloned()),
                 threads.clone(),
                 gateway.clone(),
                 config.counts.totals(),
@@ -52,7 +53,7 @@ impl Drop for Listeners {
 
 async fn accept(
     listen: tokio::net::TcpListener,
-    is_sentinel: bool,
+    (is_sentinel, http): (bool, Option<HttpSink>),
     threads: Rc<SocketThreads>,
     gateway: Mailbox<Message>,
     totals: Arc<Totals>,
@@ -63,8 +64,9 @@ async fn accept(
                 let Ok(local) = stream.local_addr() else { continue };
                 let id = ConnectionId(totals.last_connection.fetch_add(1, Relaxed) + 1);
                 let Ok(stream) = threads.adopt(id, stream) else { continue };
-                let socket = Arc::new(Socket::new(stream, (peer, local), is_sentinel));
-                gateway.send(gateway.name(), Message::Opened(id, socket));
+                let mut socket = Socket::new(stream, (peer, local), is_sentinel);
+                socket.http.clone_from(&http);
+                gateway.send(gateway.name(), Message::Opened(id, Arc::new(socket)));
             }
             Err(error) => {
                 // The process is probably out of file descriptors. Some will be released.

@@ -5,7 +5,8 @@ use quorate_protocol::{Address, GroupId, Incarnation, NodeId, log::Index};
 
 use super::spec::{Call, Spec};
 use super::{
-    Action, GroupMembers, Manage, MemberView, MembershipOutcome, action::ParseResult, error,
+    Action, GroupMembers, Manage, MemberView, MembershipOutcome, action::ParseResult, error, token,
+    users,
 };
 use crate::resp::Value;
 
@@ -25,6 +26,10 @@ const SUBCOMMANDS: &[Spec] = &[
         "group [index]",
         "Has all replicas take a checksum of their data, or returns the one taken at an index",
     ),
+    sub("members|enroll", 5, enroll).since("0.1.1").says(
+        "ticket peer-address client-address",
+        "Like JOIN, and also returns what the node needs for TLS",
+    ),
     Spec::help("members|help", "cluster").since("0.1.0"),
     sub("members|join", 5, join).says(
         "ticket peer-address client-address",
@@ -39,6 +44,9 @@ const SUBCOMMANDS: &[Spec] = &[
         "number [peer-address [client-address]]",
         "Sets the address of the machine that replaces a member",
     ),
+    sub("members|url", 2, |_| Ok(Action::Manage(Manage::Url)))
+        .since("0.1.1")
+        .says("", "Returns this node's URL, with the fingerprint of its CA"),
 ];
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
@@ -129,6 +137,27 @@ fn replace(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn join(call: &mut Call<'_>) -> ParseResult {
+    Ok(Action::Manage(Manage::Join(ticket(call)?, address(call, 3)?)))
+}
+
+fn enroll(call: &mut Call<'_>) -> ParseResult {
+    let now_s = call.node.clock_us / 1_000_000;
+    if token::expiry(&call.session.identity.name()).is_some_and(|expires| expires <= now_s) {
+        return Err(error::fixed(
+            "ERR the token has expired: `quorate token create` makes a new one",
+        ));
+    }
+    if call.session.skips_tls {
+        return Err(error::fixed("ERR the reply has secrets: connect with TLS"));
+    }
+    // The user may have been revoked while this node could not hear of it.
+    if let Some(first) = users::ask_first(call) {
+        return first;
+    }
+    Ok(Action::Manage(Manage::Enroll(ticket(call)?, address(call, 3)?)))
+}
+
+fn ticket(call: &Call<'_>) -> Result<Incarnation, Value> {
     let text = std::str::from_utf8(call.arg(2)).ok().filter(|text| text.len() == 16);
     let ticket =
         text.and_then(|text| u64::from_str_radix(text, 16).ok()).filter(|ticket| *ticket > 0);
@@ -137,7 +166,7 @@ fn join(call: &mut Call<'_>) -> ParseResult {
             "ERR the ticket must have 16 hexadecimal digits, drawn at random; `quorate node --join` does so",
         ));
     };
-    Ok(Action::Manage(Manage::Join(Incarnation(ticket), address(call, 3)?)))
+    Ok(Incarnation(ticket))
 }
 
 /// Converts the outcome of a membership request to a reply.

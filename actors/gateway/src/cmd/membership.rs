@@ -32,6 +32,10 @@ pub enum Manage {
     Placement,
     /// Record a choice about the family of these keys, made at this Unix time in milliseconds.
     Family(Choice, Vec<Pattern>, u64),
+    /// Like `Join`. The settings come as JSON, together with the CA.
+    Enroll(Incarnation, Address),
+    /// Give this node's URL.
+    Url,
 }
 
 /// The outcome of a membership request.

@@ -31,6 +31,7 @@ mod slow_log;
 mod spec;
 mod store;
 mod table;
+pub mod token;
 mod tracking;
 pub(crate) mod transaction_state;
 mod transactions;
@@ -48,6 +49,7 @@ pub(crate) use shards::administered;
 pub use transaction_state::{Transaction, WatchList};
 
 use bytes::Bytes;
+use quorate_kvserver::users::CommandTraits;
 
 use crate::resp::Value;
 use crate::session::NO_COMMAND;
@@ -87,6 +89,12 @@ const ALONE: [&str; 18] = [
 
 /// The subcommands that are allowed in a transaction anyway, because the store executes them.
 const NOT_ALONE: [&str; 2] = ["acl|deluser", "acl|setuser"];
+
+/// Returns what ACL rules know of the command or subcommand with these words.
+pub fn traits_of(words: &[&'static str]) -> Option<CommandTraits<'static>> {
+    let args: Vec<Bytes> = words.iter().copied().map(Bytes::from).collect();
+    TABLE.find(&args).ok().map(|spec| spec.traits())
+}
 
 /// Parses a request into an action. `args` contains at least the command name.
 pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action {

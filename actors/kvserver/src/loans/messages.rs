@@ -100,7 +100,6 @@ pub(super) struct Order {
 
 /// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "it is always behind a pointer")]
 pub(super) enum Execution {
     /// The operation is committed.
     Done {

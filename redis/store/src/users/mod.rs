@@ -140,6 +140,12 @@ impl User {
         Err(why)
     }
 
+    /// Whether the user may run a command that reads, on any key.
+    pub fn may_read_all(&self, command: CommandTraits<'_>) -> bool {
+        let mut selectors = std::iter::once(&self.root).chain(&self.others);
+        selectors.any(|selector| selector.reads_all() && selector.check(command, &[], &[]).is_ok())
+    }
+
     /// Whether the user may access a channel or a channel pattern.
     pub fn may_use_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let mut selectors = std::iter::once(&self.root).chain(&self.others);

@@ -162,6 +162,10 @@ impl Selector {
         named.map_or(self.allows_others, |(allows, _)| *allows)
     }
 
+    pub(super) fn reads_all(&self) -> bool {
+        self.keys.iter().any(KeyPattern::reads_all)
+    }
+
     /// Checks whether a request is allowed.
     pub(super) fn check(
         &self,
@@ -181,9 +185,7 @@ impl Selector {
         };
         match keys.iter().find(|wanted| !fits(wanted)) {
             Some(wanted) if !self.has_all_keys() => Err(Denied::Key(wanted.key.clone())),
-            _ if reads_others(command.name, args)
-                && !self.keys.iter().any(KeyPattern::reads_all) =>
-            {
+            _ if reads_others(command.name, args) && !self.reads_all() => {
                 Err(Denied::Key(Bytes::from_static(b"*")))
             }
             _ => Ok(()),

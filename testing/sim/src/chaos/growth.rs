@@ -1,14 +1,18 @@
 //! Simulates a growing store: it begins unsharded, servers join and leave, and the placement must
 //! settle.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use quorate_placement::{Placer, Progress};
 use quorate_protocol::{
     Address, Change, Configuration, FeatureLevel, GroupId, NodeId, log::Request,
 };
 use quorate_runtime::Rng;
-use quorate_shardmaster::{Command, Setting};
+use quorate_shardmaster::{Command, Setting, Site};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -189,6 +193,30 @@ async fn progress(world: &World, node: NodeId) -> Option<Progress> {
     timeout(LOOK, ask(|reply| placement.inspect(Placer::progress, reply))).await.ok()??
 }
 
+/// Checks that each group is in as many zones as possible, and that a zone's servers have replicas by their memory.
+fn check_spread(last: &Progress, sites: &[Site]) -> Result<(), &'static str> {
+    let site = |node: u32| sites.get(node as usize - 1).cloned().unwrap_or_default();
+    let zones =
+        |nodes: &[u32]| BTreeSet::from_iter(nodes.iter().map(|node| site(*node).zone)).len();
+    let nodes = Vec::from_iter(last.nodes.iter().map(|one| one.node));
+    let replicas = usize::from(last.replicas).min(nodes.len());
+    if last.groups.iter().any(|group| group.nodes.len() != replicas) {
+        return Err("a group has the wrong number of replicas");
+    }
+    if last.groups.iter().any(|group| zones(&group.nodes) < zones(&nodes).min(replicas)) {
+        return Err("replicas share a zone needlessly");
+    }
+    let mut pairs = last.nodes.iter().flat_map(|from| last.nodes.iter().map(move |to| (from, to)));
+    let is_uneven = pairs.any(|(from, to)| {
+        let (most, least) = (from.groups.len() as u64, to.groups.len() as u64);
+        let (from, to) = (site(from.node), site(to.node));
+        from.zone == to.zone
+            && most > least
+            && (least + 1) * from.memory_bytes.max(1) < most * to.memory_bytes.max(1)
+    });
+    if is_uneven { Err("the replicas are uneven") } else { Ok(()) }
+}
+
 /// Waits until every member reports a settled placement. Checks that the replicas match the report
 /// and are evenly spread. Returns the servers of each group.
 pub(super) async fn settle(
@@ -222,12 +250,8 @@ pub(super) async fn settle(
         }
         tokio::time::sleep(LOOK).await;
     };
-    let counts = last.nodes.iter().map(|node| node.groups.len());
-    let replicas = usize::from(last.replicas).min(nodes.len());
-    let is_even = counts.clone().max() <= counts.min().map(|least| least + 1);
-    if !is_even || last.groups.iter().any(|group| group.nodes.len() != replicas) {
-        return Err(broken(format!("the replicas are uneven: {last:?}")));
-    }
+    check_spread(&last, &world.sites.borrow())
+        .map_err(|what| broken(format!("{what}: {last:?}")))?;
     let groups = last
         .groups
         .iter()

@@ -272,6 +272,7 @@ impl Player {
             world.servers().into_iter().skip(FOUNDERS as usize).for_each(|node| world.wipe(node));
             world.spawn(growth::guard_voters(world.clone()));
         }
+        world.sites.replace(schedule.sites.clone());
         world.start_all(false);
         let (resizes, pending) = unbounded_channel();
         let operator = schedule.growth.map(|_| world.spawn(self.clone().operate(pending)));

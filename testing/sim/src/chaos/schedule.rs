@@ -5,6 +5,7 @@ use std::fmt;
 use quorate_node::config::Engine;
 use quorate_protocol::NodeId;
 use quorate_runtime::Rng;
+use quorate_shardmaster::Site;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -159,6 +160,9 @@ pub struct Schedule {
     /// Set if the store is sharded while it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
+    /// The zone and memory of each server of a growing store, if they have any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sites: Vec<Site>,
     /// The settings for heavy traffic, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
@@ -250,6 +254,7 @@ impl Schedule {
                 shards: pick(rng, &[2, 4, 10, 64]) as u16,
             }),
             growth: plan.grows.then(|| Growth { shards: pick(rng, &[1, 4, 16]) as u16 }),
+            sites: vec![],
             load: None,
             newest: false,
             steps: Vec::with_capacity(plan.steps),
@@ -322,6 +327,10 @@ impl Schedule {
         if plan.grows {
             schedule.grow(&mut Rng::new(plan.seed ^ 0x6772_6f77));
         }
+        let apart = &mut Rng::new(plan.seed ^ 0x7a6f_6e65);
+        if plan.grows && apart.permille(400) {
+            schedule.draw_sites(&nodes, kinds.contains(&Kind::Partitions), apart);
+        }
         schedule
     }
 
@@ -337,6 +346,21 @@ impl Schedule {
             let (at_ms, resize) =
                 (rng.below(end * stretch * 3 / 4 + 1), Resize::draw(rng, self.servers));
             self.steps.push(Step { at_ms, action: Action::Resize(resize) });
+        }
+        self.steps.sort_by_key(|step| step.at_ms);
+    }
+
+    /// Gives the servers zones and sizes. If `cuts` is set, each zone is cut off once.
+    fn draw_sites(&mut self, nodes: &[NodeId], cuts: bool, rng: &mut Rng) {
+        let (count, end) = (2 + rng.below(3), self.steps.last().map_or(0, |step| step.at_ms));
+        let zones = Vec::from_iter(nodes.iter().map(|_| rng.below(count)));
+        let site = |zone: &u64| Site::new(Some(format!("z{zone}")), (1 + rng.below(2)) << 30);
+        self.sites = zones.iter().map(site).collect();
+        for zone in (0..count).filter(|_| cuts) {
+            let (inside, outside) =
+                nodes.iter().partition(|node| zones[node.0 as usize - 1] == zone);
+            let fault = Fault::Partition { sets: vec![inside, outside], ms: 1 + rng.below(8000) };
+            self.steps.push(Step { at_ms: rng.below(end + 1), action: Action::Fault(fault) });
         }
         self.steps.sort_by_key(|step| step.at_ms);
     }

@@ -1,0 +1,218 @@
+//! The endpoints on the client port. A request there logs in as a user of the store, and needs a command's rights.
+
+use std::{cell::RefCell, rc::Rc, sync::Mutex, time::Duration};
+
+use actix_http::HttpService;
+use actix_service::{Service, ServiceFactory, map_config};
+use actix_web::{
+    dev::{AppConfig, ServiceRequest},
+    http::{Method, StatusCode},
+};
+use bytes::Bytes;
+use quorate_gateway::{HttpStream, KnownUsers, cmd::traits_of};
+use quorate_kvserver::users::{DEFAULT, User};
+use quorate_protocol::Name;
+use quorate_runtime::Sender;
+use tokio::{sync::mpsc, time::sleep};
+
+use crate::{
+    access,
+    answer::Refusal,
+    asker::Asker,
+    server::{CONNECTIONS_MAX, DISCONNECT_TIMEOUT, KEEP_ALIVE, REQUEST_TIMEOUT, app},
+    state::SharedState,
+};
+
+/// The gateway asks the store for the users, and learns within its deadline that there is no majority.
+const USERS_TIMEOUT: Duration = Duration::from_millis(2200);
+/// The interval at which a connection checks that its user still exists.
+const RECHECK: Duration = Duration::from_secs(1);
+
+/// The connections that a gateway passes on, and the way to ask it for the users.
+pub struct ClientPort {
+    connections: Mutex<Option<mpsc::Receiver<HttpStream>>>,
+    users: Asker<KnownUsers>,
+}
+
+impl ClientPort {
+    /// `users` reaches the gateway whose [`HttpSink`](quorate_gateway::HttpSink) feeds `connections`.
+    pub fn new(
+        me: Name,
+        connections: mpsc::Receiver<HttpStream>,
+        users: Sender<Sender<KnownUsers>>,
+    ) -> ClientPort {
+        let users = Asker::new(me, users, USERS_TIMEOUT);
+        ClientPort { connections: Mutex::new(Some(connections)), users }
+    }
+
+    /// Returns when a connection's user has been removed.
+    async fn removal(&self, login: &Login) {
+        loop {
+            sleep(RECHECK).await;
+            let name = login.0.borrow().clone();
+            if let Some(name) = name
+                && self.users.ask().await.is_ok_and(|known| known.users.get(&name).is_none())
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// Marks a request of the client port, and keeps the name of its connection's last user.
+#[derive(Clone, Default)]
+struct Login(Rc<RefCell<Option<Bytes>>>);
+
+/// Serves the connections, on the current thread.
+pub(crate) async fn serve(state: SharedState) {
+    let Some(port) = &state.extras.client_port else { return };
+    let Some(mut connections) = port.connections.lock().ok().and_then(|mut it| it.take()) else {
+        return;
+    };
+    // The service reads it when it is called with a connection.
+    let next = Rc::new(RefCell::new(Login::default()));
+    let current = next.clone();
+    let factory = HttpService::build()
+        .keep_alive(KEEP_ALIVE)
+        .client_request_timeout(REQUEST_TIMEOUT)
+        .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+        .on_connect_ext(move |_: &HttpStream, data| _ = data.insert(current.borrow().clone()))
+        .h1(map_config(app(state.clone()), |()| AppConfig::default()));
+    let Ok(service) = factory.new_service(()).await else { return };
+    let open = Rc::new(());
+    while let Some(stream) = connections.recv().await {
+        if Rc::strong_count(&open) > CONNECTIONS_MAX {
+            continue;
+        }
+        let (peer, state, counted) = (stream.peer(), state.clone(), open.clone());
+        let served = service.call((stream, Some(peer)));
+        let login = next.take();
+        actix_web::rt::spawn(async move {
+            let Some(port) = &state.extras.client_port else { return };
+            tokio::select! {
+                _ = served => {}
+                () = port.removal(&login) => {}
+            }
+            drop(counted);
+        });
+    }
+}
+
+/// What a request reveals or changes, named by the command that does the like.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Right {
+    Info,
+    Shards,
+    Monitor,
+    Dump,
+    Configure,
+}
+
+impl Right {
+    fn of(method: &Method, path: &str) -> Right {
+        match path {
+            _ if ![Method::GET, Method::HEAD].contains(method) => Right::Configure,
+            "/debug/backup" => Right::Dump,
+            "/debug/placement" => Right::Shards,
+            "/debug/v1/trace" => Right::Monitor,
+            _ if path.starts_with("/debug/actors") => Right::Monitor,
+            _ => Right::Info,
+        }
+    }
+
+    fn command(self) -> &'static [&'static str] {
+        match self {
+            Right::Info => &["INFO"],
+            Right::Shards => &["SHARDS", "STATUS"],
+            Right::Monitor => &["MONITOR"],
+            Right::Dump => &["DUMP"],
+            Right::Configure => &["CONFIG", "SET"],
+        }
+    }
+
+    fn is_granted(self, user: &User) -> bool {
+        traits_of(self.command()).is_some_and(|command| match self {
+            Right::Dump => user.may_read_all(command),
+            _ => user.check(command, &[], &[]).is_ok(),
+        })
+    }
+}
+
+/// Whether a request has come through the client port.
+pub(crate) fn has(request: &ServiceRequest) -> bool {
+    request.conn_data::<Login>().is_some()
+}
+
+/// Enforces DASHBOARD-10.
+pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Result<(), Refusal> {
+    // The router decodes the path, so the rights must follow that form.
+    let path = request.match_info().as_str();
+    if access::is_health(path) {
+        return Ok(());
+    }
+    let unavailable = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
+    let port = state.extras.client_port.as_ref().ok_or(unavailable("no client port".into()))?;
+    let known = port.users.ask().await.map_err(|why| unavailable(format!("the gateway {why}")))?;
+    let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
+    let (name, password) = given.and_then(access::basic).unwrap_or_default();
+    let name = if name.is_empty() { Bytes::from_static(DEFAULT) } else { name.into() };
+    let user = known.users.get(&name).filter(|user| user.knows(&password)).ok_or_else(|| {
+        let text =
+            "this needs a user and password of the store; the commands of quorate read QUORATE_URL";
+        Refusal::new(StatusCode::UNAUTHORIZED, text)
+    })?;
+    if user.is_open() {
+        // No secret shows that the request is a person's own, and not that of a web page.
+        access::check_host(request, &state.sources.names)?;
+        if name == DEFAULT && known.is_protected && !access::is_local(request) {
+            let text =
+                "this cluster has no password yet: run `quorate password` on a node's machine";
+            return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        }
+    }
+    let right = Right::of(request.method(), path);
+    if !right.is_granted(user) {
+        let keys = if right == Right::Dump { " on all keys" } else { "" };
+        let text = format!("this needs the right to run {}{keys}", right.command().join(" "));
+        return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+    }
+    if !known.is_fresh && right != Right::Info {
+        let text = "no majority confirms the users; the debug port of a node works without one";
+        return Err(unavailable(text.into()));
+    }
+    request.conn_data::<Login>().inspect(|login| _ = login.0.replace(Some(name)));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_kvserver::users::Users;
+
+    use super::*;
+
+    #[test]
+    fn each_route_needs_the_right_of_a_similar_command() {
+        let routes = [
+            (Method::GET, "/metrics"),
+            (Method::GET, "/debug/placement"),
+            (Method::GET, "/debug/v1/trace"),
+            (Method::HEAD, "/debug/backup"),
+            (Method::POST, "/debug/checkpoint"),
+        ];
+        for (rules, granted) in [
+            ("+@all ~*", [true; 5]),
+            ("+@all -@dangerous ~shop:*", [false, false, false, false, false]),
+            ("+info", [true, false, false, false, false]),
+            ("+info +shards|status +monitor", [true, true, true, false, false]),
+            ("+dump %R~*", [false, false, false, true, false]),
+            ("+dump %W~* ~?", [false; 5]),
+        ] {
+            let (mut users, name) = (Users::default(), Bytes::from("u"));
+            let rules: Vec<Bytes> = rules.split(' ').map(Bytes::from).collect();
+            users.set(&name, &rules).unwrap();
+            let user = users.get(&name).unwrap();
+            let found = routes.each_ref().map(|(how, path)| Right::of(how, path).is_granted(user));
+            assert_eq!(found, granted, "{rules:?}");
+        }
+    }
+}

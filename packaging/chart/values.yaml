@@ -1,0 +1,44 @@
+# docs/operate/kubernetes.md tells how to use this chart.
+
+# The number of nodes. Change it at any time: the store moves its data.
+replicas: 3
+
+image:
+  repository: quorate
+  # The default is the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# "paxos" or "raft". It counts only when the cluster is founded.
+engine: paxos
+
+# Keys of node.toml for all nodes, as TOML. A change restarts the pods one at a time.
+settings: ""
+
+# A Secret of your own, with `password`, `ca.crt` and `ca.key`. Monitoring also needs `metrics-user`, which is
+# "metrics", and `metrics-password`. Without one, the chart makes its own, and keeps it when it is uninstalled.
+existingSecret: ""
+
+# Whether a pod reads its zone from its machine's label topology.kubernetes.io/zone. That needs a ClusterRole.
+zones: true
+
+# The longest time that a pod waits before it stops: for other nodes to return, or for its data to move away.
+stopSeconds: 86400
+
+storage:
+  size: 10Gi
+  className: ""
+
+resources:
+  requests: { cpu: 250m, memory: 512Mi }
+  limits: { memory: 2Gi }
+
+nodeSelector: {}
+tolerations: []
+
+monitoring:
+  # Adds a ServiceMonitor and the alerts, for the Prometheus operator.
+  enabled: false
+  # The labels by which your Prometheus selects them.
+  labels: {}
