@@ -188,7 +188,7 @@ impl Placer {
         let heard = self.nodes.entry(node).or_default();
         let earlier = std::mem::replace(&mut heard.report, report);
         heard.earlier = if heard.has_reported { earlier } else { heard.report.clone() };
-        (heard.silence, heard.has_reported) = (Duration::ZERO, true);
+        (heard.silence, heard.excused, heard.has_reported) = (Duration::ZERO, Duration::ZERO, true);
     }
 
     fn on_report(&mut self, from: NodeId, report: Arc<Report>, out: &mut Out<Self>) {
@@ -277,6 +277,9 @@ impl Placer {
             self.cluster.members().into_iter().map(NodeId::machine).chain(expected).collect();
         machines.iter().for_each(|node| _ = self.nodes.entry(*node).or_default());
         self.nodes.values_mut().for_each(|heard| heard.silence += elapsed);
+        for node in self.view().excused() {
+            self.nodes.entry(node).and_modify(|heard| heard.excused = heard.silence);
+        }
         // Keep a node that still reports. It may have joined after this node's last update, or may
         // need to learn of its removal.
         self.nodes.retain(|node, heard| machines.contains(node) || heard.silence < 5 * IDLE);
@@ -348,14 +351,12 @@ impl Placer {
 
     fn report(&mut self, division: &Division, out: &mut Out<Self>) {
         let (me, Survey { plan, configuration, replicas, .. }) = (self.config.me, &self.survey);
-        let limit = Duration::from_secs(plan.lost_after_s.into());
-        let lost = self.nodes.iter().filter(|(_, heard)| plan.number > 0 && heard.silence >= limit);
         let report = Arc::new(Report {
             division: division.clone(),
             plan: plan.number,
             replicas: replicas.clone(),
             load: self.load.by_shard(configuration.shards()),
-            lost: lost.map(|(node, _)| *node).collect(),
+            lost: self.view().overdue(),
             site: (self.level >= FeatureLevel::ONE_STORE).then(|| self.site.clone()),
         });
         let others = self.nodes.keys().copied().filter(|node| *node != me).collect();

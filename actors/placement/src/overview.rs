@@ -25,6 +25,8 @@ pub(crate) struct Heard {
     pub(crate) earlier: Arc<Report>,
     /// The time since its last report, counted only while this node was running.
     pub(crate) silence: Duration,
+    /// The part of that silence in which its whole zone was silent.
+    pub(crate) excused: Duration,
     pub(crate) has_reported: bool,
 }
 

@@ -165,9 +165,7 @@ impl Planner<'_> {
         let (view, staying) = (self.view, self.view.staying());
         let live = staying.iter().filter(|node| view.is_live(**node)).count();
         let mut members = view.cluster.members().into_iter().map(NodeId::machine);
-        let node = members.find(|node| {
-            !view.plan.leaving.contains(node) && view.is_lost(*node) && !view.awaits_zone_of(*node)
-        })?;
+        let node = members.find(|node| !view.plan.leaving.contains(node) && view.is_lost(*node))?;
         let text =
             format!("{node} has been silent for {} s, and has to leave", view.plan.lost_after_s);
         (live >= view.plan.replicas.into())

@@ -1,6 +1,9 @@
 //! What the nodes' zones and sizes mean for their replicas (PLACEMENT-8).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::Site;
@@ -23,13 +26,26 @@ impl<'a> Overview<'a> {
 
     /// Whether a silent node's whole zone is silent, and may return. Replacing it would copy the data of several
     /// nodes, or put replicas into one zone.
-    pub(crate) fn awaits_zone_of(self, node: NodeId) -> bool {
+    fn awaits_zone_of(self, node: NodeId) -> bool {
         let (Some(zone), staying) = (self.zone(node), self.staying()) else { return false };
         let live = staying.iter().filter(|node| self.is_live(**node));
         let zones: BTreeSet<Result<&str, &NodeId>> =
             live.map(|node| self.zone(*node).ok_or(node)).collect();
         !zones.contains(&Ok(zone))
             && (self.zone_mates(node, &staying) > 0 || zones.len() < self.replicas())
+    }
+
+    /// The nodes whose silence is excused now. Those of a zone return one by one, so each then gets the whole time again.
+    pub(crate) fn excused(self) -> Vec<NodeId> {
+        let silent = self.nodes.keys().copied().filter(|node| !self.is_live(*node));
+        silent.filter(|node| self.awaits_zone_of(*node)).collect()
+    }
+
+    /// The nodes that have been silent for too long, without an excuse.
+    pub(crate) fn overdue(self) -> BTreeSet<NodeId> {
+        let limit = Duration::from_secs(self.plan.lost_after_s.into());
+        let late = self.nodes.iter().filter(|(_, heard)| heard.silence >= heard.excused + limit);
+        late.filter(|_| self.plan.number > 0).map(|(node, _)| *node).collect()
     }
 
     /// The members' sites, if the plan has others.

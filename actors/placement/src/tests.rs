@@ -121,7 +121,16 @@ impl Cluster {
             let site = Some(self.sites.get(&node).cloned().unwrap_or_default());
             let report = Arc::new(Report { replicas, lost, site, ..Report::default() });
             let silence = Duration::from_secs(if self.down.contains(&node) { 60 } else { 0 });
-            (node, Heard { earlier: report.clone(), report, silence, has_reported: true })
+            (
+                node,
+                Heard {
+                    earlier: report.clone(),
+                    report,
+                    silence,
+                    has_reported: true,
+                    ..Heard::default()
+                },
+            )
         };
         self.nodes = self.members.voters.iter().copied().map(heard).collect();
     }
@@ -507,15 +516,28 @@ fn replicas_spread_over_the_zones_in_any_order_of_joining() {
 
 /// PLACEMENT-8.
 #[test]
-fn silent_zone_keeps_its_replicas_until_a_new_node_joins_it() {
-    let mut cluster = Cluster::in_zones("abcabca");
-    let before = cluster.plan.clone();
-    (cluster.down, cluster.impatient) = ([2, 5].map(NodeId).into(), cluster.members.voters.clone());
-    cluster.settle();
-    assert_eq!(cluster.plan, before);
-    cluster.add(NodeId(8), 'b');
-    assert_eq!(cluster.view().staying(), nodes([1, 3, 4, 6, 7, 8]));
-    cluster.check_zones();
+fn silence_is_excused_only_while_a_whole_zone_is_silent() {
+    let excused = |zones: &str, down: &[u32]| {
+        let mut cluster = Cluster::in_zones(zones);
+        cluster.down = nodes(down.iter().copied()).into_iter().collect();
+        cluster.report();
+        cluster.view().excused()
+    };
+    assert_eq!(excused("abcabca", &[2, 5, 7]), nodes([2, 5]));
+    assert_eq!(excused("abca", &[2]), nodes([2]), "two replicas would share a zone");
+    assert_eq!(excused("abcd", &[2]), nodes([]));
+}
+
+#[test]
+fn last_node_of_a_returning_zone_gets_the_whole_time_again() {
+    let (mut cluster, late) = (Cluster::in_zones("abcabc"), NodeId(5));
+    let limit = Duration::from_secs(cluster.plan.lost_after_s.into());
+    let mut overdue = |silence| {
+        cluster.nodes.insert(late, Heard { silence, excused: 2 * limit, ..Heard::default() });
+        cluster.view().overdue()
+    };
+    assert_eq!(overdue(2 * limit + limit / 2), [].into());
+    assert_eq!(overdue(3 * limit), [late].into());
 }
 
 #[test]
