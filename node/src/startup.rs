@@ -214,6 +214,7 @@ impl<'a> Wiring<'a> {
         let Wiring { resources, host, members, inboxes, .. } = &self;
         let transport: Arc<dyn Transport> = Arc::new(self.links.clone());
         let directories = Directories::new(resources.me.node, &transport);
+        directories.watch_links(self.reachable.clone());
         let services = Services {
             node: host.node.clone(),
             transport,

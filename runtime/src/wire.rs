@@ -211,6 +211,8 @@ struct Entries<M: Message> {
     nodes: BTreeMap<GroupId, Vec<NodeId>>,
     /// Counts the diverted messages, to spread them round-robin over those nodes.
     diverted: usize,
+    /// Whether the link to another node is up.
+    reaches: Box<dyn Fn(NodeId) -> bool + Send>,
 }
 
 impl<M: Message> Clone for Directory<M> {
@@ -223,7 +225,8 @@ impl<M: Message> Clone for Directory<M> {
 impl<M: WireMessage> Directory<M> {
     /// Creates a directory for `role` with no local actors.
     pub fn new(node: NodeId, role: Role, transport: Arc<dyn Transport>) -> Self {
-        let entries = Entries { here: BTreeMap::new(), nodes: BTreeMap::new(), diverted: 0 };
+        let (here, nodes) = (BTreeMap::new(), BTreeMap::new());
+        let entries = Entries { here, nodes, diverted: 0, reaches: Box::new(|_| true) };
         Directory { node, role, entries: Arc::new(Mutex::new(entries)), transport }
     }
 
@@ -240,6 +243,17 @@ impl<M: WireMessage> Directory<M> {
     /// them, because senders may take addresses from old log entries.
     pub fn locate(&self, nodes: BTreeMap<GroupId, Vec<NodeId>>) {
         self.entries().nodes = nodes;
+    }
+
+    /// Says how to tell whether the link to another node is up. Messages are diverted only to
+    /// reachable nodes, if their group has any.
+    pub fn watch_links(&self, reaches: impl Fn(NodeId) -> bool + Send + 'static) {
+        self.entries().reaches = Box::new(reaches);
+    }
+
+    /// Whether `node` is this node, or is not known to be unreachable.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        node == self.node || (self.entries().reaches)(node)
     }
 
     /// Registers a local actor.
@@ -260,14 +274,17 @@ impl<M: WireMessage> Directory<M> {
     /// Sends to the actor of `group` on `node`.
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
         let mut entries = self.entries();
-        let Entries { here, nodes, diverted } = &mut *entries;
+        let Entries { here, nodes, diverted, reaches } = &mut *entries;
         // A replica that is about to be dropped still gets the messages that it sends to itself.
         // Other messages are diverted, because it would lose them.
         let is_own = node == self.node && from.group == group && here.contains_key(&group);
         let node = match nodes.get(&group) {
             Some(nodes) if !is_own && !nodes.is_empty() && !nodes.contains(&node) => {
+                let is_reachable = |node: &&NodeId| **node == self.node || reaches(**node);
+                let count = nodes.iter().filter(is_reachable).count();
                 *diverted += 1;
-                nodes[*diverted % nodes.len()]
+                let chosen = nodes.iter().filter(is_reachable).nth(*diverted % count.max(1));
+                *chosen.unwrap_or(&nodes[*diverted % nodes.len()])
             }
             _ => node,
         };

@@ -108,18 +108,12 @@ impl KvServer {
         servers: Directory<Message>,
         ctx: &mut Context<Self>,
     ) -> Self {
-        let (relay, mailbox) = (Relay::new(config, ctx.rng().number()), ctx.mailbox().clone());
+        let (mut relay, mailbox) = (Relay::new(config, ctx.rng().number()), ctx.mailbox().clone());
+        let directory = servers.clone();
+        relay.reaches = Box::new(move |node| directory.reaches(node));
         let reply =
             Sender::from_fn(move |from, answers| mailbox.send(from, Message::Relayed(answers)));
         KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }
-    }
-
-    /// Sends loan messages only to nodes for which `reaches` is true, if a group has any. Call it after [`KvServer::relaying`].
-    pub fn reaching(mut self, reaches: impl Fn(NodeId) -> bool + Send + Sync + 'static) -> Self {
-        if let Some(Relaying { relay, .. }) = &mut self.relaying {
-            relay.reaches = Box::new(reaches);
-        }
-        self
     }
 
     /// Runs `step` on the relay, and sends the messages that it returns.

@@ -24,10 +24,13 @@ use quorate_snapshots::{
 };
 use tokio::task::AbortHandle;
 
-use crate::group::{
-    config::{Engine, GroupConfig, NamedInboxes},
-    engine::engine,
-    journal::share_from_growth,
+use crate::{
+    group::{
+        config::{Engine, GroupConfig, NamedInboxes},
+        engine::engine,
+        journal::share_from_growth,
+    },
+    members::reachable::Reachable,
 };
 
 /// A running replica: its mailboxes, and handles that abort it as a kill would.
@@ -169,6 +172,18 @@ impl Directories {
             memberships: Directory::new(node, Role::Membership, transport.clone()),
         }
     }
+
+    /// Makes messages for a group avoid its unreachable nodes.
+    pub(crate) fn watch_links(&self, reachable: Reachable) {
+        // Without any link nothing is known about the others.
+        let reaches = move |node| {
+            let nodes = reachable.get();
+            nodes.is_empty() || nodes.contains(&node)
+        };
+        self.servers.watch_links(reaches.clone());
+        self.migrators.watch_links(reaches.clone());
+        self.masters.watch_links(reaches);
+    }
 }
 
 /// Actors of a node that its replicas share.
@@ -202,15 +217,6 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
-    kv_group_reaching(services, config, |_| true)
-}
-
-/// Like [`kv_group`], on a node that knows which other nodes it reaches.
-pub(crate) fn kv_group_reaching(
-    services: &Services,
-    config: &GroupConfig,
-    reaches: impl Fn(NodeId) -> bool + Clone + Send + Sync + 'static,
-) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
     let migrator_actor = has_shardmaster
@@ -247,7 +253,7 @@ pub(crate) fn kv_group_reaching(
     let make = move |ctx: &mut _| {
         let server = KvServer::new(rsm.clone(), clerks.clone(), ctx);
         match relay.clone() {
-            Some(relay) => server.relaying(relay, servers.clone(), ctx).reaching(reaches.clone()),
+            Some(relay) => server.relaying(relay, servers.clone(), ctx),
             None => server,
         }
     };

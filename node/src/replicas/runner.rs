@@ -15,7 +15,7 @@ use tokio::task::AbortHandle;
 use crate::{
     error::HostingError,
     group::{
-        actors::{Directories, Services, kv_group_reaching, master_group},
+        actors::{Directories, Services, kv_group, master_group},
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
@@ -102,13 +102,8 @@ impl Runner {
             self.set.update(|set| set.master = Some(Arc::new(master)));
             return Ok(started);
         }
-        let (services, reachable) = (services.clone(), self.reachable.clone());
-        // Without any link, as in the simulator, nothing is known about the others.
-        let reaches = move |node| {
-            let nodes = reachable.get();
-            nodes.is_empty() || nodes.contains(&node)
-        };
-        let start = move || kv_group_reaching(&services, &config, reaches);
+        let services = services.clone();
+        let start = move || kv_group(&services, &config);
         let threads = self.threads.iter_mut().map(|(_, groups)| groups);
         if let Some(groups) = threads.min_by_key(|groups| (!groups.contains(&group), groups.len()))
         {

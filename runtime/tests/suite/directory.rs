@@ -73,3 +73,15 @@ fn messages_from_other_groups_bypass_a_local_replica_that_is_leaving() {
         assert_eq!(*sent.0.lock().unwrap(), [NodeId(2)]);
     });
 }
+
+#[test]
+fn messages_for_a_former_replica_go_to_the_reachable_nodes_of_its_group() {
+    let (me, group, sent) = (NodeId(1), GroupId(2), Arc::new(Receivers::default()));
+    let directory = Directory::<Ping>::new(me, Role::Rsm, sent.clone());
+    directory.locate([(group, [4, 5, 6].map(NodeId).into())].into());
+    directory.watch_links(|node| node != NodeId(5));
+    for _ in 0..4 {
+        directory.send(Name::new(me, GroupId(1), Role::Rsm), group, NodeId(2), Ping);
+    }
+    assert_eq!(*sent.0.lock().unwrap(), [6, 4, 6, 4].map(NodeId));
+}
