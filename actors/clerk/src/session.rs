@@ -280,9 +280,11 @@ impl Attempts {
             Answer::Busy => Outcome::Refused(Refusal::Busy),
             Answer::Full => Outcome::Refused(Refusal::DiskFull),
             Answer::NotPlaced => Outcome::Refused(Refusal::NotReady),
-            Answer::Stopped | Answer::Displaced if case.op.is_read() => {
-                Outcome::Refused(Refusal::NotReady)
-            }
+            Answer::Stopped | Answer::Displaced if case.op.is_read() => match case.has_other_server
+            {
+                true => return Decision::Retry(DETOUR),
+                false => Outcome::Refused(Refusal::NotReady),
+            },
             Answer::Stopped | Answer::Displaced if case.has_other_server => return Decision::Wait,
             Answer::Stopped | Answer::Displaced => Outcome::Unknown,
         };

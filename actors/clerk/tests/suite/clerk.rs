@@ -143,6 +143,18 @@ fn retry_keeps_its_serial_and_goes_to_the_next_server() {
     });
 }
 
+#[test]
+fn read_at_a_stopping_server_goes_to_the_next_one() {
+    scene(None, async |scene| {
+        scene.submit(vec![(7, get())]);
+        scene.after(1).await;
+        scene.answer(&scene.sent()[0], Answer::Stopped);
+        scene.after(30).await;
+        assert_eq!(Vec::from_iter(scene.sent().iter().map(|sent| sent.node)), [NodeId(2)]);
+        assert_eq!(scene.reported(), []);
+    });
+}
+
 /// A restarted node's own server does not answer while it loads, so several requests time out
 /// there.
 #[test]
