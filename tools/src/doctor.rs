@@ -7,6 +7,7 @@
 mod certificates;
 mod directory;
 mod finding;
+mod links;
 mod machine;
 mod others;
 mod reports;
@@ -92,6 +93,7 @@ pub fn examine_remote(address: &str) -> Result<Section, RequestError> {
 /// `url` has the debug endpoints of any node that runs.
 fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Section {
     let mut findings = others::examine(own, nodes, &url.map(reports::gather).unwrap_or_default());
+    findings.extend(url.into_iter().flat_map(links::examine));
     findings.extend(url.into_iter().flat_map(zones::examine));
     Section::new("the cluster", None, findings)
 }

@@ -19,7 +19,7 @@ use super::{
     queries::{Failure, ask, nodes},
     stream::{RATE_MAX, Reader},
     trace_log::Filter,
-    views::{Answers, Located, Mailboxes, NodeAnswer, Replicas},
+    views::{Answers, LinkState, Located, Mailboxes, NodeAnswer, NodeState, Replicas},
 };
 use crate::{
     access::own_page,
@@ -164,10 +164,19 @@ async fn groups(request: HttpRequest, state: SharedState) -> Answer {
 async fn may_stop(request: HttpRequest, state: SharedState) -> Answer {
     let node = Parameters::of(&request, &["node"])?.node("node", &state)?;
     let node = node.unwrap_or(state.sources.node.id());
-    let queries = nodes(&state).into_iter().map(|node| (node, Query::Replicas { group: None }));
-    let answers = ask::<Replicas>(&state, queries).await.into_values().flatten();
+    let all = |query: Query| nodes(&state).into_iter().map(move |node| (node, query.clone()));
+    let (answers, states) = tokio::join!(
+        ask::<Replicas>(&state, all(Query::Replicas { group: None })),
+        ask::<NodeState>(&state, all(Query::Node))
+    );
+    let links = states.into_iter().filter_map(|(from, state)| Some((from, state.ok()?.links)));
+    let broken = links.flat_map(|(from, links)| {
+        let broken = links.into_iter().filter(|link| link.state != LinkState::Up);
+        broken.map(move |link| (from.to_string(), link.to.to_string()))
+    });
+    let answers = answers.into_values().flatten();
     let replicas: Vec<_> = answers.flat_map(|one| one.replicas).map(|one| one.status).collect();
-    let why = objection(node, &replicas);
+    let why = objection(node, &replicas, &broken.collect());
     let status = if why.is_none() { StatusCode::OK } else { StatusCode::CONFLICT };
     let body = json!({ "version": VERSION, "node": node, "may_stop": why.is_none(), "why": why });
     Ok(HttpResponse::build(status).json(body))
