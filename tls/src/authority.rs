@@ -1,6 +1,6 @@
 //! Generates the certificates of a cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorate_protocol::NodeId;
 use rcgen::{
@@ -87,11 +87,22 @@ impl Authority {
     /// Loads a CA that any program has made. Its certificate comes first in `certificates`.
     ///
     /// # Errors
-    /// Fails if the certificate or the key is invalid.
+    /// Fails if the certificate or the key is invalid, or if the name of the CA repeats an attribute.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Authority, TlsError> {
         let key = Key::from_pem(&String::from_utf8_lossy(&letters(key)));
         let key = key.map_err(TlsError::Signing)?;
         let own = read_certificates(certificates, "ca")?.swap_remove(0);
+        // rcgen keeps one value of each attribute, so its certificates would name another issuer.
+        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&own) {
+            let mut seen = BTreeSet::new();
+            if !parsed
+                .subject()
+                .iter_attributes()
+                .all(|part| seen.insert(part.attr_type().as_bytes()))
+            {
+                return Err(TlsError::RepeatedAttribute(parsed.subject().to_string()));
+            }
+        }
         Issuer::from_ca_cert_der(&own, key).map(Authority).map_err(TlsError::Signing)
     }
 

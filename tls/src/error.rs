@@ -45,6 +45,12 @@ pub enum TlsError {
     /// A key cannot be generated or read, or cannot sign.
     #[error(transparent)]
     Signing(rcgen::Error),
+    /// The name of a CA has an attribute twice.
+    #[error(
+        "the name of the CA ({0}) repeats an attribute, so nodes cannot issue with it: use an intermediate CA \
+         with a simpler name, or give each node its own pair and no ca.key"
+    )]
+    RepeatedAttribute(String),
     /// A fingerprint is malformed.
     #[error("the fingerprint of the CA must have 64 hexadecimal digits")]
     InvalidFingerprint,

@@ -1,7 +1,8 @@
 //! Tests which credentials a node starts with and which its peers accept.
 
 use quorate_protocol::NodeId;
-use quorate_tls::{Authority, Credentials, KeyPair, Tls, is_for};
+use quorate_tls::{Authority, Credentials, KeyPair, Tls, TlsError, is_for};
+use rcgen::{CertificateParams, DnType};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
 fn credentials(authority: &Authority, kept: &KeyPair, node: u32) -> Credentials {
@@ -58,4 +59,16 @@ fn restored_ca_issues_certificates_that_the_original_ca_verifies() {
     Tls::from_credentials(NodeId(7), own).unwrap();
     assert!(Authority::from_key("no key").is_err());
     assert!(again.issue(NodeId(1), &["not a name".into()], 1).is_err());
+}
+
+#[test]
+fn a_ca_whose_name_repeats_an_attribute_is_refused_with_the_reason() {
+    let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), CertificateParams::default());
+    params.distinguished_name.push(DnType::OrganizationalUnitName, "IT");
+    params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), "Db");
+    let certificate = params.self_signed(&key).unwrap().pem();
+    let loaded = Authority::from_pem(certificate.as_bytes(), key.serialize_pem().as_bytes());
+    assert!(
+        matches!(loaded, Err(TlsError::RepeatedAttribute(name)) if name.ends_with("OU=IT, OU=Db"))
+    );
 }
