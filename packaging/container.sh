@@ -87,6 +87,7 @@ ip link add eth0 type veth peer name port
 ip addr add 10.0.0.1/24 dev eth0
 ip link set eth0 up
 ip link set port up
+ip route add default dev eth0
 follow operate/packages.md 'podman run -d --name node' >/dev/null
 is_founded() { follow operate/packages.md 'podman logs' >"$work/founded" && grep -q 'is ready' "$work/founded"; }
 wait_for 'a cluster' is_founded
@@ -94,9 +95,10 @@ QUORATE_URL=$(sed -n 's/^ *export QUORATE_URL=//p' "$work/founded")
 export QUORATE_URL
 "$binary" put colour red >/dev/null
 podman run -d --name second --network host -v second:/var/lib/quorate quorate join "$(awk '$2 == "join" { print $3 }' "$work/founded")" >/dev/null
-podman restart node >/dev/null
-has_colour() { [ "$("$binary" get colour --node 10.0.0.1:7002)" = red ]; }
+has_colour() { [ "$("$binary" get colour --node 10.0.0.1:7002 2>&1)" = red ]; }
 wait_for 'the data in a second container' has_colour
+podman restart node >/dev/null
+wait_for 'the data after a restart' has_colour
 ok 'containers found and join a cluster'
 podman rm --force --time 10 node second >/dev/null
 echo "all done in $SECONDS s"

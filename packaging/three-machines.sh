@@ -250,7 +250,7 @@ start 4 "$joined_command"
 wait_for 'a majority at the new addresses' ask colour
 follow 1 operate/by-hand.md 'QUORATE_PASSWORD=... quorate members replace' >/dev/null
 wait_for 'all at the new addresses' well 'n1 n2 n3.1 n4.1'
-grep -q ' 10.7.0.4:7201  *10.7.0.4:7001$' "$work/members" || die "n4 is still elsewhere: $(<"$work/members")"
+grep -q ' 10.7.0.4:7201  *10.7.0.4:7001 ' "$work/members" || die "n4 is still elsewhere: $(<"$work/members")"
 all_there
 ok 'all addresses have changed'
 

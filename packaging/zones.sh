@@ -135,16 +135,16 @@ for count in 6 7; do
     load zone 10 "${cut_off[@]}" "${outside[@]}"
     wait_for 'the load' test -s "$work/zone.jsonl"
     # The zone's nodes still reach each other, and the clients reach them.
-    for i in "${cut_off[@]}"; do
-      for other in "${outside[@]}"; do
-        on "$i" "ip route add blackhole 10.0.0.$other"
-        on "$other" "ip route add blackhole 10.0.0.$i"
-      done
-    done
+    for i in "${cut_off[@]}"; do on "$i" "printf 'route add blackhole 10.0.0.%s\n' ${outside[*]} | ip -batch -"; done
+    for i in "${outside[@]}"; do on "$i" "printf 'route add blackhole 10.0.0.%s\n' ${cut_off[*]} | ip -batch -"; done
     cut=$SECONDS
     judge zone
-    serves_all "${outside[@]}" || die "not all keys are served without zone $zone"
-    ((SECONDS - cut > 5)) || die 'the cut was too short'
+    # The cut lasts longer than `lost-after`.
+    while :; do
+      serves_all "${outside[@]}" || die "not all keys are served without zone $zone"
+      ((SECONDS - cut <= 7)) || break
+    done
+    at_desk "quorate backup --out $work/$count$zone.backup --node 10.0.0.${outside[0]}:7001 --wait-ms 3000" >/dev/null
     [ "$(at_desk "$placement" | field "$replicas")" = "$before" ] || die "replicas move without zone $zone"
     for ((i = 1; i <= count; i++)); do on "$i" 'ip route flush type blackhole'; done
     wait_for "zone $zone" at_desk "quorate may-stop n${outside[0]}"
@@ -153,5 +153,16 @@ for count in 6 7; do
     rm "$work/zone.jsonl"
   done
 done
-[ "$(at_desk 'quorate get colour')" = green ] || die 'colour is not green'
+
+at_desk 'quorate shards set lost-after 1800' >/dev/null
+stop 4
+plug 4 10.0.0.14
+launch 4
+at_desk "$(page_command operate/machines.md 'quorate members replace')" >/dev/null
+is_green() { [ "$(at_desk 'quorate get colour --node 10.0.0.14:7001')" = green ]; }
+wait_for 'n4 at its new address' is_green
+stop 4
+launch 4
+wait_for 'all links to n4' at_desk 'quorate doctor'
+ok 'a machine has a new address'
 stop 1 2 3 4 5 6 7

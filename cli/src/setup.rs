@@ -11,7 +11,7 @@ pub(crate) mod token;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 use quorate_node::config::{ConfigError, Extras, NodeFile};
@@ -27,8 +27,8 @@ pub(crate) const OPTIONS: [&str; 7] =
 /// Where a new node lives.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct Place {
-    /// Directory for the node's configuration and data [default: quorate-node, or quorate-node-2 and so on if that is
-    /// in use. `init` and `join` prefer the package's service]
+    /// Directory for the node's configuration and data [default: quorate-node. If that is in use, `node --join` takes
+    /// quorate-node-2 and so on. `init` and `join` prefer the package's service]
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Listen address for clients [default: the first free port from 7001]
@@ -50,6 +50,11 @@ pub(crate) struct Place {
     /// n4.key [default: certs in --dir]
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
+}
+
+/// The configuration of the node in the default directory, if there is one.
+pub(crate) fn default_config() -> Option<PathBuf> {
+    Some(Path::new(home::DEFAULT).join(home::CONFIG)).filter(|path| path.exists())
 }
 
 fn zone(text: &str) -> Result<String, ConfigError> {

@@ -126,7 +126,7 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
                     DialError::Refusal(_) => counters.refused(),
                     _ => {}
                 }
-                let address = queue.address();
+                let address = queue.dialled();
                 hub.complain(peer, format!("no link to {peer} at {address}, retrying: {error}"));
                 queue.turn();
             }

@@ -154,9 +154,16 @@ impl Queue {
         }
     }
 
-    /// Switches to the next address after a failed dial.
+    /// The address that was last dialled.
+    pub(crate) fn dialled(&self) -> String {
+        self.dialled.borrow().clone()
+    }
+
+    /// Switches to the next address after a failed dial, unless a new one has come meanwhile.
     pub(crate) fn turn(&self) {
-        self.turns.set(self.turns.get().wrapping_add(1));
+        if self.dialled() == self.address() {
+            self.turns.set(self.turns.get().wrapping_add(1));
+        }
     }
 
     /// Enqueues an envelope if there is room.

@@ -323,3 +323,15 @@ fn stopping_leader_hands_over_and_then_no_other_node_may_stop() {
         store.ok(&format!("may-stop n{first} --node {via}"));
     });
 }
+
+#[test]
+fn repeated_init_founds_no_second_cluster_beside_a_running_node() {
+    let dir = TempDir::new().unwrap();
+    let listens = [(); 3].map(|()| free_address());
+    let mut first = Machine { dir: dir.path().join("quorate-node"), listens, process: None };
+    first.start(&["init"]);
+    first.event("ready");
+    let (code, _, said) = run(quorate().arg("init").current_dir(dir.path()));
+    assert!(code == Some(1) && said.contains("a node runs in quorate-node"), "{code:?}: {said}");
+    assert!(!dir.path().join("quorate-node-2").exists());
+}

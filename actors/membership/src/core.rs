@@ -324,7 +324,8 @@ impl<R: Clone, O> MembershipCore<R, O> {
                     },
                     match configuration.member_at(*node) {
                         Some(_) => "start the node with an empty one",
-                        None => "let a new node join (`quorate node --join HOST:PORT`)",
+                        None =>
+                            "let a new node join (`quorate join`, or `quorate node --join HOST:PORT`)",
                     }
                 );
                 self.state = MembershipState::Gone;

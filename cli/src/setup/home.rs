@@ -17,11 +17,13 @@ use std::io::{self, Write};
 use std::net::TcpListener;
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_node::config::NodeFile;
 use tempfile::NamedTempFile;
 
 use super::{Place, PreparedNode};
+use crate::clock;
 use crate::exit::{Done, Failure};
 
 const LOCK: &str = "lock";
@@ -32,6 +34,11 @@ pub(super) const URL: &str = "url";
 const DATA: &str = "data";
 const CERTS: &str = "certs";
 
+/// The directory without --dir.
+pub(super) const DEFAULT: &str = "quorate-node";
+/// A stopping node hands over its groups and answers its clients within this time, by default.
+const STOPS_WITHIN: Duration = Duration::from_secs(5);
+const LOOK: Duration = Duration::from_millis(20);
 /// The number of default directories to try without --dir.
 const DIRECTORIES_MAX: u32 = 64;
 
@@ -51,6 +58,10 @@ pub(super) fn disk(path: &Path, error: &io::Error) -> Failure {
     Failure::refused(format!("{} cannot be used: {error}", path.display()))
 }
 
+fn in_use(dir: &Path) -> Failure {
+    Failure::refused(format!("a node runs in {}: stop it, or name another --dir", dir.display()))
+}
+
 pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     fs::canonicalize(path)
         .or_else(|_| std::path::absolute(path))
@@ -58,16 +69,28 @@ pub(super) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
 }
 
 impl Home {
-    /// Locks the named directory, or the first default one that is free.
+    /// Locks the named directory, or the default one. A node that is stopping gets the time to release it.
     pub(super) fn take(place: &Place) -> Result<Home, Failure> {
-        let (dir, lock) = match &place.dir {
-            Some(dir) => {
-                let text =
-                    format!("a node runs in {}: stop it, or name another --dir", dir.display());
-                (dir.clone(), take(dir)?.ok_or(Failure::refused(text))?)
+        let (dir, begun) = (place.dir.clone().unwrap_or(DEFAULT.into()), clock::now());
+        loop {
+            match take(&dir)? {
+                Some(lock) => return Home::of(place, dir, lock),
+                None if begun.elapsed() > STOPS_WITHIN => return Err(in_use(&dir)),
+                None => clock::pause(LOOK),
             }
+        }
+    }
+
+    /// Locks the named directory, or the first default one that is free.
+    pub(super) fn take_any(place: &Place) -> Result<Home, Failure> {
+        let (dir, lock) = match &place.dir {
+            Some(dir) => (dir.clone(), take(dir)?.ok_or_else(|| in_use(dir))?),
             None => take_any()?,
         };
+        Home::of(place, dir, lock)
+    }
+
+    fn of(place: &Place, dir: PathBuf, lock: File) -> Result<Home, Failure> {
         let whole = absolute(&dir)?;
         let certs = absolute(&place.certs.clone().unwrap_or(whole.join(CERTS)))?;
         Ok(Home { dir, certs, data: whole.join(DATA), owner: None, lock: Some(lock) })
@@ -172,8 +195,8 @@ fn take_any() -> Result<(PathBuf, File), Failure> {
     let mut last = None;
     for number in 1..=DIRECTORIES_MAX {
         let dir = match number {
-            1 => PathBuf::from("quorate-node"),
-            number => PathBuf::from(format!("quorate-node-{number}")),
+            1 => PathBuf::from(DEFAULT),
+            number => PathBuf::from(format!("{DEFAULT}-{number}")),
         };
         match take(&dir) {
             Ok(Some(lock)) => return Ok((dir, lock)),

@@ -22,7 +22,7 @@ use super::addresses::{Listens, everywhere, known_as, reserve};
 use super::home::{CONFIG, FOUNDING, Home, Readers, URL, disk};
 use super::service::Service;
 use super::token::{self, LIMIT, ask};
-use super::{Place, random, secret};
+use super::{Place, join, random, secret};
 use crate::exit::{Done, Failure};
 use crate::node_url::{NodeUrl, Trust};
 use crate::output::say;
@@ -67,14 +67,11 @@ fn init(args: &Args) -> Done {
         return service.init(running.json, |home, former| found_alone(args, home, Some(former)));
     }
     let home = Home::take(place)?;
-    if let Some(mut file) = home.read()? {
-        file.extras.zone = place.zone.clone().or(file.extras.zone);
-        home.save(CONFIG, &file)?;
-        let (node, dir) = (file.config.node, home.dir.display());
-        let note = format!(
-            "node {node} resumes in {dir}; `quorate token create` lets further machines join"
-        );
-        return node::serve(home.prepared(file, note, vec![]), running);
+    if let Some(file) = home.read()? {
+        let mut resumed = join::resume(home, place, None, file)?;
+        let hint = "; `quorate token create` lets further machines join";
+        resumed.note = resumed.note.map(|note| note + hint);
+        return node::serve(resumed, running);
     }
     // An attempt that was interrupted has never served a client.
     home.delete_data()?;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::Args as ClapArgs;
 use quorate_client::{ErrorCode, Value};
 use quorate_node::config::{Enrollment, NodeConfig, NodeFile, TlsConfig};
+use quorate_node::peer_directory::saved_address;
 use quorate_tls::Fingerprint;
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,7 @@ use super::{Place, PreparedNode, random, token};
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url::{self, NodeUrl, Trust};
 use crate::remote::{Client, RequestError};
-use crate::tcp::connect;
+use crate::tcp::{self, connect};
 use crate::{encryption, node};
 
 /// The reply timeout. The node's own deadline expires first.
@@ -62,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Done {
 
 /// Prepares a node for `quorate node --join`, which listens only at the address by which it reaches the cluster.
 pub(crate) fn join(place: &Place, via: &str) -> Result<PreparedNode, Failure> {
-    prepare(Home::take(place)?, place, via, |ip| ip)
+    prepare(Home::take_any(place)?, place, via, |ip| ip)
 }
 
 /// Prepares a node for startup. A node that has already joined keeps its identity.
@@ -73,7 +74,7 @@ fn prepare(
     listen: fn(IpAddr) -> IpAddr,
 ) -> Result<PreparedNode, Failure> {
     if let Some(file) = home.read()? {
-        return resume(home, place, via, file);
+        return resume(home, place, Some(via), file);
     }
     let (file, ports) = enroll(&home, place, via, listen)?;
     finish(home, file, ports)
@@ -152,14 +153,15 @@ fn take_certificates(home: &Home, file: &mut NodeFile, sent: &Enrollment, host: 
     }
 }
 
-/// Prepares a node that has joined before. It takes a new zone, and new addresses once the cluster knows them.
+/// Prepares a node that has run before. It takes a new zone, and new addresses once the cluster knows them. It announces
+/// those at `via`.
 pub(super) fn resume(
     home: Home,
     place: &Place,
-    via: &str,
+    via: Option<&str>,
     mut file: NodeFile,
 ) -> Result<PreparedNode, Failure> {
-    same_cluster(via, &file.config, &home.dir)?;
+    via.map_or(Ok(()), |via| same_cluster(via, &file.config, &home.dir))?;
     let (before, mut ports) = (file.clone(), Vec::new());
     let (config, next) = (&before.config, &mut file.config);
     for (flag, wanted, now) in [
@@ -177,16 +179,29 @@ pub(super) fn resume(
     let has_moved =
         (next.listen_resp, next.listen_peer) != (config.listen_resp, config.listen_peer);
     if has_moved || place.advertise.is_some() {
-        let peer = known_as(place, next.listen_peer, || own_address(via))?;
-        let resp = known_as(place, next.listen_resp, || own_address(via))?;
+        let unnamed = || Failure::usage("name the node's address with --advertise");
+        let own_ip = || via.map_or_else(|| tcp::own_ip().ok_or_else(unnamed), own_address);
+        let peer = known_as(place, next.listen_peer, own_ip)?;
+        let resp = known_as(place, next.listen_resp, own_ip)?;
+        let is_known = saved_address(config).is_some_and(|at| at.peer == peer && at.client == resp);
         let mut own = next.nodes.iter_mut().filter(|own| own.node == config.node);
         if let Some(own) = own.find(|own| (&own.peer, &own.resp) != (&peer, &resp)) {
-            match locate(via, config.node, &peer, &resp) {
-                Ok(()) => (own.peer, own.resp) = (peer, resp),
-                Err(failure) if has_moved => return Err(failure),
-                // Start anyway: peers still reach the node at its old address, and a majority may
+            // A token may not change addresses.
+            let via = via.filter(|_| !token::is_in_use());
+            let replace = format!(
+                "`quorate members replace {} {peer} --client {resp}` announces the new address",
+                config.node
+            );
+            match via.filter(|_| !is_known).map(|via| locate(via, config.node, &peer, &resp)) {
+                Some(Ok(())) => (own.peer, own.resp) = (peer, resp),
+                None if is_known => (own.peer, own.resp) = (peer, resp),
+                Some(Err(failure)) if has_moved => return Err(failure),
+                // Start anyway: peers may still reach the node at its old address, and a majority may
                 // need it.
-                Err(failure) => note += &format!(", known as {} as before: {failure}", own.resp),
+                Some(Err(failure)) => {
+                    note += &format!(", known as {} as before: {failure}", own.resp)
+                }
+                None => note += &format!(", known as {} as before: {replace}", own.resp),
             }
         }
     }

@@ -139,7 +139,7 @@ impl Service {
         }
         let config = while_stopped(|| {
             if !is_new {
-                return Ok(join::resume(home, place, via, file)?.file.config);
+                return Ok(join::resume(home, place, Some(via), file)?.file.config);
             }
             let (file, ports) = join::enroll(&home, place, via, everywhere)?;
             home.delete_data()?;

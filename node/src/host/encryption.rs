@@ -13,10 +13,13 @@ use crate::{
     config::{AuthorityConfig, Enrollment, NodeConfig, NodeFile, TlsConfig, TlsMode},
     error::NodeError,
     host::threads::wall_ms,
+    members::peer_directory::saved_address,
 };
 
 /// The interval between checks for changed files.
 const LOOK: Duration = Duration::from_secs(60);
+/// The interval between checks of an issued certificate's age and hosts.
+const LOOK_AT_ISSUED: Duration = Duration::from_secs(1);
 
 /// The TLS settings of the client and peer ports.
 #[derive(Clone)]
@@ -29,20 +32,27 @@ fn read(path: &Path) -> Result<Vec<u8>, NodeError> {
     fs::read(path).map_err(|error| NodeError::Unreadable { path: path.into(), error })
 }
 
+/// The hosts that an issued certificate names. They include the node's address as the cluster last knew it.
+fn hosts(NodeFile { config, extras, .. }: &NodeFile) -> Vec<String> {
+    let own = config.nodes.iter().filter(|peer| peer.node == config.node);
+    let own = own.map(|peer| peer.resp.clone()).chain(saved_address(config).map(|it| it.client));
+    let own = own.filter_map(|at| Some(at.rsplit_once(':')?.0.trim_matches(['[', ']']).into()));
+    let further = extras.authority.iter().flat_map(|authority| authority.hosts.iter().cloned());
+    let mut hosts: Vec<String> = own.chain(LOCAL_HOSTS.map(String::from)).chain(further).collect();
+    hosts.dedup();
+    hosts
+}
+
 /// Reads the node's certificate, or issues a new one.
 fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeError> {
     let authorities = read(&tls.ca)?;
-    let Some(AuthorityConfig { key, lifetime_s, hosts }) = &file.extras.authority else {
+    let Some(AuthorityConfig { key, lifetime_s, .. }) = &file.extras.authority else {
         let (certificate, key) = (read(&tls.certificate)?, read(&tls.key)?);
         return Ok(Credentials { authorities, certificate, key });
     };
-    let config = &file.config;
-    let own = config.nodes.iter().filter(|peer| peer.node == config.node);
-    let own = own.filter_map(|peer| Some(peer.resp.rsplit_once(':')?.0.trim_matches(['[', ']'])));
-    let hosts = own.chain(LOCAL_HOSTS).map(String::from).chain(hosts.iter().cloned());
     let KeyPair { certificate, key } = Authority::from_pem(&authorities, &read(key)?)?.issue_for(
-        NodeId(config.node),
-        &Vec::from_iter(hosts),
+        NodeId(file.config.node),
+        &hosts(file),
         Duration::from_secs(*lifetime_s),
     )?;
     Ok(Credentials { authorities, certificate: certificate.into(), key: key.into() })
@@ -87,18 +97,19 @@ fn is_due(tls: &Tls, lifetime_s: u64) -> bool {
 /// Reloads the files periodically, or issues a certificate when one is due. SIGHUP does either at once.
 async fn renew(file: NodeFile, files: TlsConfig, tls: Tls) {
     let lifetime_s = file.extras.authority.as_ref().map(|authority| authority.lifetime_s);
-    let pause = lifetime_s.map_or(LOOK, |seconds| LOOK.min(Duration::from_secs(seconds) / 10));
+    let pause = lifetime_s.map_or(LOOK, |_| LOOK_AT_ISSUED);
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
-    let mut last_error = String::new();
+    let (mut last_error, mut named) = (String::new(), hosts(&file));
     loop {
         tokio::select! {
             _ = hang_up.recv() => {}
             () = sleep(pause) => {
-                if lifetime_s.is_some_and(|seconds| !is_due(&tls, seconds)) {
+                if lifetime_s.is_some_and(|seconds| !is_due(&tls, seconds) && named == hosts(&file)) {
                     continue;
                 }
             }
         }
+        named = hosts(&file);
         let renewed = credentials(&file, &files).and_then(|new| Ok(tls.replace_credentials(new)?));
         match renewed.map_err(|error| error.to_string()) {
             Ok(is_new) => {

@@ -11,7 +11,7 @@ use std::{
 
 use quorate_cluster::Peer;
 use quorate_gateway::Member;
-use quorate_persistence::{Disk, FileError, read_atomic};
+use quorate_persistence::{Disk, FileError, RealDisk, read_atomic};
 use quorate_protocol::{Address, Configuration, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,12 @@ pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Configuration>, State
     };
     let members = bytes.map(|bytes| from_bytes(&bytes)).transpose();
     members.map_err(|error| StateFileError::Format(path.into(), error))
+}
+
+/// The addresses that the members file has for the node itself, if any.
+pub fn saved_address(config: &NodeConfig) -> Option<Address> {
+    let bytes = read_atomic(&RealDisk, &config.dir.join("members")).ok()??;
+    from_bytes(&bytes).ok()?.lives.remove(&NodeId(config.node))?.address
 }
 
 /// The machines of the cluster, as far as this node knows.
@@ -133,6 +139,19 @@ impl PeerDirectory {
             self.newest = configuration.clone();
         }
         is_news
+    }
+
+    /// Returns a configuration that a peer has reported, with the known addresses unless it is
+    /// certainly newer. A new address does not count as a change, so the peer may lag on one.
+    pub(crate) fn with_known_addresses(&self, mut reported: Configuration) -> Configuration {
+        if reported.changes() == self.newest.changes() {
+            for (machine, generation) in &mut reported.lives {
+                if let Some(known) = self.newest.lives.get(machine) {
+                    generation.address.clone_from(&known.address);
+                }
+            }
+        }
+        reported
     }
 
     /// Returns the latest known configuration. It has no voters until one is learned.
@@ -310,6 +329,16 @@ mod tests {
         let removed = peer_directory.peers().into_iter().filter(|peer| peer.removed);
         assert_eq!(removed.map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(4)]);
         assert_eq!(peer_directory.machines(), [1, 2, 3].map(NodeId));
+    }
+
+    #[test]
+    fn lagging_peer_does_not_bring_back_a_former_address() {
+        let before = taken_in(&joined(&Configuration::of([1, 2, 3].map(NodeId)), 9, 40), 4);
+        let moved = before.after(&before.locate(NodeId(4), address(41))).unwrap();
+        let known = PeerDirectory::new(&config(1, &[1, 2, 3]), Some(moved.clone()));
+        assert_eq!(known.with_known_addresses(before.clone()), moved);
+        let later = before.after(&Change::Remove(NodeId(2))).unwrap();
+        assert_eq!(known.with_known_addresses(later.clone()), later);
     }
 
     #[test]

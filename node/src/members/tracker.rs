@@ -13,7 +13,9 @@ use quorate_clerk::Message as ToClerk;
 use quorate_cluster::{ClusterHandle, Message as ToCluster};
 use quorate_gateway::{Member as ClientMember, Message as ToGateway};
 use quorate_persistence::{FileEvent, FilesMessage, Writer};
-use quorate_protocol::{Address, Configuration, Division, GroupId, Name, NodeId, ShardingStage};
+use quorate_protocol::{
+    Address, Configuration, Division, GroupId, Name, NodeId, Role, ShardingStage,
+};
 use quorate_runtime::{Mailbox, Sender};
 use tokio::sync::{
     mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -96,7 +98,14 @@ impl Tracker {
                 Request::Configured(group, members) => {
                     members.division.iter().for_each(|division| self.on_division(division, from));
                     if self.members.cluster_group() == Some(group) {
-                        self.learn(&members, from);
+                        let known = self.members.peer_directory();
+                        // The membership actor passes on what peers report.
+                        match from.role {
+                            Role::Membership => {
+                                self.learn(&known.with_known_addresses(members), from)
+                            }
+                            _ => self.learn(&members, from),
+                        }
                     }
                 }
                 Request::Recorded(division) => self.on_division(&division, from),
