@@ -19,8 +19,9 @@ use crate::{
 /// The encoded size of a pair without its key and value.
 const PAIR_BYTES: usize = 16;
 /// The items of a large hash or set go all over the receiver's index, and each copies a leaf while a checkpoint shares it.
-/// Clients wait behind a chunk, so such items count this many times.
-const SCATTERED_COST: usize = 6;
+/// Clients wait behind a chunk, so it has only this many of them, or else this fraction of its bytes.
+const SCATTERED_ITEMS: usize = 400;
+const SCATTERED_FRACTION: usize = 6;
 const SCATTERED_BYTES_MIN: u64 = 8 * 1024 * 1024;
 
 impl Machine {
@@ -264,8 +265,11 @@ impl<'a> ChunkBuilder<'a> {
         let mut pair = self.pair(entry);
         let is_scattered = matches!(entry.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
             && entry.weight() >= SCATTERED_BYTES_MIN;
-        let room = self.bytes_max.saturating_sub(self.bytes)
-            / if is_scattered { SCATTERED_COST } else { 1 };
+        let mut room = self.bytes_max.saturating_sub(self.bytes);
+        if is_scattered {
+            let item_bytes = entry.weight() as usize / entry.item_count().max(1);
+            room = (SCATTERED_ITEMS * item_bytes).clamp(room / SCATTERED_FRACTION, room);
+        }
         if let Some((part, items, to)) = entry.part(first, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));
             if !part.is_last {

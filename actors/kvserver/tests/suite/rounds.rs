@@ -494,6 +494,22 @@ fn maximum_size_values_are_transferred_one_per_chunk() {
     assert!(scene.has_arrived_intact());
 }
 
+#[test]
+fn chunks_of_a_large_set_are_smaller_only_if_its_members_are_short() {
+    let first_chunk_kib = |member_bytes: usize| {
+        let (mut scene, key) = (Move::new(2000), tag(0));
+        let members =
+            Vec::from_iter((0..9_000_000 / member_bytes).map(|it| format!("{it:0member_bytes$}")));
+        for members in members.chunks(500) {
+            let words = ["sadd", &key].into_iter().chain(members.iter().map(String::as_str));
+            scene.groups.run(OLD, OWN, op(0, words).into());
+        }
+        scene.next_chunk(256 * 1024).pairs[0].value.len() / 1024
+    };
+    assert!((40..50).contains(&first_chunk_kib(100)));
+    assert!((250..260).contains(&first_chunk_kib(1000)));
+}
+
 /// Each group has its own log time, which pauses while the group has no leader.
 #[test]
 fn ttl_keeps_running_during_a_shard_copy_if_either_log_clock_pauses() {

@@ -192,6 +192,11 @@ impl Entry {
         self.collection().map_or(Kind::String, |collection| collection.kind())
     }
 
+    /// The number of items of a collection; 1 for a string.
+    pub fn item_count(&self) -> usize {
+        self.collection().map_or(1, |collection| collection.items().len())
+    }
+
     /// Whether the value equals `content`.
     pub(crate) fn holds(&self, content: Content<'_>) -> bool {
         match content {
