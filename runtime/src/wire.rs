@@ -215,6 +215,15 @@ struct Entries<M: Message> {
     reaches: Box<dyn Fn(NodeId) -> bool + Send>,
 }
 
+/// Keeps the reachable nodes, or all if there is none.
+fn reachable(mut nodes: Vec<NodeId>, me: NodeId, reaches: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    let is_reachable = |node: &NodeId| *node == me || reaches(*node);
+    if nodes.iter().any(is_reachable) {
+        nodes.retain(is_reachable);
+    }
+    nodes
+}
+
 impl<M: Message> Clone for Directory<M> {
     fn clone(&self) -> Self {
         let (entries, transport) = (self.entries.clone(), self.transport.clone());
@@ -251,9 +260,12 @@ impl<M: WireMessage> Directory<M> {
         self.entries().reaches = Box::new(reaches);
     }
 
-    /// Whether `node` is this node, or is not known to be unreachable.
-    pub fn reaches(&self, node: NodeId) -> bool {
-        node == self.node || (self.entries().reaches)(node)
+    /// Returns the nodes at which to reach a group: its current ones, or else the `named` ones. It
+    /// leaves out the unreachable ones, unless all are.
+    pub fn candidates(&self, group: GroupId, named: Vec<NodeId>) -> Vec<NodeId> {
+        let entries = self.entries();
+        let current = entries.nodes.get(&group).filter(|nodes| !nodes.is_empty());
+        reachable(current.cloned().unwrap_or(named), self.node, &entries.reaches)
     }
 
     /// Registers a local actor.
@@ -280,11 +292,9 @@ impl<M: WireMessage> Directory<M> {
         let is_own = node == self.node && from.group == group && here.contains_key(&group);
         let node = match nodes.get(&group) {
             Some(nodes) if !is_own && !nodes.is_empty() && !nodes.contains(&node) => {
-                let is_reachable = |node: &&NodeId| **node == self.node || reaches(**node);
-                let count = nodes.iter().filter(is_reachable).count();
+                let nodes = reachable(nodes.clone(), self.node, &*reaches);
                 *diverted += 1;
-                let chosen = nodes.iter().filter(is_reachable).nth(*diverted % count.max(1));
-                *chosen.unwrap_or(&nodes[*diverted % nodes.len()])
+                nodes[*diverted % nodes.len()]
             }
             _ => node,
         };

@@ -110,7 +110,7 @@ impl KvServer {
     ) -> Self {
         let (mut relay, mailbox) = (Relay::new(config, ctx.rng().number()), ctx.mailbox().clone());
         let directory = servers.clone();
-        relay.reaches = Box::new(move |node| directory.reaches(node));
+        relay.candidates = Box::new(move |peer| directory.candidates(peer.group, peer.nodes));
         let reply =
             Sender::from_fn(move |from, answers| mailbox.send(from, Message::Relayed(answers)));
         KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }

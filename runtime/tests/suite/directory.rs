@@ -85,3 +85,14 @@ fn messages_for_a_former_replica_go_to_the_reachable_nodes_of_its_group() {
     }
     assert_eq!(*sent.0.lock().unwrap(), [6, 4, 6, 4].map(NodeId));
 }
+
+/// The first group of a store names itself by its founder, whatever nodes it has later.
+#[test]
+fn a_group_is_reached_at_its_current_nodes_although_its_only_named_one_is_down() {
+    let (named, sent) = (vec![NodeId(4)], Arc::new(Receivers::default()));
+    let directory = Directory::<Ping>::new(NodeId(1), Role::Rsm, sent);
+    directory.watch_links(|node| node != NodeId(4));
+    assert_eq!(directory.candidates(GroupId(1), named.clone()), named);
+    directory.locate([(GroupId(1), [4, 5, 6].map(NodeId).into())].into());
+    assert_eq!(directory.candidates(GroupId(1), named), [5, 6].map(NodeId));
+}

@@ -62,8 +62,8 @@ pub(crate) struct Relay {
     /// For each group that did not answer: the index of the node to ask, and when that index last
     /// changed.
     turns: BTreeMap<GroupId, (usize, Duration)>,
-    /// Whether the link to another node is up.
-    pub(crate) reaches: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
+    /// The nodes at which to reach a group now. Those that a message names may be long outdated.
+    pub(crate) candidates: Box<dyn Fn(Peer) -> Vec<NodeId> + Send + Sync>,
     /// Messages that end a pause. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
     /// No client waits for a confirmation. So it shares the log entry of the next message to its group, or goes with the next poll.
@@ -81,7 +81,7 @@ impl Relay {
     /// Creates a relay. `client_id` must be random.
     pub(crate) fn new(config: RelayConfig, client_id: u64) -> Relay {
         Relay {
-            reaches: Box::new(|_| true),
+            candidates: Box::new(|peer| peer.nodes),
             config,
             is_leader: false,
             has_taken_over: false,
@@ -217,11 +217,8 @@ impl Relay {
     /// Chooses a node for each message. A repetition goes to the group's next reachable node.
     fn route(&mut self, envelopes: Vec<Envelope>, now: Duration) -> Deliveries {
         let (me, mut turned, mut deliveries) = (self.config.me, BTreeSet::new(), Deliveries::new());
-        for Envelope { to: Peer { group, mut nodes }, message, is_repeated, .. } in envelopes {
-            let is_reachable = |node: &NodeId| *node == me || (self.reaches)(*node);
-            if nodes.iter().any(is_reachable) {
-                nodes.retain(is_reachable);
-            }
+        for Envelope { to, message, is_repeated, .. } in envelopes {
+            let (group, nodes) = (to.group, (self.candidates)(to));
             let own = nodes.iter().position(|node| *node == me);
             if is_repeated && turned.insert(group) {
                 let turn = self.turns.entry(group).or_insert((own.unwrap_or_default(), now));
@@ -253,7 +250,7 @@ mod tests {
         let own = Peer { group: GroupId(1), nodes: vec![me] };
         let lender = Peer { group: GroupId(2), nodes: [2, 3, 4].map(NodeId).into() };
         let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
-        relay.reaches = Box::new(|node| node != NodeId(2));
+        relay.candidates = Box::new(|peer| peer.nodes[1..].to_vec());
         let receivers = [false, true, true, true].into_iter().flat_map(|is_repeated| {
             let message = Envelope::new(&lender, Step::Returned { loan: 1 });
             relay.route(vec![Envelope { is_repeated, ..message }], Duration::ZERO).into_keys()
