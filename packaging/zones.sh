@@ -42,12 +42,23 @@ load() {
   on "$desk" "QUORATE_URL=$url exec quorate bench --workload mixed --keys 500 --clients 8 --rate 300 --warmup 0 --json \
     --seconds $2 --history $work/$1.jsonl --node $(addresses "${@:3}")" >"$work/$1.json" &
   loading=$!
+  wait_for 'the load' are_connected
 }
+are_connected() { [ "$(on "$desk" 'ss -Htn state established' | wc -l)" -ge 8 ]; }
 
 # judge NAME: waits for the load, and checks its history.
 judge() {
   wait "$loading" || die "the load has failed: $(<"$work/$1.json")"
   quorate check "$work/$1.jsonl" >"$work/verdict" || die "clients saw what cannot be: $(<"$work/verdict")"
+}
+
+# slowest_ms NAME: the longest operation of a history. The load's own figure includes the time to connect.
+slowest_ms() {
+  python3 -c 'import json, sys
+begun, longest = {}, 0
+for event in map(json.loads, sys.stdin):
+    longest = max(longest, event["t"] - begun.setdefault(event["op"], event["t"]))
+print(longest // 1000)' <"$work/$1.jsonl"
 }
 
 # serves_all MACHINE...: whether these nodes write and read keys of all shards without an error.
@@ -91,16 +102,16 @@ for round in '2 3 1' '1 3 2'; do
   read -r first second third <<<"$round"
   load restart 8 "$third"
   for i in "$first" "$second"; do
-    wait_for 'the load' test -s "$work/restart.jsonl"
     may_stop=$(page_command operate/machines.md 'quorate may-stop')
     at_desk "${may_stop/n2/n$i} --node 10.0.0.$third:7001" >/dev/null 2>&1
     stop "$i"
     if at_desk "quorate may-stop --node 10.0.0.$third:7001" >/dev/null; then die 'a second node may stop'; fi
     launch "$i"
   done
+  kill -0 "$loading" || die 'the load has ended before the restarts'
   judge restart
   [ "$(field 'sum(it["errors"].values())' <"$work/restart.json")" = 0 ] || die "a restart causes errors: $(<"$work/restart.json")"
-  ok "n$first and n$second have restarted; the slowest write took $(field 'it["put"]["max_us"] // 1000' <"$work/restart.json") ms"
+  ok "n$first and n$second have restarted; the slowest operation took $(slowest_ms restart) ms"
   rm "$work/restart.jsonl"
 done
 
@@ -133,11 +144,11 @@ for count in 6 7; do
     replicas='[sorted(group["nodes"]) for group in it["groups"]]'
     before=$(at_desk "$placement" | field "$replicas")
     load zone 10 "${cut_off[@]}" "${outside[@]}"
-    wait_for 'the load' test -s "$work/zone.jsonl"
     # The zone's nodes still reach each other, and the clients reach them.
     for i in "${cut_off[@]}"; do on "$i" "printf 'route add blackhole 10.0.0.%s\n' ${outside[*]} | ip -batch -"; done
     for i in "${outside[@]}"; do on "$i" "printf 'route add blackhole 10.0.0.%s\n' ${cut_off[*]} | ip -batch -"; done
     cut=$SECONDS
+    kill -0 "$loading" || die 'the load has ended before the cut'
     judge zone
     # The cut lasts longer than `lost-after`.
     while :; do
@@ -149,7 +160,7 @@ for count in 6 7; do
     for ((i = 1; i <= count; i++)); do on "$i" 'ip route flush type blackhole'; done
     wait_for "zone $zone" at_desk "quorate may-stop n${outside[0]}"
     settle
-    ok "$count nodes serve all keys without zone $zone: $(head -n 1 "$work/verdict")"
+    ok "$count nodes serve all keys without zone $zone: $(head -n 1 "$work/verdict"), $(field 'sum(it["errors"].values())' <"$work/zone.json") errors"
     rm "$work/zone.jsonl"
   done
 done
