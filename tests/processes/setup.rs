@@ -319,7 +319,9 @@ fn stopping_leader_hands_over_and_then_no_other_node_may_stop() {
         assert!(log.contains("other nodes lead all groups"), "{log}");
         let via = store.machines[first as usize % 3].resp();
         let (code, said) = store.with(&store.url, &format!("may-stop --node {via}"));
-        assert!(code == 1 && said.contains(&format!("n{first} is down")), "{said}");
+        // A node that has joined is named with its generation, as `n2.1`.
+        let names_it = said.replace(".1", "").contains(&format!("n{first} is down"));
+        assert!(code == 1 && names_it, "{said}");
         store.ok(&format!("may-stop n{first} --node {via}"));
     });
 }

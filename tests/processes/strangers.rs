@@ -65,7 +65,7 @@ const TABLE: &[(Port, &str, &str)] = &[
     (Clients, "*2\r\n$3\r\nGET\r\n$6\r\nsec", LATE),
     (Clients, "\x16\x03\x01", ""),
     // A request that a web page can make a browser send.
-    (Clients, "POST / HTTP/1.1\r\nHost: x\r\n\r\nGET secret\r\n", ""),
+    (Clients, "POST / HTTP/1.1\r\nHost: x\r\n\r\nGET secret\r\n", "HTTP/1.1 401"),
     (ClientsTls, "", LATE),
     (ClientsTls, "GET secret\r\n", "-NOAUTH"),
     // The peer port, with TLS required.
@@ -225,8 +225,10 @@ fn unauthorized_clients_get_only_a_refusal_on_every_port() {
             ask::<()>(&mut client, "DEL rounds");
             rounds
         });
-        visit(&cluster, &certs);
+        // The client must end even if the visit fails.
+        let visited = scope.spawn(|| visit(&cluster, &certs)).join();
         is_over.store(true, SeqCst);
+        assert!(visited.is_ok(), "a stranger got a wrong answer");
         assert!(served.join().unwrap() > 10, "clients are served all the while");
     });
     assert_eq!(state(&cluster, &mut client), before);
@@ -256,7 +258,12 @@ fn visit(cluster: &Cluster, certs: &Path) {
                 assert!(received.contains(hears) && !received.contains(SECRET), "{row}");
                 // The server gives a reason when it closes a client connection.
                 let rest = received.lines().filter(|line| !line.starts_with(LATE)).count();
-                assert!(!matches!(port, Clients | ClientsTls) || rest <= 1, "{row}");
+                // What follows an HTTP request is not a command.
+                let is_all = match hears.starts_with("HTTP") {
+                    true => !received.contains("-NOAUTH"),
+                    false => rest <= 1,
+                };
+                assert!(!matches!(port, Clients | ClientsTls) || is_all, "{row}");
             });
         }
     });
