@@ -15,8 +15,8 @@ pub(crate) const HELP: &str = "Exit codes: 0 nothing is wrong, though there may 
 /// `quorate doctor`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The node's configuration [default: quorate-node/node.toml, /etc/quorate/node.toml, or else the
-    /// `quorate local` cluster on port 7001]
+    /// The node's configuration [default: /etc/quorate/node.toml, or else the `quorate local`
+    /// cluster on port 7001, or else quorate-node/node.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Examine only the cluster, through this node, from any machine [default: QUORATE_URL, unless a node is installed]
@@ -29,11 +29,16 @@ pub(crate) struct Args {
 
 /// Runs `quorate doctor`.
 pub(crate) fn run(args: &Args) -> Done {
-    let config = args.config.clone().or_else(setup::default_config);
-    let has_own = config.is_some() || Path::new(INSTALLED).exists();
+    let has_own = args.config.is_some() || Path::new(INSTALLED).exists();
     let sections = match args.node.clone().or(discovery::of_url().filter(|_| !has_own)) {
         Some(node) => examine_remote(&node).map(|section| vec![section]).map_err(Failure::refused),
-        None => examine(config.as_deref(), &discovery::local_clients()).map_err(Failure::usage),
+        None => {
+            let of = |config: Option<&Path>| examine(config, &discovery::local_clients());
+            let fallback = setup::default_config().filter(|_| !has_own);
+            of(args.config.as_deref())
+                .or_else(|error| fallback.map_or(Err(error), |config| of(Some(&config))))
+                .map_err(Failure::usage)
+        }
     };
     let sections = sections.map_err(|failure| failure.in_json(args.json))?;
     let text = match args.json {
