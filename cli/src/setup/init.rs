@@ -68,6 +68,8 @@ fn init(args: &Args) -> Done {
     }
     let home = Home::take(place)?;
     if let Some(file) = home.read()? {
+        // A crash may have left it, and it marks the data as disposable.
+        home.forget(FOUNDING);
         let mut resumed = join::resume(home, place, None, file)?;
         let hint = "; `quorate token create` lets further machines join";
         resumed.note = resumed.note.map(|note| note + hint);
