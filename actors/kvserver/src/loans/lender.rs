@@ -336,7 +336,8 @@ fn execute(
     let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
     let may_call = turn.sharing.is_enabled && claim.span == Span::None && !order.is_listed;
     let borrowed = Borrowed::new(&order.copies, listed, OPERATION_BYTES_MAX as u64)
-        .with_remote_calls(may_call);
+        .with_remote_calls(may_call)
+        .with_deletions(turn.sharing.is_enabled);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {
             true => {

@@ -41,6 +41,7 @@ pub struct Borrowed<'a> {
     /// The maximum size of the changes.
     pub(crate) bytes_max: u64,
     allows_remote_calls: bool,
+    returns_deletions: bool,
 }
 
 impl<'a> Borrowed<'a> {
@@ -51,13 +52,20 @@ impl<'a> Borrowed<'a> {
         listed: Vec<RangeInclusive<u16>>,
         bytes_max: u64,
     ) -> Self {
-        Borrowed { copies, listed, bytes_max, allows_remote_calls: false }
+        Borrowed { copies, listed, bytes_max, allows_remote_calls: false, returns_deletions: false }
     }
 
     /// Sets whether commands on omitted values become [`RemoteCalls`](super::RemoteCalls). An operation with a keyspace-wide
     /// command must make none, since that command would not see their effects.
     pub fn with_remote_calls(self, allows_remote_calls: bool) -> Self {
         Borrowed { allows_remote_calls, ..self }
+    }
+
+    /// Sets whether all lenders are told which keys were deleted. Otherwise they fail each watch of an absent key in those
+    /// hash slots.
+    #[must_use]
+    pub fn with_deletions(self, returns_deletions: bool) -> Self {
+        Borrowed { returns_deletions, ..self }
     }
 }
 
@@ -185,9 +193,10 @@ impl Store {
             if after.lost > before.lost {
                 let slot = *at as u16;
                 changes.lost.insert(slot, after.lost);
-                // Return deletions only to a lender that sent some. Other lenders may be too old to
-                // decode them.
-                if borrowed.copies.iter().any(|copies| copies.deleted.contains_key(&slot)) {
+                // A lender may be too old to decode deletions, unless that is ruled out or it has sent some.
+                if borrowed.returns_deletions
+                    || borrowed.copies.iter().any(|copies| copies.deleted.contains_key(&slot))
+                {
                     changes.deleted.insert(slot, after.deleted.without(&before.deleted));
                 }
             }
