@@ -7,18 +7,22 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
-use quorate_kvserver::{Database, Flavor, KeyRecord, Object, backup::Heading};
-use quorate_rdb::{Writer, version_for};
+use quorate_kvserver::{
+    Database, KeyRecord, Object, Server, backup::Heading,
+    commands::scripts::portability::try_loading,
+};
+use quorate_rdb::{Survey, Writer};
 use serde_json::json;
 
 use crate::{
     backup::{Nodes, decode},
     clock,
-    exit::{Done, Failure},
+    exit::{Done, Failure, Kind},
     import::MARKER,
     new_file::NewFile,
-    output::{say, thousands},
+    output::{self, say, thousands},
     pipe,
     progress::Progress,
 };
@@ -33,25 +37,74 @@ pub(crate) struct Args {
     from: Option<PathBuf>,
     #[command(flatten)]
     nodes: Nodes,
-    /// The server that will load the file
-    #[arg(long = "for", value_name = "SERVER", value_enum, default_value = "redis-7.4")]
-    flavor: Server,
+    /// The server that will load the file [default: the oldest Redis that keeps all data]
+    #[arg(long = "for", value_name = "SERVER", value_enum)]
+    server: Option<ServerName>,
+    /// Leave out the function libraries
+    #[arg(long)]
+    no_functions: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Server {
+enum ServerName {
     /// Hash fields lose their deadlines
     #[value(name = "redis-7.0")]
     Redis70,
-    /// Older servers load the file too, unless hash fields have deadlines
+    /// Streams forget their idempotent producers
     #[value(name = "redis-7.4")]
     Redis74,
-    /// Only Valkey 9 or newer loads the file
+    /// Released entries of streams become pending for a consumer with an empty name
+    #[value(name = "redis-8.6")]
+    Redis86,
+    /// Keeps everything
+    #[value(name = "redis-8.8")]
+    Redis88,
+    /// Only Valkey 9 or newer loads the file; streams are as for redis-7.4
     #[value(name = "valkey-9")]
     Valkey9,
+    #[value(name = "valkey-9.0")]
+    Valkey90,
+    #[value(name = "valkey-9.1")]
+    Valkey91,
+}
+
+/// Chooses the server. `unusual` is a key that only an exact version can load.
+fn server_for(
+    name: Option<ServerName>,
+    survey: &Survey,
+    unusual: Option<&[u8]>,
+) -> Result<Server, Failure> {
+    if let (None | Some(ServerName::Valkey9), Some(key)) = (name, unusual) {
+        let text = format!(
+            "stream {} has a field or value of 16,378 or 2,097,146 bytes. Versions of Redis and Valkey lay that out \
+             differently, and abort on the wrong layout. Name yours with --for: redis-7.0, redis-7.4, redis-8.6, redis-8.8, \
+             valkey-9.0 or valkey-9.1",
+            output::bytes(key)
+        );
+        return Err(Failure::new(Kind::Refused, text));
+    }
+    Ok(match name {
+        None => survey.oldest_server(),
+        Some(ServerName::Redis70) => Server::Redis70,
+        Some(ServerName::Redis74) => Server::Redis74,
+        Some(ServerName::Redis86) => Server::Redis86,
+        Some(ServerName::Redis88) => Server::Redis88,
+        Some(ServerName::Valkey90) => Server::Valkey90,
+        Some(ServerName::Valkey9 | ServerName::Valkey91) => Server::Valkey91,
+    })
+}
+
+fn check_library(text: &Bytes, server: Server) -> Done {
+    let Err(why) = try_loading(text, server) else { return Ok(()) };
+    let advice = match try_loading(text, Server::Valkey91) {
+        Ok(()) => "Use `redis` for `server` in it, or export --for valkey-9",
+        Err(_) => "Move that code into the functions",
+    };
+    let text = format!("the server would abort, because {why}. {advice}, or add --no-functions");
+    Err(Failure::new(Kind::Refused, text))
 }
 
 /// Runs `quorate export`.
@@ -61,29 +114,30 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 fn export(args: Args) -> Done {
-    let Args { out, from, nodes, flavor, json } = args;
+    let Args { out, from, nodes, server, no_functions, json } = args;
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);
     let backup = match &from {
         Some(path) => pipe::open_seekable(path).map_err(|error| Failure::of_file(path, error))?,
         None => temporary_backup(nodes, &new_file, &out, json)?,
     };
-    let flavor = match flavor {
-        Server::Redis74 => Flavor::Redis74,
-        Server::Valkey9 => Flavor::Valkey9,
-        Server::Redis70 => Flavor::Redis70,
-    };
     // The version goes into the header, so find it first. The lowest possible version loads on the
     // most servers.
-    let mut version = 0;
+    let (mut survey, mut unusual) = (Survey::default(), None);
     let (heading, keys) =
         each_record(&backup, name, Progress::new("checked", 0, json), |record| {
-            version = version.max(version_for(&record.object, flavor));
+            survey.add(&record.object);
+            if unusual.is_none() && survey.depends_on_padding() {
+                unusual = Some(record.key.clone());
+            }
             Ok(())
         })?;
+    let server = server_for(server, &survey, unusual.as_deref())?;
+    let libraries = if no_functions { &[][..] } else { &heading.libraries };
+    libraries.iter().try_for_each(|text| check_library(text, server))?;
     let (needs, bytes) = new_file.write(|file| {
         let unwritten = |error| Failure::of_file(&out, error);
-        let mut writer = Writer::new(file, version, &heading.libraries).map_err(unwritten)?;
+        let mut writer = Writer::for_server(file, server, &survey, libraries).map_err(unwritten)?;
         each_record(&backup, name, Progress::new("exported", keys, json), |record| {
             writer.push(record).map_err(unwritten)
         })?;
@@ -91,9 +145,14 @@ fn export(args: Args) -> Done {
         writer.finish().map(|()| needs).map_err(unwritten)
     })?;
     let (file, seconds) = (out.display().to_string(), start.elapsed().as_secs_f64());
+    let only = match (unusual, server.pads()) {
+        (None, _) => "",
+        (_, true) => ", and must not go to Redis 8.8 or Valkey 9.1",
+        (_, false) => ", and must not go to Valkey 9.0",
+    };
     let text = match json {
         true => json!({ "file": file, "file_bytes": bytes, "keys": keys, "needs": needs, "seconds": seconds }).to_string(),
-        false => format!("{file}: {} keys, {} bytes in {seconds:.1} s. It needs at least {needs}. Start the server with `appendonly no` to load it", thousands(keys), thousands(bytes)),
+        false => format!("{file}: {} keys, {} bytes in {seconds:.1} s. It needs at least {needs}{only}. Start the server with `appendonly no` to load it", thousands(keys), thousands(bytes)),
     };
     say(&text).map_err(|error| {
         Failure::of_file(&out, format!("done, but the result cannot be printed: {error}"))

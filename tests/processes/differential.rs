@@ -14,6 +14,7 @@ use std::{
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::Value;
 use quorate_node::config::Engine;
+use quorate_test_support::servers::Version;
 
 use self::shared::{Options, Server, compare, setting};
 use crate::{
@@ -68,8 +69,8 @@ impl Server for Sockets {
     }
 }
 
-fn matches_redis(engine: Engine, first_seed: u64) {
-    let Some(redis) = Redis::start() else { return };
+fn matches(version: Version, engine: Engine, first_seed: u64) {
+    let Some(redis) = Redis::of(version, &[]) else { return };
     let cluster = Cluster::started_on(engine, 3);
     (0..2).for_each(|node| await_level(cluster.debug(node)));
     if cluster.shape == Shape::Grown {
@@ -92,21 +93,34 @@ fn matches_redis(engine: Engine, first_seed: u64) {
         again += 1;
         (growth.changes() < 2).then(|| used[again % used.len()])
     };
-    let options = Options { spreads_keys: true, has_two_clients: true, shrink_steps_max: 300 };
+    // Where Valkey's rights and memory limits differ from those of Redis, we follow Redis.
+    let has_two_clients = version != Version::VALKEY;
+    let options = Options {
+        is_valkey: version == Version::VALKEY,
+        spreads_keys: true,
+        has_two_clients,
+        shrink_steps_max: 300,
+    };
     let done = compare(&mut theirs, &mut ours, options, next_seed);
-    for event in EVENTS {
-        assert!(done.get(event).is_some_and(|count| *count > 0), "no {event:?} in {done:?}");
+    for event in if has_two_clients { &EVENTS[..] } else { &["hsetex", "msetex"] } {
+        assert!(done.get(*event).is_some_and(|count| *count > 0), "no {event:?} in {done:?}");
     }
 }
 
 #[test]
 #[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_paxos() {
-    matches_redis(Engine::Paxos, 0);
+    matches(Version::REDIS, Engine::Paxos, 0);
 }
 
 #[test]
 #[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_raft() {
-    matches_redis(Engine::Raft, 1000);
+    matches(Version::REDIS, Engine::Raft, 1000);
+}
+
+#[test]
+#[ignore = "long"]
+fn replies_to_its_own_commands_match_valkey() {
+    matches(Version::VALKEY, Engine::Raft, 2000);
 }

@@ -2,6 +2,7 @@
 //! result.
 
 mod source;
+mod today;
 
 use std::{
     collections::BTreeMap,
@@ -156,7 +157,13 @@ fn value_of(connection: &mut Connection, key: &[u8], kind: &str) -> redis::Redis
             read("SMEMBERS", &[]).query::<std::collections::BTreeSet<String>>(connection)?
         ),
         "hash" => {
-            format!("{:?}", read("HGETALL", &[]).query::<BTreeMap<String, String>>(connection)?)
+            let fields: BTreeMap<String, String> = read("HGETALL", &[]).query(connection)?;
+            let mut ask = read("HPEXPIRETIME", &["FIELDS", &fields.len().to_string()]);
+            // Redis 7.0 lacks that command.
+            let times: Vec<i64> =
+                ask.arg(Vec::from_iter(fields.keys())).query(connection).unwrap_or_default();
+            let times = fields.keys().zip(times).filter(|(_, time)| *time > 0);
+            format!("{:?} {fields:?}", Vec::from_iter(times))
         }
         "zset" => format!(
             "{:?}",
@@ -165,7 +172,10 @@ fn value_of(connection: &mut Connection, key: &[u8], kind: &str) -> redis::Redis
         _ => {
             let groups: Vec<Vec<Value>> = read("XINFO GROUPS", &[]).query(connection)?;
             let groups: Vec<_> = groups.iter().map(|group| &group[..10]).collect();
-            let pending = read("XPENDING", &["g"]).query::<Value>(connection).ok();
+            let pending: Vec<(String, String, i64, i64)> =
+                read("XPENDING", &["g", "-", "+", "99999"]).query(connection).unwrap_or_default();
+            let pending =
+                Vec::from_iter(pending.into_iter().map(|(id, owner, _, times)| (id, owner, times)));
             format!(
                 "{groups:?} {pending:?} {:?}",
                 read("XRANGE", &["-", "+"]).query::<Value>(connection)?
@@ -514,7 +524,11 @@ fn rdb_snapshot_round_trips_through_import_and_export() {
 
     let (debug, file) =
         (format!("--debug=http://{}", cluster.debug(0)), back.dir.path().join("dump.rdb"));
-    ends(quorate().args(["export", &debug]).current_dir(back.dir.path()), 0, "Redis 7.0");
+    ends(
+        quorate().args(["export", &debug, "--for=redis-7.0"]).current_dir(back.dir.path()),
+        0,
+        "Redis 7.0",
+    );
     ends(quorate().args(["export", &debug, "--out"]).arg(&file), 2, "dump.rdb");
     back.restart();
     assert_equal(&[&redis], back.connect());

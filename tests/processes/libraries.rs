@@ -7,9 +7,10 @@ use quorate_node::config::{Engine, Redirect};
 use crate::{
     common::{
         Cluster,
-        clients::{node_js, output_of, python},
+        clients::{glide, node_js, output_of, python},
         wait_until,
     },
+    growth::await_level,
     redis_cluster,
 };
 
@@ -58,4 +59,19 @@ fn node_js_libraries_work_against_the_store() {
         let told = output_of(Command::new("node").arg(script).arg(&modules).args([kind, &address]));
         assert_eq!(told.lines().filter(|line| line.starts_with("ok ")).count(), count, "{told}");
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn newest_clients_work_with_their_caches_and_commands() {
+    let Some((python, modules)) = python().zip(node_js()) else { return };
+    let script =
+        |ending| format!("{}/tests/processes/libraries/today.{ending}", env!("CARGO_MANIFEST_DIR"));
+    let cluster = Cluster::started_on(Engine::Paxos, 3);
+    await_level(cluster.debug(0));
+    let (address, glide) = (cluster.resp(0).to_string(), glide(&python));
+    let told =
+        output_of(Command::new(&python).args([&script("py"), &address]).env("PYTHONPATH", glide))
+            + &output_of(Command::new("node").arg(script("mjs")).arg(&modules).arg(&address));
+    assert_eq!(told, "ok redis-py\nok valkey-glide\nok ioredis\nok node-redis\n");
 }

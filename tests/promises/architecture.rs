@@ -316,8 +316,9 @@ fn only_the_gateway_knows_resp() {
         for (at, _) in code.match_indices("resp::") {
             let whole =
                 code[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric() && c != '_');
-            let through =
-                code[..at].ends_with("quorate_gateway::") || code[..at].ends_with("crate::");
+            let through = ["quorate_gateway::", "quorate_redis::", "crate::"]
+                .iter()
+                .any(|path| code[..at].ends_with(path));
             let own = ["actors/gateway/", "redis/store/"].iter().any(|dir| path.starts_with(dir));
             if whole && !own && !(client && through) {
                 offences.push(format!("{path}:{}", code[..at].matches('\n').count() + 1));
@@ -326,7 +327,7 @@ fn only_the_gateway_knows_resp() {
     }
     none(
         offences,
-        "Only actors/gateway speaks the Redis protocol, which redis/store encodes. Clients of a node (the binary, its\nbench, tests) use quorate_gateway::resp; everybody else speaks in operations, to the clerk.",
+        "Only actors/gateway speaks the Redis protocol, which redis/store encodes. Clients of a node (the binary, its\nbench, tests) use their `resp`; everybody else speaks in operations, to the clerk.",
     );
 }
 
@@ -385,6 +386,8 @@ fn only_persistence_touches_files() {
         "cli/src/",
         // Files to import, histories, and what the doctor examines.
         "tools/src/",
+        // The servers that tests install.
+        "testing/support/src/servers.rs",
         // The optional trace of a failed run.
         "testing/sim/src/world.rs",
     ];

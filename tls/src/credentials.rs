@@ -189,7 +189,7 @@ pub(crate) fn certificates(
     }
 }
 
-fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
+pub(crate) fn roots(authorities: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(authorities, "ca")? {
         roots.add(authority).map_err(|error| TlsError::Unusable("ca", error))?;

@@ -17,6 +17,7 @@ mod deprecated;
 mod error;
 mod fingerprint;
 mod handshakes;
+mod self_signed;
 
 #[expect(deprecated, reason = "released paths")]
 pub use self::deprecated::{holds_until, names_host, of_client};
@@ -29,4 +30,5 @@ pub use self::{
     error::TlsError,
     fingerprint::Fingerprint,
     handshakes::Handshakes,
+    self_signed::client_config_with_self_signed,
 };

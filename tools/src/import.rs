@@ -3,11 +3,14 @@
 //! To import a server, this loads its snapshot and then follows its replication stream. The stream
 //! names the changed keys, and the import copies them again. Copying is idempotent, so the import
 //! tolerates crashes of Redis, Quorate and itself, and keys that expire in transit. Only commands
-//! on large values are replayed. If a replay is in doubt, the key is copied.
+//! on large values are replayed. If a replay is in doubt, the key is copied. `scanner` imports a server that
+//! allows no replicas.
 
 mod batch;
 mod changes;
+mod check;
 mod compare;
+mod copies;
 mod error;
 mod file;
 mod follower;
@@ -15,9 +18,11 @@ mod info;
 mod load;
 mod login;
 mod loss;
+mod notices;
 mod replication;
 mod replies;
 mod report;
+mod scanner;
 mod servers;
 mod source;
 mod switch;
@@ -26,7 +31,6 @@ mod users;
 
 use std::{
     io::{self, BufRead},
-    path::Path,
     rc::Rc,
     sync::mpsc::{Receiver, channel},
     time::Duration,
@@ -36,6 +40,7 @@ use clap::Args as ClapArgs;
 use serde_json::json;
 
 use self::{
+    batch::{Batch, Mode},
     error::{Done, Fatal, Stop},
     follower::Follower,
     login::{Login, TlsArgs},
@@ -58,7 +63,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, ClapArgs)]
 pub struct Args {
     #[arg(
-        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. of a master or a Sentinel (REDISCLI_AUTH and SENTINEL_AUTH may hold their passwords), an RDB or AOF file (- is standard input), or a directory with an AOF manifest"
+        help = "redis://[[USER][:PASSWORD]@]HOST[:PORT] or rediss://.. of a master or a Sentinel (REDISCLI_AUTH and SENTINEL_AUTH may hold their passwords), an RDB or AOF file, which may be gzipped (- is standard input), or a directory with an AOF manifest"
     )]
     source: String,
     /// Client addresses of Quorate's nodes; with several, one may fail
@@ -68,6 +73,12 @@ pub struct Args {
     /// The master to import, if the source is a Sentinel that watches several
     #[arg(long, value_name = "NAME")]
     master_name: Option<String>,
+    /// Only say what would go wrong; this changes nothing on either side
+    #[arg(long)]
+    check: bool,
+    /// Use only ordinary commands, as hosted services demand; you stop the writers before the switch
+    #[arg(long)]
+    scan: bool,
     /// Resume an unfinished import; this may replace everything in the store
     #[arg(long = "continue")]
     resumes: bool,
@@ -105,18 +116,26 @@ fn run(args: &Args) -> Done {
         .then(|| Login::parse(&args.source, args.master_name.clone(), &args.tls))
         .transpose()?;
     match login {
-        None if args.users || args.switch || args.master_name.is_some() => {
+        None if args.users || args.switch || args.scan || args.master_name.is_some() => {
             return Err(Fatal::NeedsServer);
         }
         Some(_) if args.until_damage => return Err(Fatal::NeedsFile),
         _ => {}
     }
-    let mut target =
-        Target::open(args.node.clone(), Duration::from_millis(args.wait_ms), args.resumes)?;
+    let mut target = Target::open(args.node.clone(), Duration::from_millis(args.wait_ms))?;
     let mut report = Report::new(args.json, args.skip);
+    if let Some(login) = login.as_ref().filter(|_| args.check) {
+        let mut source = Source::connect(login, &Rc::default(), args.resumes)?;
+        check::check((args, login), &mut source, (&mut target, &mut report))?;
+        report.event("checked", "The import can begin. Nothing was changed.", json!({}));
+        return Ok(());
+    }
+    if !args.check {
+        target.claim(args.resumes)?;
+    }
     let result = match login {
         Some(login) => import_server(args, &login, &mut target, &mut report),
-        None => file::import(Path::new(&args.source), args.until_damage, &mut target, &mut report),
+        None => file::import(args, &mut target, &mut report),
     };
     result.map_err(|failure| match target.is_unfinished() {
         true => Fatal::Unfinished(Box::new(failure)),
@@ -129,16 +148,17 @@ fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut R
     let orders = (!args.switch).then(switch_orders);
     let servers = Rc::default();
     let mut source = Source::connect(login, &servers, target.is_unfinished())?;
+    check::check((args, login), &mut source, (target, report))?;
     let mut first_failure = None;
     loop {
-        let positions = target.positions().to_vec();
-        let follower = Follower::start(login, source, target, report);
-        let Err(mut stop) =
-            follower.and_then(|follower| follow(follower, login, args.users, orders.as_ref()))
-        else {
-            return Ok(());
+        let (positions, rounds) = (target.positions().to_vec(), report.rounds());
+        let result = match args.scan {
+            true => scanner::import((args, login), source, (target, report), orders.as_ref()),
+            false => Follower::start(login, source, target, report)
+                .and_then(|follower| follow(follower, (args, login), orders.as_ref())),
         };
-        if target.positions() != positions {
+        let Err(mut stop) = result else { return Ok(()) };
+        if target.positions() != positions || report.rounds() != rounds {
             first_failure = None;
         }
         let since = *first_failure.get_or_insert_with(clock::now);
@@ -165,14 +185,12 @@ fn import_server(args: &Args, login: &Login, target: &mut Target, report: &mut R
 
 fn follow(
     mut follower: Follower<'_>,
-    login: &Login,
-    copies_users: bool,
-    orders: Option<&Receiver<()>>,
+    (args, login): (&Args, &Login),
+    orders: Option<&Receiver<Order>>,
 ) -> Result<(), Stop> {
     let keys = follower.compare_all()?;
-    if copies_users {
-        follower.copy_users()?;
-    }
+    let (source, target, report) = follower.parts();
+    prepare_for_programs(args, source, target, report)?;
     let next =
         if orders.is_some() { " Type `switch` and Enter to end writes at Redis." } else { "" };
     follower.report().event(
@@ -188,12 +206,52 @@ fn follow(
     switch::switch(&mut follower, login).map_err(|stop| Stop::Fatal(stop.into()))
 }
 
-/// Yields once for each line `switch` on standard input. End of input does not trigger a switch.
-fn switch_orders() -> Receiver<()> {
+/// Makes the store look like the server, apart from its keys.
+fn prepare_for_programs(
+    args: &Args,
+    source: &mut Source,
+    target: &mut Target,
+    report: &mut Report,
+) -> Result<(), Stop> {
+    if args.users {
+        users::copy(source, target, report)?;
+    }
+    if !source.is_cluster() {
+        hide_cluster(target, report);
+    }
+    Ok(())
+}
+
+/// Some programs name their keys differently at a server that answers CLUSTER, and would not find their data.
+fn hide_cluster(target: &mut Target, report: &mut Report) {
+    let result =
+        target.run(&Batch::of(Mode::Plain, &[b"CONFIG", b"SET", b"cluster-commands", b"no"]));
+    let text = match &result {
+        Ok(_) => "Quorate now refuses CLUSTER, like a standalone Redis. `CONFIG SET cluster-commands yes` undoes that.".into(),
+        Err(why) => format!("Quorate still answers CLUSTER, unlike a standalone Redis: {why}"),
+    };
+    report.event("standalone", &text, json!({ "refuses_cluster": result.is_ok() }));
+}
+
+/// A line on standard input.
+#[derive(Clone, Copy)]
+enum Order {
+    Switch,
+    /// With `--scan`: switch although somebody writes.
+    SwitchAnyway,
+}
+
+/// End of input does not trigger a switch.
+fn switch_orders() -> Receiver<Order> {
     let (send, orders) = channel();
+    let order = |line: String| match line.trim() {
+        "switch" => Some(Order::Switch),
+        "switch anyway" => Some(Order::SwitchAnyway),
+        _ => None,
+    };
     std::thread::spawn(move || {
         let lines = io::stdin().lock().lines().map_while(Result::ok);
-        lines.filter(|line| line.trim() == "switch").try_for_each(|_| send.send(()))
+        lines.filter_map(order).try_for_each(|order| send.send(order))
     });
     orders
 }

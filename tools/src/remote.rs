@@ -152,6 +152,15 @@ impl Client {
         self.ask_here(args)
     }
 
+    /// Sends a subcommand of CLUSTER. A store that hides it from programs still answers Quorate's own commands.
+    ///
+    /// # Errors
+    /// No answer came.
+    pub fn ask_cluster(&mut self, subcommand: &str) -> Result<Value, RequestError> {
+        self.ask(&[b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate"])?;
+        self.ask(&[b"CLUSTER", subcommand.as_bytes()])
+    }
+
     fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
         let mut request = vec![];
         encode(args, &mut request);

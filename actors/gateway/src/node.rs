@@ -7,7 +7,7 @@ mod topology;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quorate_kvserver::{HashSlot, Op};
+use quorate_kvserver::{HashSlot, Op, commands::REDIS_8};
 use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_shardmaster::Configuration;
 
@@ -141,6 +141,17 @@ impl NodeInfo {
     /// That is unnecessary when any node serves any key.
     pub(crate) fn mode(&self) -> &'static str {
         if self.redirects() { "cluster" } else { "standalone" }
+    }
+
+    /// The Redis version reported to clients, which use it to choose their commands.
+    pub(crate) fn redis_version(&self) -> &'static str {
+        let mut levels = self.replicas.groups().filter_map(|group| self.replicas.level(group));
+        // A new group has the first level for a moment, and then jumps to the newest.
+        if levels.any(|level| (FeatureLevel(1)..REDIS_8).contains(&level)) {
+            "7.2.4"
+        } else {
+            "8.8.0"
+        }
     }
 
     /// Whether the machine lacks memory for an operation. Scripts are allowed, because they may

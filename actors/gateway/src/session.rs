@@ -73,6 +73,8 @@ pub struct Session {
     pub reads_replicas: bool,
     /// Whether its commands keep their order across shards (QUORATE.ORDER).
     pub(crate) is_ordered: bool,
+    /// The client has sent CLIENT CAPA redirect.
+    pub(crate) takes_redirects: bool,
     /// Whether a request before the current one has no outcome yet.
     pub(crate) has_outstanding: bool,
     /// The name it has given itself; may be empty.
@@ -145,6 +147,7 @@ impl Session {
             watched: WatchList::default(),
             reads_replicas: false,
             is_ordered: true,
+            takes_redirects: false,
             has_outstanding: false,
             name: Bytes::new(),
             lib_name: Bytes::new(),
@@ -200,6 +203,11 @@ impl Session {
         if self.is_at_sentinel { "sentinel" } else { node.mode() }
     }
 
+    /// Whether CLUSTER is refused, as by a standalone Redis. Quorate's own commands still need it to find the nodes.
+    pub(crate) fn sees_standalone(&self, node: &NodeInfo) -> bool {
+        node.access.users().hides_cluster() && !node.redirects() && self.lib_name != "quorate"
+    }
+
     /// RESET: restores the initial state, except for the library name and version.
     pub(crate) fn reset(&mut self) {
         self.protocol = Protocol::default();
@@ -212,6 +220,18 @@ impl Session {
         self.identity = Identity::default();
         self.subscriptions.clear();
         (self.tracking, self.monitors) = (None, false);
+    }
+
+    /// The letter that CLIENT LIST shows as `flags`.
+    pub(crate) fn flag(&self) -> char {
+        match &self.transaction {
+            Some(_) => 'x',
+            None if self.monitors => 'O',
+            None if !self.subscriptions.is_empty() => 'P',
+            None if self.reads_replicas => 'r',
+            None if self.tracking.is_some() => 't',
+            None => 'N',
+        }
     }
 
     /// The line of CLIENT INFO. Unmeasured fields are 0.
@@ -230,14 +250,7 @@ impl Session {
             text(&self.name),
             seconds(self.since_us),
             seconds(self.last_us),
-            match &self.transaction {
-                Some(_) => 'x',
-                None if self.monitors => 'O',
-                None if !self.subscriptions.is_empty() => 'P',
-                None if self.reads_replicas => 'r',
-                None if self.tracking.is_some() => 't',
-                None => 'N',
-            },
+            self.flag(),
             self.database.number(),
             listens(Kind::Channel),
             listens(Kind::Pattern),

@@ -6,9 +6,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::{NodeInfo, resp::Value, session::NO_COMMAND};
 
+/// Maximum number of arguments that are shown, as in Redis.
+const ARGUMENTS_MAX: usize = 32;
 /// Maximum bytes shown per argument.
 const ARGUMENT_BYTES_MAX: usize = 128;
 /// Maximum number of samples. Each is the slowest command of one second.
@@ -47,25 +50,17 @@ pub(crate) struct CommandStart {
     pub(crate) command: &'static str,
     /// In microseconds since 1970.
     at_us: u64,
-    /// Its name and its first argument.
-    shown: [Bytes; 2],
+    /// Its name and its first arguments.
+    shown: SmallVec<[Bytes; 3]>,
     /// How many arguments it has, its name included.
     args: usize,
 }
 
 impl CommandStart {
     pub(crate) fn new(args: &[Bytes], node: &NodeInfo) -> CommandStart {
-        let shown = |at: usize| match at == 1 && args[0].eq_ignore_ascii_case(b"auth") {
-            // The argument may be a password.
-            true => Bytes::from_static(b"(redacted)"),
-            false => args.get(at).cloned().unwrap_or_default(),
-        };
-        CommandStart {
-            command: NO_COMMAND,
-            at_us: node.now_us,
-            shown: [shown(0), shown(1)],
-            args: args.len(),
-        }
+        let count = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
+        let shown = args[..count].iter().cloned().collect();
+        CommandStart { command: NO_COMMAND, at_us: node.now_us, shown, args: args.len() }
     }
 
     /// The time elapsed since the command started.
@@ -79,9 +74,24 @@ impl CommandStart {
         let is_slow = u64::try_from(settings.slower_than_us).is_ok_and(|most| took_us >= most);
         let is_late = settings.latency_ms > 0 && took_us >= settings.latency_ms * 1000;
         (is_slow || is_late).then(|| {
-            let shown =
-                |arg: &Bytes| Bytes::copy_from_slice(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
-            let mut args: Vec<Bytes> = self.shown.iter().take(self.args).map(shown).collect();
+            // The arguments from this index may hold passwords.
+            let secrets = match self.command {
+                "auth" => 1,
+                "hello" => 2,
+                "acl|setuser" | "config|set" => 3,
+                "acl|dryrun" => 4,
+                NO_COMMAND | "members|enroll" | "members|join" | "members|url" => 2,
+                _ => usize::MAX,
+            };
+            let shown = |(at, arg): (usize, &Bytes)| match arg.split_at_checked(ARGUMENT_BYTES_MAX)
+            {
+                _ if at >= secrets => "(redacted)".into(),
+                Some((start, rest @ [_, ..])) => {
+                    [start, format!("... ({} more bytes)", rest.len()).as_bytes()].concat().into()
+                }
+                _ => Bytes::copy_from_slice(arg),
+            };
+            let mut args: Vec<Bytes> = self.shown.iter().enumerate().map(shown).collect();
             if self.args > args.len() {
                 args.push(format!("... ({} more arguments)", self.args - args.len()).into());
             }

@@ -78,8 +78,8 @@ pub use quorate_redis::{
     Database, Deadline, DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function,
     FunctionLibraries, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind,
     LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore,
-    Pair, PairExtras, Publication, RedisCall, Row, Snapshot, VALUE_BYTES_MAX, Value, Version,
-    Versioned, Watched, canonical_i64, commands, users,
+    Pair, PairExtras, Publication, RedisCall, Row, Server, Snapshot, VALUE_BYTES_MAX, Value,
+    Version, Versioned, Watched, canonical_i64, commands, users,
 };
 pub use request::{Message, Served};
 pub use shards::{

@@ -177,6 +177,11 @@ impl Op {
         self.calls().any(RedisCall::may_grow)
     }
 
+    /// Like [`Op::may_grow`], in a store of this feature level.
+    pub(crate) fn may_grow_at(&self, level: FeatureLevel) -> bool {
+        self.calls().any(|call| call.may_grow_at(level))
+    }
+
     /// Bytes of its keys and values.
     pub fn weight(&self) -> usize {
         if let Op::Redis(call) = self {

@@ -85,8 +85,7 @@ fn ask(node: &str) -> Answer {
 
 /// Returns the members numbered above `nodes` that `node` cannot reach.
 fn missing_beside(node: &str, nodes: usize) -> Vec<String> {
-    let answer =
-        Client::connect(node, LIMIT).and_then(|mut node| node.ask(&[b"CLUSTER", b"NODES"]));
+    let answer = Client::connect(node, LIMIT).and_then(|mut node| node.ask_cluster("NODES"));
     match answer {
         Ok(Value::Bytes(text)) => missing_in(&String::from_utf8_lossy(&text), nodes),
         _ => vec![],

@@ -243,8 +243,7 @@ fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Done {
             own.is_none_or(|own| own.contains(&ca))
         }),
         _ => {
-            let answer =
-                Client::connect(via, CONNECT).and_then(|mut it| it.ask(&[b"CLUSTER", b"MYID"]));
+            let answer = Client::connect(via, CONNECT).and_then(|mut it| it.ask_cluster("MYID"));
             let Ok(Value::Bytes(id)) = answer else { return Ok(()) };
             let own = quorate_node::client_id(&config.cluster_id, config.node);
             id.len() != own.len() || id[..8] == own.as_bytes()[..8]

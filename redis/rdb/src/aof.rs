@@ -1,9 +1,14 @@
 //! Reads append-only files (AOF). A replication stream has the same format.
 
-use std::io::{BufRead, Read};
+use std::{
+    io::{BufRead, Read},
+    ops::RangeInclusive,
+};
 
 use bytes::Bytes;
-use quorate_redis::{Database, OfflineStore, Value, canonical_i64};
+use quorate_redis::{
+    Database, OfflineStore, RedisCall, Value, canonical_i64, commands::message_name,
+};
 
 use crate::{
     item::{Error, Item, Problem, Unsupported},
@@ -28,18 +33,72 @@ pub fn read_command(
     Ok(args.map(without_trim_limit))
 }
 
+/// Returns the index of each option of XADD or XTRIM, and then that of the first word after them, if there is one.
+fn stream_options(args: &[Bytes]) -> impl Iterator<Item = usize> {
+    let is =
+        |at: usize, word: &[u8]| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word));
+    let next = move |&at: &usize| {
+        let operands = match &args.get(at).filter(|word| word.len() < 16)?.to_ascii_uppercase()[..]
+        {
+            b"NOMKSTREAM" | b"KEEPREF" | b"DELREF" | b"ACKED" => 0,
+            b"LIMIT" | b"IDMPAUTO" => 1,
+            b"IDMP" => 2,
+            b"MAXLEN" | b"MINID" => 1 + usize::from(is(at + 1, b"=") || is(at + 1, b"~")),
+            _ => return None,
+        };
+        Some(at + 1 + operands).filter(|next| *next <= args.len())
+    };
+    std::iter::successors((is(0, b"XADD") || is(0, b"XTRIM")).then_some(2), next)
+}
+
+/// Returns the index of an option of XADD or XTRIM, if all its operands follow.
+fn stream_option(args: &[Bytes], wanted: &[u8]) -> Option<usize> {
+    let complete = stream_options(args).zip(stream_options(args).skip(1));
+    complete.map(|(at, _)| at).find(|at| args[*at].eq_ignore_ascii_case(wanted))
+}
+
 /// Redis logs `MAXLEN ~ n LIMIT m` as an exact trim but keeps `LIMIT`, which a client may not send
 /// with an exact trim.
 fn without_trim_limit(mut args: Vec<Bytes>) -> Vec<Bytes> {
-    let is = |at: usize, word: &str| {
-        args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
-    };
-    let at = 2 + usize::from(is(2, "NOMKSTREAM"));
-    let is_trim = (is(0, "XADD") || is(0, "XTRIM")) && (is(at, "MAXLEN") || is(at, "MINID"));
-    if is_trim && is(at + 1, "=") && is(at + 3, "LIMIT") && args.len() > at + 4 {
-        args.drain(at + 3..at + 5);
+    let trim = stream_option(&args, b"MAXLEN").or_else(|| stream_option(&args, b"MINID"));
+    if let Some(at) =
+        trim.filter(|at| args[at + 1] == "=").and_then(|_| stream_option(&args, b"LIMIT"))
+    {
+        args.drain(at..at + 2);
     }
     args
+}
+
+/// Redis logs an idempotent XADD with its id, which a client may not send. Returns a plain XADD, and the XIDMPRECORD that
+/// completes it. That fails without harm if the entry is trimmed at once. Returns no command for a duplicate, which is
+/// logged without an id.
+pub fn split_idempotent(args: &[Bytes]) -> Option<Vec<Vec<Bytes>>> {
+    let named = stream_option(args, b"IDMP").map(|at| (at, 3));
+    let (at, words) = named.or_else(|| stream_option(args, b"IDMPAUTO").map(|at| (at, 2)))?;
+    let (id, fields) = args[stream_options(args).last()?..].split_first()?;
+    if id == "*" {
+        return Some(vec![]);
+    }
+    let name = if words == 3 { args[at + 2].clone() } else { message_name(fields) };
+    let record =
+        vec!["XIDMPRECORD".into(), args[1].clone(), args[at + 1].clone(), name, id.clone()];
+    Some(vec![[&args[..at], &args[at + words..]].concat(), record])
+}
+
+/// Returns the ranges of hash slots that a command empties, as after a migration. Returns `None` for other commands.
+pub fn flushed_slots(args: &[Bytes]) -> Option<Vec<RangeInclusive<u16>>> {
+    let is =
+        |at: usize, word: &[u8]| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word));
+    let numbers = |from: usize| -> Vec<u16> {
+        args.iter().skip(from).map_while(|arg| unsigned(arg)?.try_into().ok()).collect()
+    };
+    let ends = match () {
+        () if is(0, b"TRIMSLOTS") => numbers(3),
+        () if is(0, b"SFLUSH") => numbers(1),
+        () if is(0, b"CLUSTER") && is(1, b"FLUSHSLOT") => numbers(2).repeat(2),
+        () => return None,
+    };
+    Some(ends.chunks_exact(2).map(|ends| ends[0]..=ends[1]).collect())
 }
 
 fn read_arguments(input: &mut impl BufRead) -> Result<Option<Vec<Bytes>>, Problem> {
@@ -155,17 +214,25 @@ impl Player<'_> {
     }
 
     fn execute(&mut self, args: Vec<Bytes>) {
-        let (name, key) = (args[0].to_ascii_uppercase(), args.get(1).cloned());
+        if let Some(ranges) = flushed_slots(&args) {
+            return ranges.into_iter().for_each(|slots| self.store.flush_slots(slots));
+        }
+        if let Some(parts) = split_idempotent(&args) {
+            return parts.into_iter().for_each(|args| self.execute(args));
+        }
+        let call = RedisCall::new(args);
+        let key = call.keys().next().or(call.args.get(1)).cloned();
+        let (name, args) = (call.args[0].to_ascii_uppercase(), call.args);
         let result = match (&name[..], Database::numbered(self.database)) {
             (b"SELECT", _) => {
                 key.as_deref().and_then(unsigned).map(|number| self.database = number)
             }
-            (b"SCRIPT" | b"PUBLISH", _) => Some(()),
+            (b"SCRIPT" | b"PUBLISH" | b"CLUSTER", _) => Some(()),
             (b"RESTORE" | b"RESTORE-ASKING", _) => self.restore(&args),
-            (b"HSETEX", _) => self.set_expiring_fields(&args),
             (_, None) => return (self.omit)(Unsupported::Database(self.database), key),
             (_, Some(database)) => {
-                (!matches!(self.store.execute(database, args), Value::Error(_))).then_some(())
+                let has_failed = matches!(self.store.execute(database, args), Value::Error(_));
+                (!has_failed || name == b"XIDMPRECORD").then_some(())
             }
         };
         if result.is_none() {
@@ -189,15 +256,5 @@ impl Player<'_> {
             ]);
         }
         Some(())
-    }
-
-    /// Valkey 9 writes fields with a deadline as `HSETEX key PXAT time FIELDS count field value..`.
-    fn set_expiring_fields(&mut self, args: &[Bytes]) -> Option<()> {
-        let [_, key, option, time, word, count, pairs @ ..] = args else { return None };
-        (option.eq_ignore_ascii_case(b"PXAT") && word.eq_ignore_ascii_case(b"FIELDS")).then(|| {
-            self.execute([&["HSET".into(), key.clone()], pairs].concat());
-            let rest = [key, time, word, count].into_iter().chain(pairs.iter().step_by(2));
-            self.execute(["HPEXPIREAT".into()].into_iter().chain(rest.cloned()).collect());
-        })
     }
 }

@@ -9,9 +9,12 @@ pub(crate) const REDIS_2_6: u16 = 5;
 pub(crate) const REDIS_5: u16 = 9;
 pub(crate) const REDIS_7_0: u16 = 10;
 pub(crate) const REDIS_7_4: u16 = 12;
+pub(crate) const REDIS_8_6: u16 = 13;
+pub(crate) const REDIS_8_8: u16 = 14;
 pub(crate) const VALKEY_9: u16 = 80;
 
 pub(crate) mod opcode {
+    /// In Valkey, an import of hash slots. In Redis, the data of modules about the next key.
     pub(crate) const SLOT_IMPORT: u8 = 243;
     pub(crate) const SLOT_INFO: u8 = 244;
     pub(crate) const FUNCTION: u8 = 245;
@@ -49,6 +52,12 @@ pub(crate) mod kind {
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_3: u8 = 21;
     pub(crate) const VALKEY_HASH_EXPIRING: u8 = 22;
+    /// The release candidates of Redis 7.4 wrote these two.
+    pub(crate) const EARLY_HASH_EXPIRING: u8 = 22;
+    pub(crate) const EARLY_HASH_LISTPACK_EXPIRING: u8 = 23;
     pub(crate) const HASH_EXPIRING: u8 = 24;
     pub(crate) const HASH_LISTPACK_EXPIRING: u8 = 25;
+    pub(crate) const STREAM_4: u8 = 26;
+    pub(crate) const STREAM_5: u8 = 27;
+    pub(crate) const ARRAY: u8 = 28;
 }

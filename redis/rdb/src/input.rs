@@ -177,10 +177,16 @@ impl<R: BufRead> Input<R> {
             kind::QUICKLIST_2 => {
                 self.each(|input| input.number().and_then(|_| input.skip_string()))
             }
-            kind::STREAM_1 | kind::STREAM_2 | kind::STREAM_3 => self.skip_stream(value_kind),
+            kind::STREAM_1 | kind::STREAM_2 | kind::STREAM_3 | kind::STREAM_4 | kind::STREAM_5 => {
+                self.skip_stream(value_kind)
+            }
             kind::VALKEY_HASH_EXPIRING if version == VALKEY_9 => {
                 self.each(|input| input.skip_pair().and_then(|()| input.skip(8)))
             }
+            kind::EARLY_HASH_EXPIRING => {
+                self.each(|input| input.number().and_then(|_| input.skip_pair()))
+            }
+            kind::EARLY_HASH_LISTPACK_EXPIRING => self.skip_string(),
             kind::HASH_EXPIRING => {
                 self.skip(8)?;
                 self.each(|input| input.number().and_then(|_| input.skip_pair()))
@@ -202,9 +208,37 @@ impl<R: BufRead> Input<R> {
             group.each(|pending| pending.skip(16 + 8).and_then(|()| pending.skip_numbers(1)))?;
             group.each(|consumer| {
                 consumer.skip_string()?;
-                consumer.skip(if value_kind == kind::STREAM_3 { 16 } else { 8 })?;
+                consumer.skip(if value_kind >= kind::STREAM_3 { 16 } else { 8 })?;
                 consumer.each(|id| id.skip(16))
+            })?;
+            if value_kind >= kind::STREAM_5 { group.each(|id| id.skip(16)) } else { Ok(()) }
+        })?;
+        if value_kind < kind::STREAM_4 {
+            return Ok(());
+        }
+        self.skip_numbers(2)?;
+        self.each(|producer| {
+            let before = producer.size;
+            producer.skip_string()?;
+            // The store keeps the producer's name with each message, three times.
+            let name = (producer.size - before).saturating_mul(3);
+            producer.each(|message| {
+                message.size = message.size.saturating_add(name);
+                message.skip_string().and_then(|()| message.skip_numbers(2))
             })
+        })?;
+        self.skip_numbers(2)
+    }
+
+    /// Skips an array: its size, an optional index for inserts, and elements with an index and a tag.
+    pub(crate) fn skip_array(&mut self) -> Result {
+        self.size = u64::MAX;
+        let (count, has_index) = (self.number()?, self.number()?);
+        self.skip_numbers(has_index.min(1))?;
+        (0..count).try_for_each(|_| match self.number().and_then(|_| self.number())? {
+            0 | 3 => self.skip_string(),
+            1 | 2 => self.skip(8),
+            _ => Err(Problem::Invalid("array element")),
         })
     }
 

@@ -5,6 +5,9 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_redis::KeyRecord;
 
+/// Stands in [`Unsupported::Module`] for Redis' arrays. The names of modules are longer.
+pub(crate) const ARRAY: &str = "array";
+
 /// One part of a file's content.
 pub enum Item {
     /// A key.
@@ -18,7 +21,7 @@ pub enum Item {
 /// Why Quorate cannot store some valid data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unsupported {
-    /// The value has the named module data type.
+    /// The value has the named module data type, or is an `array`.
     Module(String),
     /// The key is in this unsupported database.
     Database(u64),
@@ -31,6 +34,7 @@ pub enum Unsupported {
 impl fmt::Display for Unsupported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Unsupported::Module(name) if name == ARRAY => f.write_str("arrays"),
             Unsupported::Module(name) => write!(f, "data of the module {name}"),
             Unsupported::Database(number) => write!(f, "database {number} (the last one is 15)"),
             Unsupported::Size => f.write_str("too large (the limits are 64 KiB for a key, 16 MiB for a string or element, and 16,777,216 elements or 2 GiB for a collection)"),
@@ -100,7 +104,7 @@ impl fmt::Display for Error {
             }
             Problem::Version(version) => write!(
                 f,
-                "RDB version {version} is unknown; Quorate reads up to Redis 7.4 and Valkey 9"
+                "RDB version {version} is unknown; Quorate reads up to Redis 8.8 and Valkey 9"
             ),
             Problem::OpaqueModule(name) => {
                 write!(f, "only the module {name} can read the record at byte {offset}")

@@ -5,7 +5,7 @@
 //! record  an opcode and its operands, or: type | key | value
 //! AOF     an optional RDB, then commands as a client sends them
 //! ```
-//! The reader takes RDB versions 1 to 12 (up to Redis 7.4) and 80 (Valkey 9). It holds one value at
+//! The reader takes RDB versions 1 to 14 (up to Redis 8.8) and 80 (Valkey 9). It holds one value at
 //! a time, allocates only for bytes that it has read, and does not recurse. The store decodes the
 //! values, as it does for RESTORE.
 
@@ -19,4 +19,4 @@ mod writer;
 
 pub use item::{Error, Item, Problem, Unsupported};
 pub use reader::{Reader, decode_dump};
-pub use writer::{Writer, version_for};
+pub use writer::{Survey, Writer, version_for};

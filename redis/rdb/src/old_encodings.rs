@@ -1,4 +1,5 @@
-//! Rewrites the encodings that Redis used before 7.0 as plain lists, hashes and sorted sets.
+//! Rewrites the encodings that Redis used before 7.0 as plain lists, hashes and sorted sets, and those of the release
+//! candidates of 7.4 as its final ones.
 //!
 //! ```text
 //! ziplist  bytes u32 | tail u32 | count u16 | (previous length | encoding | data).. | 0xff
@@ -10,17 +11,22 @@ use std::borrow::Cow;
 use bytes::{Buf, BufMut};
 use quorate_redis::commands::rdb::{put_length, put_text, take_number, take_text};
 
-use crate::format::kind;
+use crate::format::{VALKEY_9, kind};
 
 const END: u8 = 0xff;
 
 /// Takes a type byte and its value. Returns them in an encoding that the store reads.
-pub(crate) fn modernize(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
+pub(crate) fn modernize(bytes: &[u8], version: u16) -> Option<Cow<'_, [u8]>> {
     let (&old_kind, mut rest) = bytes.split_first()?;
     let new_kind = match old_kind {
         kind::LIST_ZIPLIST | kind::QUICKLIST_1 => kind::LIST,
         kind::HASH_ZIPLIST | kind::HASH_ZIPMAP => kind::HASH,
         kind::ZSET_ZIPLIST | kind::ZSET_TEXT => kind::ZSET,
+        // Deadlines that count from the earliest one are Unix times if that is 1.
+        kind::EARLY_HASH_EXPIRING | kind::EARLY_HASH_LISTPACK_EXPIRING if version != VALKEY_9 => {
+            let new_kind = old_kind + (kind::HASH_EXPIRING - kind::EARLY_HASH_EXPIRING);
+            return Some([&[new_kind], &1_u64.to_le_bytes()[..], rest].concat().into());
+        }
         _ => return Some(Cow::Borrowed(bytes)),
     };
     let mut plain = Plain { kind: new_kind, elements: 0, body: vec![] };

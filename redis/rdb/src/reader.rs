@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_redis::{Database, KEY_BYTES_MAX, KeyRecord, Object};
 
 use crate::{
-    format::{REDIS_2_6, REDIS_7_4, VALKEY_9, kind, opcode},
+    format::{REDIS_2_6, REDIS_8_6, REDIS_8_8, VALKEY_9, kind, opcode},
     input::Input,
-    item::{Error, Item, Problem, Unsupported},
+    item::{ARRAY, Error, Item, Problem, Unsupported},
     old_encodings::modernize,
 };
 
@@ -77,6 +77,9 @@ impl<R: BufRead> Reader<R> {
                 input.skip_string()?;
                 input.each(|range| range.skip_numbers(2))?;
             }
+            opcode::SLOT_IMPORT if self.version >= REDIS_8_6 => {
+                return Err(Problem::OpaqueModule("that keeps metadata of keys".into()));
+            }
             opcode::MODULE_AUX => {
                 return Ok(Some(Item::Unsupported(
                     Unsupported::Module(input.skip_module()?),
@@ -103,6 +106,12 @@ impl<R: BufRead> Reader<R> {
         match value_kind {
             kind::MODULE_1 => return Err(Problem::OpaqueModule(self.input.module_name()?)),
             kind::MODULE_2 => return unsupported(Unsupported::Module(self.input.skip_module()?)),
+            kind::ARRAY if self.version == REDIS_8_8 => {
+                return self
+                    .input
+                    .skip_array()
+                    .and_then(|()| unsupported(Unsupported::Module(ARRAY.into())));
+            }
             _ => self.input.skip_value(value_kind, self.version)?,
         }
         let Some(database) = Database::numbered(self.database) else {
@@ -112,7 +121,7 @@ impl<R: BufRead> Reader<R> {
         let Some(bytes) = self.input.captured().filter(|_| fits) else {
             return unsupported(Unsupported::Size);
         };
-        let bytes = modernize(bytes).ok_or(Problem::Invalid("value"))?;
+        let bytes = modernize(bytes, self.version).ok_or(Problem::Invalid("value"))?;
         if let [kind::LIST..=kind::ZSET | kind::QUICKLIST_2, 0] = *bytes {
             return Ok(None);
         }
@@ -139,7 +148,7 @@ impl<R: BufRead> Iterator for Reader<R> {
 fn version(header: [u8; 9]) -> Result<u16, Problem> {
     let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
     match digits.and_then(|digits| str::from_utf8(digits).ok()?.parse().ok()) {
-        Some(version @ (1..=REDIS_7_4 | VALKEY_9)) => Ok(version),
+        Some(version @ (1..=REDIS_8_8 | VALKEY_9)) => Ok(version),
         Some(version) => Err(Problem::Version(version)),
         None => Err(Problem::Foreign),
     }

@@ -5,19 +5,63 @@ use std::io::{self, Write};
 use bytes::{BufMut, Bytes};
 use crc::{Digest, Table};
 use quorate_redis::{
-    Database, Flavor, KeyRecord, Kind, Object,
+    Database, Flavor, KeyRecord, Kind, Object, Server,
     commands::rdb::{put_length, put_text},
 };
 
-use crate::format::{CHECKSUM, REDIS_5, REDIS_7_0, REDIS_7_4, VALKEY_9, opcode};
+use crate::format::{
+    CHECKSUM, REDIS_5, REDIS_7_0, REDIS_7_4, REDIS_8_6, REDIS_8_8, VALKEY_9, opcode,
+};
 
-/// The lowest RDB version in which [`Writer`] can write this value.
+/// The lowest RDB version in which [`Writer::new`] can write this value.
 pub fn version_for(object: &Object, flavor: Flavor) -> u16 {
-    match (object.first_field_deadline(), flavor) {
-        (Some(_), Flavor::Redis74) => REDIS_7_4,
-        (_, Flavor::Valkey9) => VALKEY_9,
-        _ if object.kind() == Kind::Stream => REDIS_7_0,
-        _ => REDIS_5,
+    let mut survey = Survey::default();
+    survey.add(object);
+    survey.version(flavor.into())
+}
+
+/// What the values of a file demand of the server that loads it.
+#[derive(Clone, Debug, Default)]
+pub struct Survey {
+    oldest_server: Option<Server>,
+    has_streams: bool,
+    has_field_deadlines: bool,
+    depends_on_padding: bool,
+}
+
+impl Survey {
+    /// Takes a value into account.
+    pub fn add(&mut self, object: &Object) {
+        self.oldest_server = self.oldest_server.max(Some(object.oldest_server()));
+        self.has_streams |= object.kind() == Kind::Stream;
+        self.has_field_deadlines |= object.first_field_deadline().is_some();
+        self.depends_on_padding |= object.depends_on_padding();
+    }
+
+    /// The oldest Redis that keeps all values whole.
+    pub fn oldest_server(&self) -> Server {
+        self.oldest_server.unwrap_or(Server::Redis70)
+    }
+
+    /// Whether only servers with the same [`Server::pads`] may load the file.
+    pub fn depends_on_padding(&self) -> bool {
+        self.depends_on_padding
+    }
+
+    /// The lowest version that has all that `server` can keep.
+    fn version(&self, server: Server) -> u16 {
+        match server {
+            _ if server.is_valkey() => VALKEY_9,
+            // Older servers must refuse a file that is not padded.
+            Server::Redis88 if self.depends_on_padding => REDIS_8_8,
+            _ => match server.min(self.oldest_server()) {
+                Server::Redis88 => REDIS_8_8,
+                Server::Redis86 => REDIS_8_6,
+                Server::Redis74 if self.has_field_deadlines => REDIS_7_4,
+                _ if self.has_streams => REDIS_7_0,
+                _ => REDIS_5,
+            },
+        }
     }
 }
 
@@ -25,11 +69,23 @@ pub fn version_for(object: &Object, flavor: Flavor) -> u16 {
 pub struct Writer<W> {
     sink: W,
     version: u16,
+    server: Server,
     checksum: Digest<'static, u64, Table<16>>,
     database: Option<Database>,
 }
 
 impl<W: Write> Writer<W> {
+    /// Writes the header and the libraries of a file with the surveyed values.
+    pub fn for_server(
+        sink: W,
+        server: Server,
+        survey: &Survey,
+        libraries: &[Bytes],
+    ) -> io::Result<Self> {
+        let writer = Writer::new(sink, survey.version(server), libraries)?;
+        Ok(if server.is_valkey() { Writer { server, ..writer } } else { writer })
+    }
+
     /// Writes the header and the libraries. `version` is the highest [`version_for`] of all values.
     pub fn new(sink: W, version: u16, libraries: &[Bytes]) -> io::Result<Self> {
         let version = version.max(if libraries.is_empty() { REDIS_5 } else { REDIS_7_0 });
@@ -41,7 +97,15 @@ impl<W: Write> Writer<W> {
             bytes.push(opcode::FUNCTION);
             put_text(&mut bytes, library);
         }
-        let mut writer = Writer { sink, version, checksum: CHECKSUM.digest(), database: None };
+        let server = match version {
+            VALKEY_9 => Server::Valkey91,
+            REDIS_8_8 => Server::Redis88,
+            REDIS_8_6 => Server::Redis86,
+            REDIS_7_4 => Server::Redis74,
+            _ => Server::Redis70,
+        };
+        let mut writer =
+            Writer { sink, version, server, checksum: CHECKSUM.digest(), database: None };
         writer.write(&bytes).map(|()| writer)
     }
 
@@ -49,6 +113,8 @@ impl<W: Write> Writer<W> {
     pub fn needs(&self) -> &'static str {
         match self.version {
             VALKEY_9 => "Valkey 9",
+            REDIS_8_8 => "Redis 8.8",
+            REDIS_8_6 => "Redis 8.6",
             REDIS_7_4 => "Redis 7.4",
             REDIS_7_0 => "Redis 7.0 or Valkey",
             _ => "Redis 5 or Valkey",
@@ -66,11 +132,7 @@ impl<W: Write> Writer<W> {
             head.push(opcode::DEADLINE_MS);
             head.put_u64_le(deadline);
         }
-        let value = record.object.encode(match self.version {
-            VALKEY_9 => Flavor::Valkey9,
-            REDIS_7_4 => Flavor::Redis74,
-            _ => Flavor::Redis70,
-        });
+        let value = record.object.encode_for(self.server);
         head.push(value[0]);
         put_text(&mut head, &record.key);
         self.write(&head)?;

@@ -64,6 +64,14 @@ fn old_rdb_encodings_decode_to_the_expected_values() {
         (9, b"\x09\x01\x01a\x01\x02b..\xff".into(), "hset k a b"),
         (3, b"\x03\x01a\x012\x01b\xfe\x01c\xff".into(), "zadd k 2 a inf b -inf c"),
         (10, ziplist(&[]), "del k"),
+        (22, b"\x02\x09\x01a\x01b\0\x01c\x01d".into(), "hset k a b c d;hpexpireat k 9 fields 1 a"),
+        (
+            23,
+            b"\x0f\x0f\0\0\0\x03\0\x81a\x02\x81b\x02\x09\x01\xff".into(),
+            "hsetex k pxat 9 fields 1 a b",
+        ),
+        // A stream that claims two entries, and has none.
+        (15, b"\0\x02\0\0\0".into(), "xgroup create k g 0 mkstream;xgroup destroy k g"),
     ] {
         let file = [&b"REDIS0002\xfd\x10\0\0\0"[..], &[kind, 1, b'k'], &value, &[0xff]].concat();
         assert_eq!(
@@ -109,9 +117,14 @@ fn rdb_file_round_trips_and_every_truncation_or_bit_flip_is_detected() {
         "pexpireat a#",
         "xgroup create x g#",
         "hpexpireat h 9000 fields 1 #;strlen",
+        "xadd x idmp p# # * f",
+        "xcfgset x idmp-maxsize 1#;strlen",
     ];
     for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        // Only Redis 8 keeps the last two.
+        let (version, count) = [(12, 9), (80, 9), (13, 11), (14, 11)][seed as usize % 4];
+        let commands = &commands[..count];
         let mut line = |_| {
             format!(
                 "{} {}",
@@ -124,7 +137,7 @@ fn rdb_file_round_trips_and_every_truncation_or_bit_flip_is_detected() {
         };
         let lines = (0..30).map(&mut line).collect::<Vec<_>>().join(";");
         let mut file = vec![];
-        let mut writer = Writer::new(&mut file, [12, 80][seed as usize % 2], &[]).unwrap();
+        let mut writer = Writer::new(&mut file, version, &[]).unwrap();
         store_of(&lines).records().for_each(|record| writer.push(&record).unwrap());
         writer.finish().unwrap();
         assert_eq!(read(&file).unwrap(), contents(&lines), "seed {seed}");

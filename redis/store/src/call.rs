@@ -109,12 +109,18 @@ impl RedisCall {
 
     /// Whether the call may use more memory. A script's commands are checked individually.
     pub fn may_grow(&self) -> bool {
-        self.command().is_some_and(StoreCommand::may_grow)
+        self.may_grow_at(FeatureLevel::NEWEST)
+    }
+
+    /// Like [`RedisCall::may_grow`], in a store of this feature level.
+    pub fn may_grow_at(&self, level: FeatureLevel) -> bool {
+        self.command().is_some_and(|command| command.may_grow(level))
     }
 
     /// Whether the call only removes whole keys.
     pub fn only_removes(&self) -> bool {
-        const REMOVE: [&str; 6] = ["del", "delifeq", "flushall", "flushdb", "getdel", "unlink"];
+        const REMOVE: [&str; 7] =
+            ["del", "delex", "delifeq", "flushall", "flushdb", "getdel", "unlink"];
         self.command().is_some_and(|command| REMOVE.contains(&command.name))
     }
 

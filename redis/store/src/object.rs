@@ -3,11 +3,15 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher};
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 use triomphe::Arc;
 
 use crate::{
-    CollectionPart, Deadline, Kind, Pair, VALUE_BYTES_MAX,
-    commands::dump::{self, DumpValue, Flavor},
+    CollectionPart, Deadline, Kind, Pair, Server, VALUE_BYTES_MAX,
+    commands::{
+        dump::{self, DumpValue, Flavor},
+        packed_streams::depends_on_padding,
+    },
     store::{Collection, Id, Stream, Unix},
 };
 
@@ -20,7 +24,8 @@ pub struct Object(pub(crate) DumpValue);
 impl Object {
     /// Decodes a type byte and the value after it. Returns `None` if they are invalid.
     pub fn decode(bytes: &[u8], rdb_version: u16) -> Option<Object> {
-        let mut value = DumpValue::take(bytes, rdb_version, Unix::default(), true).ok()?;
+        let mut value =
+            DumpValue::take(bytes, rdb_version, Unix::default(), FeatureLevel::NEWEST).ok()?;
         if let DumpValue::Collection(collection) = &mut value
             && let Collection::Hash(hash) = Arc::make_mut(collection)
         {
@@ -29,9 +34,28 @@ impl Object {
         Some(Object(value))
     }
 
-    /// Encodes a type byte and the value after it.
+    /// Like [`Object::encode_for`].
     pub fn encode(&self, flavor: Flavor) -> Vec<u8> {
-        dump::exported(&self.0, flavor)
+        self.encode_for(flavor.into())
+    }
+
+    /// Encodes a type byte and the value after it.
+    pub fn encode_for(&self, server: Server) -> Vec<u8> {
+        dump::exported(&self.0, server)
+    }
+
+    /// The oldest Redis that keeps all of the value.
+    pub fn oldest_server(&self) -> Server {
+        match self.collection() {
+            Some(Collection::Stream(stream)) => Server::keeping(stream),
+            _ if self.first_field_deadline().is_some() => Server::Redis74,
+            _ => Server::Redis70,
+        }
+    }
+
+    /// Whether its encoding depends on [`Server::pads`].
+    pub fn depends_on_padding(&self) -> bool {
+        matches!(self.collection(), Some(Collection::Stream(stream)) if depends_on_padding(stream))
     }
 
     /// Starts a value from its key's first pair in a backup taken at Unix time `taken_ms`.
@@ -93,6 +117,11 @@ impl Object {
         })
     }
 
+    /// Whether it is a stream with a consumer group.
+    pub fn has_consumer_groups(&self) -> bool {
+        matches!(self.collection(), Some(Collection::Stream(stream)) if stream.groups().next().is_some())
+    }
+
     /// A hash of the content, independent of encoding and of the order in sets and hashes. It is
     /// comparable only within one process.
     pub fn digest(&self) -> u64 {
@@ -128,7 +157,8 @@ fn digest_stream(stream: &Stream) -> u64 {
             sum(stream.pending_from(&name, Id::MIN).map(|(id, entry)| (id.0, entry.consumer)));
         (name, group.last.0, pending)
     });
-    sum([(sum(stream.all().map(|(id, fields)| (id.0, fields))), stream.head().last.0, sum(groups))])
+    let (entries, own) = (stream.all().map(|(id, fields)| (id.0, fields)), stream.idempotence());
+    sum([(sum(entries), stream.head().last.0, sum(groups), own.seconds, own.messages_max)])
 }
 
 fn sum(items: impl IntoIterator<Item: std::hash::Hash>) -> u64 {

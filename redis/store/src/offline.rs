@@ -1,5 +1,7 @@
 //! A store in one process, for replaying a file of commands.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;
 
@@ -65,6 +67,12 @@ impl OfflineStore {
         self.store.set_unix(0);
         self.store.take_garbage();
         reply
+    }
+
+    /// Removes the keys of some hash slots.
+    pub fn flush_slots(&mut self, slots: RangeInclusive<u16>) {
+        self.store.flush(None, *slots.start()..=(*slots.end()).min(HASH_SLOT_COUNT - 1));
+        self.store.take_garbage();
     }
 
     /// The sources of the function libraries.

@@ -1,4 +1,5 @@
 //! Test helpers that several crates share. Use this crate only as a dev-dependency.
 
+pub mod servers;
 pub mod tools;
 pub mod world;

@@ -36,6 +36,7 @@ const PYTHON: [&str; 20] = [
 ];
 /// ARQ requires an older redis-py than Celery accepts, so it is installed apart.
 const ARQ: [&str; 2] = ["arq==0.28.0", "redis==5.3.1"];
+const GLIDE: [&str; 1] = ["valkey-glide==2.6.2"];
 /// The Node.js packages under test.
 const NODE_JS: [&str; 15] = [
     "@keyv/redis@5.1.6",
@@ -131,6 +132,13 @@ pub fn python() -> Option<PathBuf> {
 pub fn arq(python: &Path) -> PathBuf {
     made_once("arq", &ARQ, |dir| {
         install(Command::new(python).args(PIP).arg("--target").arg(dir).args(ARQ));
+    })
+}
+
+/// Like [`arq`], for Valkey's own client.
+pub fn glide(python: &Path) -> PathBuf {
+    made_once("glide", &GLIDE, |dir| {
+        install(Command::new(python).args(PIP).arg("--target").arg(dir).args(GLIDE));
     })
 }
 

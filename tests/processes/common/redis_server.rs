@@ -3,13 +3,20 @@
 use std::{
     fs,
     net::{SocketAddr, TcpStream},
+    path::PathBuf,
     process::{Child, Command, Stdio},
 };
 
-use quorate_test_support::tools::installed;
+use quorate_test_support::{servers::Version, tools::installed};
 use tempfile::TempDir;
 
 use super::{connect, free_address, wait_until};
+
+const QUICK: [&str; 4] = ["--save", "", "--repl-diskless-sync-delay", "0"];
+
+fn debian() -> Option<PathBuf> {
+    installed("redis-server").then(|| "redis-server".into())
+}
 
 pub struct Redis {
     pub address: SocketAddr,
@@ -24,21 +31,25 @@ impl Redis {
         Redis::with(&[])
     }
 
+    /// Starts Debian's Redis.
     pub fn with(options: &[&str]) -> Option<Redis> {
-        Redis::spawn(&[], &[&["--save", "", "--repl-diskless-sync-delay", "0"], options].concat())
+        Some(Redis::spawn(debian()?, &[], &[&QUICK, options].concat()))
+    }
+
+    /// Starts a server of today.
+    pub fn of(version: Version, options: &[&str]) -> Option<Redis> {
+        let program = version.program(env!("CARGO_TARGET_TMPDIR"))?;
+        Some(Redis::spawn(program, &[], &[&QUICK, options].concat()))
     }
 
     /// Starts a Sentinel that watches nothing yet.
     pub fn sentinel() -> Option<Redis> {
-        Redis::spawn(&["empty.conf", "--sentinel"], &[])
+        Some(Redis::spawn(debian()?, &["empty.conf", "--sentinel"], &[]))
     }
 
-    fn spawn(mode: &[&str], options: &[&str]) -> Option<Redis> {
-        if !installed("redis-server") {
-            return None;
-        }
+    fn spawn(program: PathBuf, mode: &[&str], options: &[&str]) -> Redis {
         let (address, dir, mut command) =
-            (free_address(), TempDir::new().unwrap(), Command::new("redis-server"));
+            (free_address(), TempDir::new().unwrap(), Command::new(program));
         // A Sentinel keeps its state in its configuration.
         fs::write(dir.path().join("empty.conf"), "").unwrap();
         command.args(mode);
@@ -47,7 +58,7 @@ impl Redis {
         let process = command.current_dir(dir.path()).stdout(Stdio::null()).spawn().unwrap();
         let redis = Redis { address, dir, command, process };
         wait_until("redis-server listens", || TcpStream::connect(address).ok());
-        Some(redis)
+        redis
     }
 
     /// Connects once the server has loaded its data.

@@ -1,9 +1,13 @@
 //! Turns the commands of replication streams into work for the store. This module does no IO.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use bytes::Bytes;
 use quorate_kvserver::{Database, KeyRecord, Kind, canonical_i64, commands};
+use quorate_rdb::aof;
 use serde::{Deserialize, Serialize};
 
 use super::batch::Key;
@@ -16,7 +20,8 @@ const COMPARED_BYTES_MAX: [usize; 2] = [64 << 10, 16 << 20];
 /// Commands whose effect depends only on their arguments and on the value of their single key.
 const REPLAYED: &str = "append setrange setbit hset hmset hsetnx hdel hincrby lpush rpush lpushx rpushx lpop rpop \
     lset ltrim lrem linsert sadd srem zadd zincrby zrem zpopmin zpopmax zremrangebyrank \
-    zremrangebyscore geoadd xadd xdel xtrim xack xclaim xgroup pexpireat";
+    zremrangebyscore geoadd xadd xdel xtrim xack xclaim xgroup pexpireat \
+    hsetex hgetdel hpexpireat hpersist xackdel xcfgset xdelex xidmprecord xnack";
 
 /// A place in one master's replication stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +60,8 @@ pub(super) enum Exception {
     UnknownKeys(Database),
     /// The command writes to a database that Quorate lacks.
     Database(u64),
+    /// A master has dropped its keys of these hash slots.
+    SlotsFlushed(Vec<RangeInclusive<u16>>),
     /// The command cannot be repeated, or changes keys that the import cannot list.
     NeedsSnapshot,
 }
@@ -105,7 +112,15 @@ impl Changes {
         let (name, is_cluster) = (args[0].to_ascii_lowercase(), self.positions.len() > 1);
         let position = &mut self.positions[master];
         position.offset = offset;
+        if let Some(ranges) = aof::flushed_slots(args) {
+            return Err(Exception::SlotsFlushed(ranges));
+        }
+        if let Some(parts) = aof::split_idempotent(args) {
+            return parts.iter().try_for_each(|args| self.on_command(master, args, offset));
+        }
         match &name[..] {
+            // Its subcommands only tell replicas how far a migration of hash slots is.
+            b"cluster" => {}
             b"ping" | b"replconf" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" => {}
             b"select" => position.database = number(args.get(1)).ok_or(Exception::NeedsSnapshot)?,
             b"function" => self.work.functions = true,
@@ -148,7 +163,7 @@ impl Changes {
                     .keys
                     .uses_in(args)
                     .iter()
-                    .filter(|key| !key.uses.starts_with("RO"))
+                    .filter(|key| !key.uses.starts_with("RO") || name == b"xreadgroup")
                 {
                     self.change(
                         master,
@@ -182,6 +197,7 @@ impl Changes {
             // The last copy already has this change.
             (Some((_, offset)), _) if self.positions[master].offset <= offset => {}
             (Some(_), Some(args)) => {
+                large.field_deadline_ms = large.field_deadline_ms.min(field_deadline_of(args));
                 let valid_until_ms = large.key_deadline_ms.min(large.field_deadline_ms);
                 if args[0].eq_ignore_ascii_case(b"pexpireat") {
                     large.key_deadline_ms = number(args.get(2)).unwrap_or(0);
@@ -246,6 +262,10 @@ impl Changes {
             .map(|large| large.kind)
     }
 
+    pub(super) fn large_streams(&self) -> impl Iterator<Item = &Key> {
+        self.large.iter().filter(|(_, large)| large.kind == Kind::Stream).map(|(key, _)| key)
+    }
+
     pub(super) fn replayed_streams(&self) -> Vec<Key> {
         self.large
             .iter()
@@ -269,6 +289,16 @@ impl Changes {
     pub(super) fn take_unverified(&mut self) -> BTreeSet<Key> {
         std::mem::take(&mut self.unverified)
     }
+}
+
+/// The deadline that a command gives to hash fields, if any. Servers replicate it as a Unix time in milliseconds.
+fn field_deadline_of(args: &[Bytes]) -> u64 {
+    let is = |arg: &Bytes, word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
+    let times =
+        args.windows(2).skip(2).filter(|pair| is(&args[0], "hsetex") && is(&pair[0], "pxat"));
+    let times =
+        times.map(|pair| &pair[1]).chain(args.get(2).filter(|_| is(&args[0], "hpexpireat")));
+    times.filter_map(|time| number(Some(time))).min().unwrap_or(u64::MAX)
 }
 
 fn number(arg: Option<&Bytes>) -> Option<u64> {

@@ -102,12 +102,12 @@ pub(super) enum Interruption {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fatal {
     // The arguments.
-    #[error("--users, --switch and --master-name need a redis:// address")]
+    #[error("--users, --switch, --scan and --master-name need a redis:// address")]
     NeedsServer,
     #[error("--until-damage needs a file")]
     NeedsFile,
     #[error(
-        "the source must look like redis://USER:PASSWORD@HOST:PORT or rediss://..; the import takes all databases, so name none"
+        "the source must look like redis://USER:PASSWORD@HOST:PORT or rediss://..; the import takes all databases, so name none but 0"
     )]
     InvalidUrl,
     #[error("check --source-ca, --source-cert and --source-key: {0}")]
@@ -138,8 +138,8 @@ pub(super) enum Fatal {
     Reply { address: String, error: String },
     #[error("Redis at {address} replied: {error} Put the password into REDISCLI_AUTH")]
     NoAuth { address: String, error: String },
-    #[error("following a server needs Redis 6.2 or newer; import its RDB file instead")]
-    TooOld,
+    #[error("the import would fail:\n  {}", .0.join("\n  "))]
+    Check(Vec<String>),
     #[error("the server's INFO lacks {0}; import an RDB file instead")]
     InfoLacks(String),
     #[error("the server's reply about a key has an unexpected form")]
@@ -197,6 +197,8 @@ pub(super) enum Fatal {
     NotACount(Value),
 
     // The switch.
+    #[error("programs still write to Redis ({0}). Stop them")]
+    Writers(String),
     #[error(
         "Sentinels watch Redis, and none confirms that it is still the master: {}. Put their password into \
          SENTINEL_AUTH, or stop them",

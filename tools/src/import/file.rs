@@ -3,34 +3,42 @@
 
 use std::{
     fs::{self, File},
-    io::BufReader,
+    io::{self, BufReader, Seek},
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
 
+use flate2::read::MultiGzDecoder;
 use quorate_kvserver::OfflineStore;
 use quorate_rdb::{Error, Item, Problem, aof};
 use serde_json::json;
 
 use super::{
+    Args,
     error::{Done, Fatal},
+    hide_cluster,
     load::{Loader, read},
     report::Report,
     target::Target,
 };
 use crate::{clock, output::thousands, pipe};
 
-pub(super) fn import(
-    path: &Path,
-    until_damage: bool,
-    target: &mut Target,
-    report: &mut Report,
-) -> Done {
+pub(super) fn import(args: &Args, target: &mut Target, report: &mut Report) -> Done {
+    let path = Path::new(&args.source);
     let files = files(path)?;
     let keys = match &files[..] {
-        [(path, file)] => import_snapshot(path, file, until_damage, target, report)?,
+        [(path, file)] => import_snapshot(path, file, args, target, report)?,
         _ => None,
     };
-    let keys = keys.map_or_else(|| import_commands(&files, until_damage, target, report), Ok)?;
+    let keys = keys.map_or_else(|| import_commands(&files, args, target, report), Ok)?;
+    if args.check {
+        target.check_usable(args.resumes)?;
+        let text = format!("{}: the import can begin. Nothing was changed.", path.display());
+        report.event("checked", &text, json!({ "keys": keys }));
+        return Ok(());
+    }
+    // The files of a Redis Cluster hold only a part of its keys each, so this one is of a standalone server.
+    hide_cluster(target, report);
     target.finish()?;
     report.event(
         "done",
@@ -44,7 +52,7 @@ pub(super) fn import(
 fn import_snapshot(
     path: &Path,
     file: &File,
-    until_damage: bool,
+    args: &Args,
     target: &mut Target,
     report: &mut Report,
 ) -> Result<Option<u64>, Fatal> {
@@ -58,7 +66,7 @@ fn import_snapshot(
     });
     drop(progress);
     if let Err(error) = result {
-        on_damage(path, error, until_damage, report)?;
+        on_damage(path, error, args.until_damage, report)?;
     } else if reader.has_sequel().map_err(|error| Fatal::of_file(path, error))? {
         return Ok(None);
     }
@@ -73,6 +81,9 @@ fn import_snapshot(
         }
     }
     report.check_omissions()?;
+    if args.check {
+        return Ok(Some(items));
+    }
     let mut loader = Loader::begin(target, report.progress("imported", items))?;
     for item in again()? {
         loader.push(&item.map_err(|error| Fatal::of_file(path, error))?, target)?;
@@ -83,13 +94,13 @@ fn import_snapshot(
 /// Replays the files in memory, where no key expires between two commands.
 fn import_commands(
     files: &[(PathBuf, File)],
-    until_damage: bool,
+    args: &Args,
     target: &mut Target,
     report: &mut Report,
 ) -> Result<u64, Fatal> {
     let mut store = OfflineStore::new(clock::wall_ms());
     for (path, file) in files {
-        std::io::Seek::rewind(&mut &*file).map_err(|error| Fatal::of_file(path, error))?;
+        (&*file).rewind().map_err(|error| Fatal::of_file(path, error))?;
         report.event(
             "reading",
             &format!("Reading {}", path.display()),
@@ -98,11 +109,14 @@ fn import_commands(
         if let Err(error) =
             aof::replay(BufReader::new(file), &mut store, &mut |why, key| report.omit(why, key))
         {
-            on_damage(path, error, until_damage, report)?;
+            on_damage(path, error, args.until_damage, report)?;
             break;
         }
     }
     report.check_omissions()?;
+    if args.check {
+        return Ok(store.key_count());
+    }
     let mut loader = Loader::begin(target, report.progress("imported", store.key_count()))?;
     for item in store.libraries().cloned().map(Item::Library).chain(store.records().map(Item::Key))
     {
@@ -127,10 +141,25 @@ fn on_damage(path: &Path, error: Error, until_damage: bool, report: &mut Report)
     Ok(())
 }
 
+/// Unpacks a gzipped file into a temporary one.
+fn unpacked(file: File) -> io::Result<File> {
+    let mut start = [0; 2];
+    if file.read_at(&mut start, 0)? < 2 || start != [0x1f, 0x8b] {
+        return Ok(file);
+    }
+    let unpack = || {
+        let mut copy = tempfile::tempfile()?;
+        io::copy(&mut MultiGzDecoder::new(&file), &mut copy).map(|_| copy)
+    };
+    unpack()
+        .map_err(|error| io::Error::other(format!("it cannot be unpacked into TMPDIR: {error}")))
+}
+
 /// Opens all files at once, since a running Redis may replace them.
 fn files(path: &Path) -> Result<Vec<(PathBuf, File)>, Fatal> {
     let open = |path: PathBuf| {
         pipe::open_seekable(&path)
+            .and_then(unpacked)
             .map_err(|error| Fatal::of_file(&path, error))
             .map(|file| (path, file))
     };

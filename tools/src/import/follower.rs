@@ -1,7 +1,7 @@
 //! Keeps the store equal to the source, for as long as the connections last.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::File,
     sync::{
         Arc,
@@ -9,16 +9,16 @@ use std::{
     },
 };
 
-use bytes::Bytes;
 use quorate_client::Value;
 use quorate_kvserver::Database;
 use quorate_rdb::{Item, Unsupported};
 use serde_json::json;
 
 use super::{
-    batch::{BYTES_MAX, Batch, Key, Mode},
+    batch::{Batch, Key, Mode},
     changes::{Changes, Exception, Position, Replay, Work},
     compare::{SKEW_MS, differences, length_query},
+    copies::{copy_functions, copy_keys},
     error::{Done, Fatal, Interruption, Stop},
     info::Info,
     load::{Loader, read},
@@ -29,14 +29,11 @@ use super::{
     report::{Report, show},
     source::{Query, Source},
     target::Target,
-    users,
 };
 use crate::{clock, output::thousands};
 
 /// The bound on queued commands, on pending work, and on keys that await a comparison.
 const QUEUE_MAX: usize = 4096;
-/// The number of keys that are read together.
-const PAGE: usize = 1000;
 
 pub(super) struct Follower<'a> {
     source: Source,
@@ -47,6 +44,8 @@ pub(super) struct Follower<'a> {
     events: Receiver<(usize, Event)>,
     /// The keys that `--skip` leaves out.
     omitted: BTreeSet<Key>,
+    /// The streams in which a comparison has seen a consumer group.
+    queues: BTreeSet<Key>,
     /// The replication threads end when this is dropped.
     _owner: Arc<()>,
 }
@@ -59,6 +58,7 @@ impl<'a> Follower<'a> {
         target: &'a mut Target,
         report: &'a mut Report,
     ) -> Result<Self, Stop> {
+        source.survey(login)?;
         let resumes = source.can_resume(target.positions())?;
         let positions = if resumes {
             target.positions().to_vec()
@@ -101,6 +101,7 @@ impl<'a> Follower<'a> {
             evictions,
             events,
             omitted: BTreeSet::new(),
+            queues: BTreeSet::new(),
             _owner: owner,
         };
         if !resumes {
@@ -117,12 +118,17 @@ impl<'a> Follower<'a> {
         self.report
     }
 
+    pub(super) fn parts(&mut self) -> (&mut Source, &mut Target, &mut Report) {
+        (&mut self.source, self.target, self.report)
+    }
+
     pub(super) fn evicted_keys(&self) -> u64 {
         self.evictions.total()
     }
 
-    fn download(&mut self) -> Result<(Vec<File>, Vec<Position>), Stop> {
-        let (mut files, mut positions, mut total) = (vec![], self.changes.positions().to_vec(), 0);
+    fn download(&mut self) -> Result<(BTreeMap<usize, File>, Vec<Position>), Stop> {
+        let (mut files, mut positions, mut total) =
+            (BTreeMap::new(), self.changes.positions().to_vec(), 0);
         while files.len() < positions.len() {
             match self.receive()? {
                 (_, Event::Download(bytes)) => {
@@ -138,7 +144,7 @@ impl<'a> Follower<'a> {
                     // same process.
                     let server = Info::of(&self.source.ask(master, &[b"INFO", b"server"])?);
                     position.run_id = server.get("run_id").into();
-                    files.push(file);
+                    files.insert(master, file);
                     positions[master] = position.clone();
                     self.changes.on_snapshot(master, position);
                 }
@@ -197,13 +203,19 @@ impl<'a> Follower<'a> {
     /// stored in `stream` and does not stop the reading, because streams can be resumed later.
     fn each_item(
         &mut self,
-        files: &[File],
+        files: &BTreeMap<usize, File>,
         stream: &mut Result<(), Stop>,
         mut visit: impl FnMut(&mut Self, Item) -> Done,
     ) -> Result<(), Stop> {
-        for file in files {
+        for (master, file) in files {
             for item in read(file).map_err(Fatal::SnapshotUnreadable)? {
-                visit(self, item.map_err(Fatal::SnapshotUnreadable)?)?;
+                match item.map_err(Fatal::SnapshotUnreadable)? {
+                    // Its hash slot was migrating, so this may be a partial or an outdated copy.
+                    Item::Key(record) if self.source.owner(&record.key) != *master => {
+                        self.changes.copy((record.database, record.key))
+                    }
+                    item => visit(self, item)?,
+                }
                 while stream.is_ok()
                     && let Ok(event) = self.events.try_recv()
                 {
@@ -245,6 +257,15 @@ impl<'a> Follower<'a> {
                     Err(stop) => return Err(stop),
                 }
             }
+            Err(Exception::SlotsFlushed(ranges)) => {
+                // After a migration, the new master has the keys. So they are copied, not removed.
+                for slot in ranges.into_iter().flatten() {
+                    self.target
+                        .keys_in_slot(slot)?
+                        .into_iter()
+                        .for_each(|key| self.changes.copy(key));
+                }
+            }
             Err(Exception::NeedsSnapshot) => {
                 self.target.invalidate()?;
                 return Err(Interruption::NeedsSnapshot(args[0].clone()).into());
@@ -280,9 +301,7 @@ impl<'a> Follower<'a> {
         let Work { flushes, functions, replays, mut copies } = self.changes.take_work();
         flushes.into_iter().try_for_each(|database| self.target.flush(database))?;
         if functions {
-            let payload = bytes(&self.source.ask(0, &[b"FUNCTION", b"DUMP"])?);
-            self.target
-                .run(&Batch::of(Mode::Plain, &[b"FUNCTION", b"RESTORE", &payload, b"FLUSH"]))?;
+            copy_functions(&mut self.source, self.target)?;
         }
         copies.extend(self.replay(replays));
         self.copy(copies)?;
@@ -306,65 +325,30 @@ impl<'a> Follower<'a> {
     }
 
     fn copy(&mut self, keys: BTreeSet<Key>) -> Result<(), Stop> {
-        for page in
-            self.pages(keys, |changes, key| changes.is_large(key).then_some(Query::ValueAtOffset))?
-        {
-            let mut batch = Batch::default();
-            for ((key, _), reading) in page.iter().zip(self.source.read(&page)?) {
-                match reading.item(key)? {
-                    Some(Item::Key(record)) => {
-                        batch.put(&record, Mode::Write);
-                        self.changes.on_copy(key, Some(&record), reading.offset);
-                        continue;
-                    }
-                    Some(Item::Unsupported(why, name)) => self.report.omit(why, name),
-                    _ => {}
-                }
-                self.changes.on_copy(key, None, None);
-                if key.1.len() <= quorate_kvserver::KEY_BYTES_MAX {
-                    batch.push_key(Mode::Write, "DEL", key);
-                }
-            }
-            self.target.run(&batch)?;
+        let query = |key: &Key| {
+            if self.changes.is_large(key) { Query::ValueAtOffset } else { Query::Value }
+        };
+        for page in self.source.pages(keys, query)? {
+            copy_keys((&mut self.source, self.target), self.report, &page, |key, record, base| {
+                self.changes.on_copy(key, record, base)
+            })?;
         }
         Ok(())
     }
 
-    /// Groups keys so that the replies for a group are of bounded size.
-    fn pages(
-        &mut self,
-        keys: BTreeSet<Key>,
-        special: fn(&Changes, &Key) -> Option<Query>,
-    ) -> Result<Vec<Vec<(Key, Query)>>, Stop> {
-        let queries: Vec<_> = keys.into_iter().map(|key| (key, Query::Size)).collect();
-        let (mut pages, mut bytes): (Vec<Vec<_>>, _) = (vec![], 0);
-        for chunk in queries.chunks(PAGE) {
-            for ((key, _), reading) in chunk.iter().zip(self.source.read(chunk)?) {
-                let size = if let Value::Integer(size) = reading.reply { size as usize } else { 0 };
-                let query = (key.clone(), special(&self.changes, key).unwrap_or(Query::Value));
-                bytes += size;
-                match pages.last_mut() {
-                    Some(page) if page.len() < PAGE && bytes <= BYTES_MAX => page.push(query),
-                    _ => {
-                        pages.push(vec![query]);
-                        bytes = size;
-                    }
-                }
-            }
-        }
-        Ok(pages)
-    }
-
     fn differences(&mut self, keys: BTreeSet<Key>) -> Result<Vec<Key>, Stop> {
         let mut all = vec![];
-        for page in
-            self.pages(keys, |changes, key| changes.too_large_to_compare(key).map(length_query))?
-        {
+        let query =
+            |key: &Key| self.changes.too_large_to_compare(key).map_or(Query::Value, length_query);
+        for page in self.source.pages(keys, query)? {
             all.extend(differences(&mut self.source, self.target, &page, |key, item| {
                 if let Item::Unsupported(why, name) = item
                     && self.omitted.insert(key.clone())
                 {
                     self.report.omit(why.clone(), name.clone());
+                }
+                if matches!(item, Item::Key(record) if record.object.has_consumer_groups()) {
+                    self.queues.insert(key.clone());
                 }
             })?);
         }
@@ -407,29 +391,12 @@ impl<'a> Follower<'a> {
 
     /// Compares all keys of the source, and returns their number.
     pub(super) fn compare_all(&mut self) -> Result<u64, Stop> {
-        let counts = self.source.counts()?;
-        let (mut done, mut progress) =
-            (0, self.report.progress("compared", counts.values().map(|(keys, _)| keys).sum()));
-        for (master, database) in self
-            .source
-            .masters()
-            .flat_map(|master| counts.keys().map(move |database| (master, *database)))
-        {
-            let mut cursor = Some(Bytes::from("0"));
-            while let Some(at) = cursor {
-                let reply = self.source.ask_in(
-                    master,
-                    database,
-                    &[b"SCAN", &at, b"COUNT", PAGE.to_string().as_bytes()],
-                )?;
-                let [next, keys] = array(&reply) else {
-                    return Err(Fatal::ScanReply.into());
-                };
-                cursor = Some(bytes(next)).filter(|next| next != "0");
-                self.verify(array(keys).iter().map(|key| (database, bytes(key))).collect())?;
-                done += array(keys).len() as u64;
-                progress.at(done);
-            }
+        let (mut scan, mut done) = (self.source.scan()?, 0);
+        let mut progress = self.report.progress("compared", scan.keys);
+        while let Some(keys) = scan.next_page(&mut self.source)? {
+            done += keys.len() as u64;
+            self.verify(keys)?;
+            progress.at(done);
         }
         self.verify_changes().map(|_| done)
     }
@@ -438,20 +405,11 @@ impl<'a> Follower<'a> {
     pub(super) fn follow(&mut self) -> Result<(), Stop> {
         let start = clock::now();
         self.catch_up()?;
-        let lag_ms = start.elapsed().as_millis() as u64;
-        self.report.status(
-            "following",
-            &format!("Following; catching up takes {lag_ms} ms"),
-            json!({ "lag_ms": lag_ms }),
-        );
+        self.report.lag(start.elapsed());
         if self.changes.unverified().len() >= QUEUE_MAX {
             self.verify_changes()?;
         }
         Ok(())
-    }
-
-    pub(super) fn copy_users(&mut self) -> Result<(), Stop> {
-        users::copy(&mut self.source, self.target)
     }
 
     /// Drains and compares while the source takes no writes. Returns the number of keys.
@@ -462,7 +420,13 @@ impl<'a> Follower<'a> {
         self.catch_up()?;
         self.copy_group_counters()?;
         let keys = self.changes.take_unverified();
-        if let Some((database, key)) = self.differences(keys)?.first() {
+        let different = self.differences(keys)?;
+        // Redis does not replicate an XDELEX that only removes the references to a deleted entry.
+        for key in different.iter().filter(|key| self.queues.contains(key)) {
+            self.changes.copy(key.clone());
+        }
+        self.write()?;
+        if let Some((database, key)) = self.differences(different.into_iter().collect())?.first() {
             return Err(Fatal::KeyDiffers { database: *database, key: key.clone() }.into());
         }
         let counts = self.target.counts()?;
@@ -475,6 +439,14 @@ impl<'a> Follower<'a> {
             }
         }
         Ok(counts.iter().sum())
+    }
+
+    /// Copies the streams that may have consumer groups. Redis does not replicate it when a consumer reads its pending
+    /// entries again, or is created and gets nothing.
+    pub(super) fn copy_queues(&mut self) -> Result<(), Stop> {
+        let keys: Vec<Key> = self.changes.large_streams().chain(&self.queues).cloned().collect();
+        keys.into_iter().for_each(|key| self.changes.copy(key));
+        self.catch_up()
     }
 
     /// Redis 7.0 does not replicate how many entries a consumer group has read.
@@ -491,9 +463,7 @@ impl<'a> Follower<'a> {
                 result => result?,
             };
             for group in array(&groups) {
-                if let [_, name, _, _, _, _, _, last, _, read @ Value::Integer(_), ..] =
-                    array(group)
-                {
+                if let [_, name, _, _, _, _, _, last, _, read, ..] = array(group) {
                     batch.push(
                         Mode::Write,
                         database,
@@ -504,7 +474,7 @@ impl<'a> Follower<'a> {
                             bytes(name),
                             bytes(last),
                             "ENTRIESREAD".into(),
-                            bytes(read),
+                            if *read == Value::Null { "-1".into() } else { bytes(read) },
                         ],
                     );
                 }

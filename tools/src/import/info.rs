@@ -30,6 +30,16 @@ impl Info {
         self.0.get(name).map_or("", String::as_str)
     }
 
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.0.iter()
+    }
+
+    /// The major and the minor number of a version.
+    pub(super) fn version(&self, name: &str) -> [u32; 2] {
+        let mut numbers = self.get(name).split('.').flat_map(str::parse);
+        [(); 2].map(|()| numbers.next().unwrap_or(0))
+    }
+
     pub(super) fn number(&self, name: &str) -> Result<u64, Stop> {
         self.get(name).parse().map_err(|_| Fatal::InfoLacks(name.into()).into())
     }

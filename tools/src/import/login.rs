@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default, ClapArgs)]
 pub(super) struct TlsArgs {
-    /// The certificate authorities to trust for rediss://
+    /// The certificate authorities to trust for rediss://, or the server's own certificate
     #[arg(long, value_name = "FILE", default_value = "/etc/ssl/certs/ca-certificates.crt")]
     source_ca: PathBuf,
     /// A client certificate for rediss://, which Redis demands by default
@@ -45,7 +45,7 @@ pub(super) struct TlsArgs {
 impl TlsArgs {
     fn config(&self) -> Result<Arc<ClientConfig>, BoxedError> {
         let read = |path: &Path| fs::read(path).map_err(|error| Fatal::of_file(path, error));
-        let mut config = quorate_tls::client_config(&read(&self.source_ca)?)?;
+        let mut config = quorate_tls::client_config_with_self_signed(&read(&self.source_ca)?)?;
         if let (Some(certificate), Some(key)) = (&self.source_cert, &self.source_key) {
             let chain =
                 CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>()?;
@@ -78,8 +78,10 @@ impl Login {
         master_name: Option<String>,
         tls: &TlsArgs,
     ) -> Result<Login, Fatal> {
-        let url =
-            Url::parse(url).ok().filter(|url| url.path().len() <= 1).ok_or(Fatal::InvalidUrl)?;
+        let url = Url::parse(url)
+            .ok()
+            .filter(|url| ["", "/", "/0"].contains(&url.path()))
+            .ok_or(Fatal::InvalidUrl)?;
         let tls = match url.scheme() {
             "redis" | "valkey" => None,
             "rediss" | "valkeys" => Some(tls.config().map_err(Fatal::Tls)?),
@@ -91,14 +93,16 @@ impl Login {
                 .filter(|text| !text.is_empty())
                 .map(|text| text.into_encoded_bytes())
         };
+        let user = Some(decode(url.username())).filter(|user| !user.is_empty());
+        let password = url.password().map(decode).or_else(|| variable("REDISCLI_AUTH"));
         Ok(Login {
             address: format!(
                 "{}:{}",
                 url.host_str().ok_or(Fatal::InvalidUrl)?,
                 url.port().unwrap_or(6379)
             ),
-            user: Some(decode(url.username())).filter(|user| !user.is_empty()),
-            password: url.password().map(decode).or_else(|| variable("REDISCLI_AUTH")),
+            user,
+            password,
             sentinel_password: variable("SENTINEL_AUTH"),
             master_name,
             tls,
@@ -153,6 +157,10 @@ impl Login {
         };
         let mut client = Client::over(address, timeout, open)
             .map_err(|error| Interruption::Unreachable { address: address.into(), error })?;
+        if let (Some(word), None) = (user, password) {
+            // To redis-cli, a single word before the `@` is the password. If it is not, the next command says so.
+            let _ = ask(&mut client, &[b"AUTH", word]);
+        }
         if let Some(password) = password {
             let args: Vec<&[u8]> =
                 [Some(&b"AUTH"[..]), user, Some(password)].into_iter().flatten().collect();

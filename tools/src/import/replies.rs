@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use quorate_client::Value;
+use quorate_kvserver::Database;
+
+use super::{batch::Key, error::Fatal};
 
 /// The elements of a reply; none unless it is an array.
 pub(super) fn array(reply: &Value) -> &[Value] {
@@ -19,4 +22,14 @@ pub(super) fn bytes(reply: &Value) -> Bytes {
 
 pub(super) fn text(reply: &Value) -> String {
     String::from_utf8_lossy(&bytes(reply)).into_owned()
+}
+
+/// Parses a reply to SCAN. Returns the next cursor, unless the scan has ended, and the keys.
+pub(super) fn scanned(
+    reply: &Value,
+    database: Database,
+) -> Result<(Option<Bytes>, Vec<Key>), Fatal> {
+    let [next, keys] = array(reply) else { return Err(Fatal::ScanReply) };
+    let keys = array(keys).iter().map(|key| (database, bytes(key)));
+    Ok((Some(bytes(next)).filter(|next| next != "0"), keys.collect()))
 }

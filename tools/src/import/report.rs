@@ -28,6 +28,8 @@ pub(super) struct Report {
     /// The count and the first key of each kind.
     omissions: BTreeMap<Unsupported, (u64, Option<Bytes>)>,
     kinds_listed: usize,
+    /// How often the import has caught up.
+    rounds: u64,
 }
 
 impl Report {
@@ -40,6 +42,7 @@ impl Report {
             last_line: start,
             omissions: BTreeMap::new(),
             kinds_listed: 0,
+            rounds: 0,
         }
     }
 
@@ -60,6 +63,18 @@ impl Report {
         if self.last_line.elapsed() >= STATUS_EVERY {
             self.event(name, text, fields);
         }
+    }
+
+    /// Notes how long a round of following has taken.
+    pub(super) fn lag(&mut self, lag: Duration) {
+        let lag_ms = lag.as_millis() as u64;
+        self.rounds += 1;
+        let text = format!("Following; catching up takes {lag_ms} ms");
+        self.status("following", &text, json!({ "lag_ms": lag_ms }));
+    }
+
+    pub(super) fn rounds(&self) -> u64 {
+        self.rounds
     }
 
     pub(super) fn omit(&mut self, why: Unsupported, key: Option<Bytes>) {

@@ -6,20 +6,50 @@ use std::{
     rc::Rc,
 };
 
+use bytes::Bytes;
 use quorate_client::{ErrorCode, Value, encode};
-use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot};
+use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, commands};
 use quorate_rdb::{Item, decode_dump};
 
 use super::{
-    batch::Key,
+    batch::{BYTES_MAX, Key},
     changes::Position,
     error::{Fatal, Interruption, Stop},
     info::{Info, address, info},
     login::Login,
-    replies::{array, text},
+    replies::{array, scanned, text},
     servers::{Servers, Survey, not_a_master},
 };
 use crate::remote::Client;
+
+/// The number of keys that are read together.
+const PAGE: usize = 1000;
+/// The assumed size of a key at a server that refuses MEMORY USAGE.
+const UNKNOWN_BYTES: usize = 16 * 1024;
+
+/// A scan of all masters and databases.
+pub(super) struct Scan {
+    /// The masters and databases that are left. The last one is being scanned.
+    left: Vec<(usize, Database)>,
+    cursor: Option<Bytes>,
+    /// The number of keys at its start.
+    pub(super) keys: u64,
+}
+
+impl Scan {
+    pub(super) fn next_page(&mut self, source: &mut Source) -> Result<Option<BTreeSet<Key>>, Stop> {
+        let Some((master, database)) = self.left.last().copied() else { return Ok(None) };
+        let (cursor, count) = (self.cursor.take().unwrap_or("0".into()), PAGE.to_string());
+        let reply =
+            source.ask_in(master, database, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
+        let (next, keys) = scanned(&reply, database)?;
+        if next.is_none() {
+            self.left.pop();
+        }
+        self.cursor = next;
+        Ok(Some(keys.into_iter().collect()))
+    }
+}
 
 /// How much to read about a key.
 #[derive(Clone, Copy)]
@@ -56,6 +86,8 @@ pub(super) struct Source {
     owners: Vec<usize>,
     /// Whether all masters run version 7.0 or newer.
     is_redis_7: bool,
+    /// False once a master has refused MEMORY USAGE.
+    tells_sizes: bool,
     servers: Rc<RefCell<Servers>>,
 }
 
@@ -71,6 +103,7 @@ impl Source {
             masters: vec![first],
             owners: vec![],
             is_redis_7: true,
+            tells_sizes: true,
             servers: servers.clone(),
         };
         if source.info(0, "cluster")?.get("cluster_enabled") == "1" {
@@ -81,20 +114,13 @@ impl Source {
         }
         for master in source.masters() {
             let info = source.info(master, "default")?;
-            let version: Vec<u32> =
-                info.get("redis_version").split('.').flat_map(str::parse).collect();
-            // Earlier versions cannot pause only the writes.
-            if version < vec![6, 2] {
-                return Err(Fatal::TooOld.into());
-            }
-            source.is_redis_7 &= version >= vec![7];
+            source.is_redis_7 &= info.version("redis_version") >= [7, 0];
             if info.is_shutting_down() {
                 let address = source.masters[master].address();
                 return Err(Interruption::ShuttingDown(address.into()).into());
             }
         }
-        source.check_masters()?;
-        source.survey(login).map(|_| source)
+        source.check_masters().map(|()| source)
     }
 
     /// The sorted addresses of a cluster's masters, and the master of each slot.
@@ -288,6 +314,79 @@ impl Source {
             }
         }
         Ok(counts)
+    }
+
+    /// How often programs have called each command, if the masters tell.
+    pub(super) fn calls(&mut self) -> Result<BTreeMap<String, u64>, Stop> {
+        let mut all = BTreeMap::new();
+        for master in self.masters() {
+            let info = match self.info(master, "commandstats") {
+                Err(Stop::Fatal(Fatal::Reply { .. })) => continue,
+                info => info?,
+            };
+            let calls = info.fields().filter_map(|(name, numbers)| {
+                let calls = numbers.split(',').find_map(|number| number.strip_prefix("calls="))?;
+                Some((name.strip_prefix("cmdstat_")?.to_lowercase(), calls.parse::<u64>().ok()?))
+            });
+            for (name, calls) in calls.filter(|(_, calls)| *calls > 0) {
+                *all.entry(name).or_default() += calls;
+            }
+        }
+        Ok(all)
+    }
+
+    /// Like [`Source::calls`], for the commands that write. Those of scripts count too.
+    pub(super) fn write_counts(&mut self) -> Result<BTreeMap<String, u64>, Stop> {
+        let writes = |name: &String| {
+            let words: Vec<Bytes> = name.split('|').map(|word| word.to_owned().into()).collect();
+            let command = commands::find(&words[0]).map(|command| command.part(&words));
+            command.is_some_and(|command| command.flags.split(' ').any(|flag| flag == "write"))
+        };
+        Ok(self.calls()?.into_iter().filter(|(name, _)| writes(name)).collect())
+    }
+
+    pub(super) fn scan(&mut self) -> Result<Scan, Stop> {
+        let counts = self.counts()?;
+        let places = self.masters().flat_map(|master| counts.keys().map(move |it| (master, *it)));
+        let keys = counts.values().map(|(keys, _)| keys).sum();
+        Ok(Scan { left: places.rev().collect(), cursor: None, keys })
+    }
+
+    /// The approximate size of each key, if the masters tell.
+    pub(super) fn sizes(&mut self, keys: &[Key]) -> Result<Vec<Option<usize>>, Stop> {
+        let queries: Vec<_> = keys.iter().map(|key| (key.clone(), Query::Size)).collect();
+        let size =
+            |it: Reading| Some(if let Value::Integer(size) = it.reply { size as usize } else { 0 });
+        match self.tells_sizes.then(|| self.read(&queries)) {
+            None | Some(Err(Stop::Fatal(Fatal::Reply { .. }))) => {
+                self.tells_sizes = false;
+                Ok(vec![None; keys.len()])
+            }
+            Some(readings) => Ok(readings?.into_iter().map(size).collect()),
+        }
+    }
+
+    /// Groups keys so that the replies for a group are of bounded size.
+    pub(super) fn pages(
+        &mut self,
+        keys: BTreeSet<Key>,
+        query: impl Fn(&Key) -> Query,
+    ) -> Result<Vec<Vec<(Key, Query)>>, Stop> {
+        let (mut pages, mut bytes): (Vec<Vec<_>>, _) = (vec![], 0);
+        for chunk in Vec::from_iter(keys).chunks(PAGE) {
+            for (key, size) in chunk.iter().zip(self.sizes(chunk)?) {
+                let (query, size) = ((key.clone(), query(key)), size.unwrap_or(UNKNOWN_BYTES));
+                bytes += size;
+                match pages.last_mut() {
+                    Some(page) if page.len() < PAGE && bytes <= BYTES_MAX => page.push(query),
+                    _ => {
+                        pages.push(vec![query]);
+                        bytes = size;
+                    }
+                }
+            }
+        }
+        Ok(pages)
     }
 
     /// Reads keys from their masters. The results are in the order of the queries.

@@ -6,14 +6,17 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::Database;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    batch::{BYTES_MAX, Batch, Command, Mode},
+    batch::{BYTES_MAX, Batch, Command, Key, Mode},
     changes::Position,
     error::{Done, Fatal, TargetError},
+    info::Info,
+    replies::{array, bytes, scanned, text},
     report::show,
 };
 use crate::{
@@ -52,12 +55,8 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Connects, and checks that the store is empty or has an import to resume.
-    pub(super) fn open(
-        nodes: Vec<String>,
-        patience: Duration,
-        resumes: bool,
-    ) -> Result<Target, Fatal> {
+    /// Connects, and writes nothing.
+    pub(super) fn open(nodes: Vec<String>, patience: Duration) -> Result<Target, Fatal> {
         let marker = Marker {
             session: format!("import-{}-{}", clock::wall_ms(), std::process::id()),
             run: 0,
@@ -82,18 +81,63 @@ impl Target {
             "VGET",
             &(Database::all().last().unwrap_or_default(), MARKER.into()),
         );
-        target.run(&probe)?;
-        match target.stored_marker()? {
-            Some(marker) if resumes => {
-                target.marker = Marker { run: marker.run.saturating_add(1), ..marker };
-                target.save(target.marker.positions.clone())?;
-            }
-            Some(_) => {
-                return Err(Fatal::HoldsImport);
-            }
-            None => target.check_empty()?,
+        target.run(&probe).map(|_| target)
+    }
+
+    /// Fails unless the store is empty or has an import to resume. Returns whether it has one.
+    pub(super) fn check_usable(&mut self, resumes: bool) -> Result<bool, Fatal> {
+        match self.stored_marker()? {
+            Some(marker) if resumes => self.marker = marker,
+            Some(_) => return Err(Fatal::HoldsImport),
+            None => return self.check_empty().map(|()| false),
         }
-        Ok(target)
+        Ok(true)
+    }
+
+    /// Like [`Target::check_usable`], and takes over the unfinished import.
+    pub(super) fn claim(&mut self, resumes: bool) -> Done {
+        if !self.check_usable(resumes)? {
+            return Ok(());
+        }
+        self.marker.run = self.marker.run.saturating_add(1);
+        self.save(self.marker.positions.clone())
+    }
+
+    pub(super) fn info(&mut self) -> Result<Info, Fatal> {
+        Ok(Info::of(&self.run(&Batch::of(Mode::Plain, &[b"INFO"]))?.remove(0)))
+    }
+
+    /// The number of nodes, or 0 if the user may not ask.
+    pub(super) fn node_count(&mut self) -> u64 {
+        let reply = self.client.as_mut().and_then(|client| client.ask_cluster("NODES").ok());
+        reply.map_or(0, |nodes| text(&nodes).lines().count() as u64)
+    }
+
+    /// The keys of a hash slot in the first database, without the marker.
+    pub(super) fn keys_in_slot(&mut self, slot: u16) -> Result<Vec<Key>, Fatal> {
+        let mut batch = Batch::of(Mode::Plain, &[b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate"]);
+        let words = ["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &u32::MAX.to_string()];
+        batch.push(Mode::Plain, Database::FIRST, words.map(|word| word.to_owned().into()).into());
+        let replies = self.run(&batch)?;
+        let keys = replies.iter().flat_map(array).map(bytes).filter(|key| key != MARKER);
+        Ok(keys.map(|key| (Database::FIRST, key)).collect())
+    }
+
+    /// Returns the next cursor, and some keys without the marker.
+    pub(super) fn scan(
+        &mut self,
+        database: Database,
+        cursor: &Bytes,
+    ) -> Result<(Option<Bytes>, Vec<Key>), Fatal> {
+        let mut batch = Batch::default();
+        batch.push(
+            Mode::Plain,
+            database,
+            vec!["SCAN".into(), cursor.clone(), "COUNT".into(), "1000".into()],
+        );
+        let (next, mut keys) = scanned(&self.run(&batch)?.remove(0), database)?;
+        keys.retain(|key| (key.0, &key.1[..]) != (Database::FIRST, MARKER));
+        Ok((next, keys))
     }
 
     fn check_node(&mut self) -> Done {

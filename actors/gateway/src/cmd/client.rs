@@ -14,6 +14,9 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("client|caching", 3, tracking::caching)
         .since("6.0.0")
         .says("YES|NO", "Turns tracking on or off for the next command's reads"),
+    sub("client|capa", -3, capa)
+        .since("8.0.0")
+        .says("capability...", "Declares what the client understands; only the filter CAPA uses it"),
     sub("client|getname", 2, getname).since("2.6.9").says("", "Returns the name of this connection"),
     sub("client|getredir", 2, tracking::getredir)
         .since("6.0.0")
@@ -24,12 +27,16 @@ const SUBCOMMANDS: &[Spec] = &[
     sub("client|kill", -3, connections::kill)
         .flags("admin noscript loading stale")
         .says(
-            "ip:port|[ID client-id] [TYPE type] [ADDR ip:port] [LADDR ip:port] [USER username] [SKIPME yes|no]",
-            "Closes connections to this node",
+            "ip:port|<filter value...>",
+            "Closes connections to this node; it has the filters of CLIENT LIST",
         ),
     sub("client|list", -2, connections::list)
         .flags("admin noscript loading stale")
-        .says("[TYPE type] [ID id...]", "Describes the connections to this node"),
+        .says(
+            "[filter value...]",
+            "Describes the connections to this node. The filters are SKIPME, MAXAGE, IDLE, and with an optional NOT- before \
+             them ID, TYPE, USER, ADDR, LADDR, IP, NAME, FLAGS, LIB-NAME, LIB-VER, DB and CAPA",
+        ),
     sub("client|no-evict", 3, on_or_off)
         .flags("admin noscript loading stale")
         .since("7.0.0")
@@ -88,6 +95,11 @@ fn setname(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed(BAD_NAME));
     }
     call.session.name = call.take(2);
+    answer(Value::OK)
+}
+
+fn capa(call: &mut Call<'_>) -> ParseResult {
+    call.session.takes_redirects |= (2..call.len()).any(|at| call.is(at, "redirect"));
     answer(Value::OK)
 }
 

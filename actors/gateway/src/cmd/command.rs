@@ -92,7 +92,8 @@ fn with_keys(call: &mut Call<'_>) -> Result<(&'static Spec, Vec<Bytes>), Value> 
 
 fn getkeys(call: &mut Call<'_>) -> ParseResult {
     let (spec, args) = with_keys(call)?;
-    answer(spec.keys_of(&args).cloned().map(Value::Bulk))
+    let used = spec.keys.map_or(vec![], |keys| keys.uses_in(&args));
+    answer(used.into_iter().map(|used| Value::Bulk(used.key.clone())))
 }
 
 fn getkeysandflags(call: &mut Call<'_>) -> ParseResult {
@@ -151,6 +152,7 @@ const TIPS: &[(&str, &str)] = &[
     ("keys", "request_policy:all_shards nondeterministic_output_order"),
     ("mget", "request_policy:multi_shard"),
     ("mset", "request_policy:multi_shard response_policy:all_succeeded"),
+    ("msetex", "request_policy:multi_shard response_policy:all_succeeded"),
     ("msetnx", "request_policy:multi_shard response_policy:agg_min"),
     ("ping", "request_policy:all_shards response_policy:all_succeeded"),
     ("randomkey", "request_policy:all_shards nondeterministic_output"),

@@ -8,7 +8,7 @@ use quorate_kvserver::{
         config::{PARAMETERS, failed},
         glob,
     },
-    users::DEFAULT,
+    users::{CLUSTER_COMMANDS, DEFAULT},
 };
 
 use super::{
@@ -35,7 +35,7 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     sub("config|set", -4, set).says(
         "parameter value...",
-        "Sets the memory limit of all nodes, or this node's slow log and idle timeout",
+        "Sets the memory limit and `cluster-commands` of all nodes, or this node's slow log and idle timeout",
     ),
 ];
 
@@ -56,6 +56,7 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let fixed = [
         ("appendfsync", "always"),
         ("appendonly", "yes"),
+        (CLUSTER_COMMANDS, if call.node.access.users().hides_cluster() { "no" } else { "yes" }),
         ("cluster-enabled", if call.node.redirects() { "yes" } else { "no" }),
         ("databases", "16"),
         // Subscribers get all events, so there is nothing to configure.
@@ -78,6 +79,14 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let mut all: Vec<_> = fixed.chain(varying).collect();
     all.sort();
     all
+}
+
+/// Whether the store keeps a parameter for all nodes.
+fn is_shared(name: &[u8]) -> bool {
+    PARAMETERS
+        .iter()
+        .chain([&CLUSTER_COMMANDS])
+        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Redis refuses to set these, even to their current value.
@@ -166,11 +175,11 @@ fn set(call: &mut Call<'_>) -> ParseResult {
             continue;
         }
         match own.iter().find(|(own, _)| *own == name) {
+            _ if is_shared(name.as_bytes()) => {}
             Some((name, value))
                 if call.arg(at + 1).eq_ignore_ascii_case(value.as_bytes())
                     && !IMMUTABLE.contains(name) => {}
             Some(_) => return Err(failed(&name, "can't set immutable config")),
-            None if PARAMETERS.contains(&&*name) => {}
             None => {
                 let start = b"ERR Unknown option or number of arguments for CONFIG SET - '";
                 return Err(Value::error([&start[..], call.arg(at), b"'"].concat()));
@@ -179,7 +188,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         named.push(name);
     }
     if settings != call.node.settings {
-        if PARAMETERS.iter().any(|name| named.iter().any(|named| named == name)) {
+        if named.iter().any(|name| is_shared(name.as_bytes())) {
             let error =
                 "ERR CONFIG SET changes parameters of this node or of all nodes, not both at once";
             return Err(error::fixed(error));
@@ -188,7 +197,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
     }
     let mut at = 2;
     while at < call.len() {
-        match PARAMETERS.iter().any(|name| call.is(at, name)) {
+        match is_shared(call.arg(at)) {
             true => at += 2,
             false => drop(call.args.drain(at..at + 2)),
         }

@@ -8,9 +8,6 @@ use super::{Action, action::ParseResult, error, users};
 use crate::identity::AuthStatus;
 use crate::resp::{Protocol, Value};
 
-/// The Redis version reported to clients, which use it to choose their commands.
-pub(super) const REDIS_VERSION: &str = "7.2.4";
-
 pub(super) const COMMANDS: &[Spec] = &[
     connection("auth", -2, auth)
         .flags("noscript loading stale fast no_auth")
@@ -165,7 +162,7 @@ fn hello(call: &mut Call<'_>) -> ParseResult {
     }
     let pairs = [
         ("server", Value::bulk("redis")),
-        ("version", Value::bulk(REDIS_VERSION)),
+        ("version", Value::bulk(call.node.redis_version())),
         ("proto", Value::Integer(protocol.number())),
         ("id", Value::count(call.session.id)),
         ("mode", Value::bulk(call.session.mode(call.node))),

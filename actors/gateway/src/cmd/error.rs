@@ -5,6 +5,7 @@ pub(super) use quorate_kvserver::commands::errors::{
     NOT_AN_INTEGER, OUT_OF_MEMORY, STRING_TOO_LONG, SYNTAX, wrong_arity,
 };
 
+use super::absent;
 use crate::resp::Value;
 
 /// An error with a constant message.
@@ -16,6 +17,11 @@ pub(super) fn fixed(text: &'static str) -> Value {
 /// last argument is truncated.
 pub(super) fn unknown_command(args: &[Bytes]) -> Value {
     let (name, rest) = args.split_first().map_or((&[][..], &[][..]), |(name, rest)| (name, rest));
+    if let Some(why) = absent::reason(name) {
+        return Value::error(
+            [b"ERR unknown command '", text(name, 128), b"': ", why.as_bytes()].concat(),
+        );
+    }
     let mut shown = Vec::new();
     for arg in rest {
         if shown.len() >= 128 {
@@ -32,7 +38,10 @@ pub(super) fn unknown_command(args: &[Bytes]) -> Value {
 }
 
 pub(super) fn unknown_subcommand(command: &str, subcommand: &[u8]) -> Value {
-    let help = format!("'. Try {} HELP.", command.to_uppercase());
+    let help = match absent::reason(&[command.as_bytes(), b"|", text(subcommand, 128)].concat()) {
+        Some(why) => format!("': {why}"),
+        None => format!("'. Try {} HELP.", command.to_uppercase()),
+    };
     Value::error([b"ERR unknown subcommand '", text(subcommand, 128), help.as_bytes()].concat())
 }
 

@@ -49,17 +49,31 @@ pub enum Connections {
 /// A connection filter. All given conditions must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    pub(super) ids: Option<Vec<u64>>,
-    /// The client's address, and the local address that it connected to.
-    pub(super) peer: Option<Bytes>,
-    pub(super) local: Option<Bytes>,
-    pub(super) user: Option<Bytes>,
-    /// Whether the client has subscriptions.
-    pub(super) listens: Option<bool>,
-    /// The filter names a client type that does not exist here, so nothing matches.
-    pub(super) is_empty: bool,
+    /// Each condition, and whether it must hold or fail.
+    pub(super) filters: Vec<(Filter, bool)>,
     /// Excludes the calling connection.
     pub(super) others_only: bool,
+}
+
+/// One condition on a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Filter {
+    Ids(Vec<u64>),
+    /// Whether the client has subscriptions. `None` is a type of client that does not exist here.
+    Listens(Option<bool>),
+    User(Bytes),
+    Peer(Bytes),
+    Ip(Bytes),
+    Local(Bytes),
+    Name(Bytes),
+    Library(Bytes),
+    LibraryVersion(Bytes),
+    Database(u64),
+    Flags(Bytes),
+    Capabilities(Bytes),
+    /// At least this many seconds since it connected, and since its last command.
+    Age(u64),
+    Idle(u64),
 }
 
 /// A client's tracking options.

@@ -4,7 +4,6 @@ use std::{fmt::Write, time::Duration};
 
 use quorate_kvserver::Database;
 
-use super::connection::REDIS_VERSION;
 use super::sentinel::NAME;
 use super::spec::{Call, Spec};
 use super::{Action, action::ParseResult};
@@ -67,7 +66,7 @@ fn info(call: &mut Call<'_>) -> ParseResult {
 
 fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![
-        ("redis_version", REDIS_VERSION.into()),
+        ("redis_version", node.redis_version().into()),
         ("quorate_version", node.program.version.clone()),
         ("redis_mode", session.mode(node).into()),
         ("os", node.program.system.clone()),

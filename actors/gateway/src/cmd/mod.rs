@@ -5,6 +5,7 @@
 //! and the [`Shape`] of its reply. Before the handler runs, the command's keys may cause a redirect
 //! (`redirect.rs`).
 
+mod absent;
 mod action;
 mod answers;
 mod args;
@@ -135,7 +136,7 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
     if let Some(error) = channels::refused(spec, session) {
         return refused(session, error);
     }
-    if node.pauses(false) && transactions::may_write(&TABLE, spec, session) {
+    if node.pauses(false) && transactions::may_write(&TABLE, &args, session, node) {
         return Action::Hold(args);
     }
     let is_shown = !node.monitors.is_empty() && !spec.has_flag("admin");

@@ -41,6 +41,7 @@ pub(super) const COMMANDS: &[Spec] = &[
             })
             .says("", "Has no effect: long scripts are stopped automatically"),
             part("script|load", 3, load).says("script", "Caches a script on all nodes"),
+            part("script|show", 3, show).since("8.0.0").says("sha1", "Returns a cached script"),
         ],
     )
     .since("2.6.0")
@@ -82,6 +83,11 @@ fn load(call: &mut Call<'_>) -> ParseResult {
             "ERR the scripts exceed 64 MiB together: remove them with SCRIPT FLUSH",
         )),
     }
+}
+
+fn show(call: &mut Call<'_>) -> ParseResult {
+    let text = call.node.scripts.text(call.arg(2));
+    Ok(Action::Answer(Value::Bulk(text.ok_or(error::fixed("NOSCRIPT No matching script."))?)))
 }
 
 fn exists(call: &mut Call<'_>) -> ParseResult {

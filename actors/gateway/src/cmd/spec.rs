@@ -191,6 +191,9 @@ impl Table {
         session: &mut Session,
         node: &NodeInfo,
     ) -> Action {
+        if spec.group == "cluster" && is_of(spec, "cluster") && session.sees_standalone(node) {
+            return Action::Answer(error::fixed("ERR This instance has cluster support disabled"));
+        }
         let mut call = Call { spec, args, session, node, table: self };
         (spec.run)(&mut call).unwrap_or_else(Action::Answer)
     }

@@ -64,7 +64,7 @@ mod tests {
         }
     }
 
-    /// Generates the command reference, except for its section on unsupported commands.
+    /// Generates the command reference.
     fn page() -> String {
         let mut page = "# All commands\n\nThis table is made from the one that the program uses. The version is that of Redis \
             which has the command first; 9.0.0 is Valkey's, and 0.1.0 our own.\n\n\
@@ -80,7 +80,14 @@ mod tests {
             let summary = spec.summary.replace('|', "\\|");
             page += &format!("| `{usage}` | {summary} | {} |\n", spec.since);
         }
-        page + "\n"
+        page += "\n## Not there\n\nThese commands of Redis 8.8 and Valkey 9.1 get an error with the reason. ACL rules may name \
+            them.\n\n| commands | reason |\n|---|---|\n";
+        for (why, names) in super::super::absent::ABSENT {
+            let shown = |name: &str| name.replace('|', " ").replace('.', ".*").to_uppercase();
+            let names: Vec<_> = names.split(' ').map(|name| format!("`{}`", shown(name))).collect();
+            page += &format!("| {} | {why} |\n", names.join(" "));
+        }
+        page
     }
 
     #[test]
@@ -88,13 +95,11 @@ mod tests {
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let path = root.join("docs/reference/commands.md");
         let stands = std::fs::read_to_string(&path).expect("the page is there");
-        let at = stands.find("## Not there").expect("it ends with what is not there");
-        let (table, rest) = stands.split_at(at);
         if std::env::var_os("QUORATE_COMMANDS").is_some_and(|what| what == "write") {
-            std::fs::write(path, page() + rest).expect("the page can be written");
+            std::fs::write(path, page()).expect("the page can be written");
         } else {
             assert!(
-                table == page(),
+                stands == page(),
                 "run this test with QUORATE_COMMANDS=write, and commit the page"
             );
         }
@@ -112,6 +117,13 @@ mod tests {
                 "docs/use/redis.md does not name {}",
                 spec.name
             );
+        }
+    }
+
+    #[test]
+    fn no_command_is_both_built_and_left_out() {
+        for spec in everything() {
+            assert_eq!(super::super::absent::reason(spec.name.as_bytes()), None, "{}", spec.name);
         }
     }
 

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_kvserver::{Op, RedisCall};
+use quorate_kvserver::{Op, RedisCall, commands::scripts::only_reads};
 
 use super::{
     Action, GatewayCall, Part, Shape, Transaction, WatchList,
@@ -13,7 +13,7 @@ use super::{
     spec::{Call, Spec, Table},
     users,
 };
-use crate::{Session, resp::Value};
+use crate::{NodeInfo, Session, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[
     transaction("discard", 1, discard)
@@ -41,14 +41,23 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 /// Whether CLIENT PAUSE WRITE delays a command: it may change keys or publish to other nodes.
-pub(super) fn may_write(table: &Table, spec: &Spec, session: &Session) -> bool {
-    const OTHERS: [&str; 5] = ["eval", "evalsha", "fcall", "publish", "spublish"];
-    let may_write = |spec: &Spec| spec.has_flag("write") || OTHERS.contains(&spec.name);
+pub(super) fn may_write(table: &Table, args: &[Bytes], session: &Session, node: &NodeInfo) -> bool {
+    let may_write =
+        |args: &[Bytes]| match (table.find(args).map(|spec| (spec.name, spec)), args.get(1)) {
+            (Ok(("eval", _)), Some(text)) => !only_reads(text),
+            (Ok(("evalsha", _)), Some(name)) => {
+                node.scripts.text(name).is_none_or(|it| !only_reads(&it))
+            }
+            (Ok((name, spec)), _) => {
+                spec.has_flag("write") || ["fcall", "publish", "spublish"].contains(&name)
+            }
+            (Err(_), _) => false,
+        };
     match &session.transaction {
-        Some(transaction) if spec.name == "exec" => {
-            transaction.commands().iter().any(|args| table.find(args).is_ok_and(may_write))
+        Some(transaction) if args[0].eq_ignore_ascii_case(b"exec") => {
+            transaction.commands().iter().any(|args| may_write(args))
         }
-        _ => may_write(spec),
+        _ => may_write(args),
     }
 }
 
@@ -107,9 +116,17 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
         let action = match call.table.find(&args) {
             Ok(spec) => match users::check(spec, &args, call.session, &node) {
                 Ok(()) => call.table.run(spec, args, call.session, &node),
-                Err(_) => Action::Answer(error::fixed(
-                    "NOPERM the rules of this user have changed since the command was queued",
-                )),
+                Err(_) => {
+                    call.session
+                        .outbox
+                        .refused
+                        .last_mut()
+                        .into_iter()
+                        .for_each(|it| it.context = "multi");
+                    Action::Answer(error::fixed(
+                        "NOPERM the rules of this user have changed since the command was queued",
+                    ))
+                }
             },
             Err(error) => Action::Answer(error),
         };
@@ -175,7 +192,7 @@ fn watch(call: &mut Call<'_>) -> ParseResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{NodeInfo, cmd::read};
+    use crate::cmd::read;
 
     /// Sends commands and returns the first word of each reply. A command with the prefix `!` runs
     /// on a node that cannot fetch the users.

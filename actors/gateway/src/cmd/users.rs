@@ -6,7 +6,7 @@ use quorate_kvserver::users::{
 };
 
 use super::{
-    Action, GatewayCall,
+    Action, GatewayCall, absent,
     action::ParseResult,
     channels, error,
     spec::{Call, Spec, Table, is_of},
@@ -258,7 +258,7 @@ fn cat(call: &mut Call<'_>) -> ParseResult {
         return Ok(Action::Answer(Value::Array(CATEGORIES.map(Value::bulk).into())));
     }
     let wanted = String::from_utf8_lossy(call.arg(2)).to_lowercase();
-    if !CATEGORIES.contains(&&*wanted) {
+    if !CATEGORIES.contains(&&*wanted) && !absent::CATEGORIES.contains(&&*wanted) {
         return Err(Value::error([b"ERR Unknown category '", call.arg(2), b"'"].concat()));
     }
     let all = call.table.all().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
@@ -305,7 +305,15 @@ fn is_known(table: &Table, rule: &Bytes) -> bool {
     let rule = String::from_utf8_lossy(rule).to_lowercase();
     let Some(name) = rule.strip_prefix(['+', '-']) else { return true };
     if let Some(category) = name.strip_prefix('@') {
-        return category == "all" || CATEGORIES.contains(&category);
+        return category == "all"
+            || CATEGORIES.contains(&category)
+            || absent::CATEGORIES.contains(&category);
+    }
+    if name.matches('|').count() > 1 {
+        return false;
+    }
+    if absent::reason(name.as_bytes()).is_some() {
+        return true;
     }
     let (command, part) =
         name.split_once('|').map_or((name, None), |(name, part)| (name, Some(part)));
@@ -338,8 +346,18 @@ fn setuser(call: &mut Call<'_>) -> ParseResult {
         _ => rule,
     };
     call.args.truncate(3);
-    call.args.extend(rules.into_iter().map(summed));
+    call.args.extend(rules.into_iter().filter_map(without_all_databases).map(summed));
     store::forward(call)
+}
+
+/// Drops Valkey's `alldbs`, since every user has all databases.
+fn without_all_databases(rule: Bytes) -> Option<Bytes> {
+    let is_other = |rule: &&[u8]| !rule.eq_ignore_ascii_case(b"alldbs");
+    let Some(inner) = rule.strip_prefix(b"(").and_then(|rule| rule.strip_suffix(b")")) else {
+        return is_other(&&rule[..]).then_some(rule);
+    };
+    let rules: Vec<&[u8]> = inner.split(|byte| *byte == b' ').filter(is_other).collect();
+    Some([b"(", &rules.join(&b' ')[..], b")"].concat().into())
 }
 
 /// CONFIG SET requirepass: the password of the default user.

@@ -1,6 +1,8 @@
 //! Requests in flight, and how their outcomes are read.
 
+use bytes::Bytes;
 use quorate_clerk::{Outcome, Refusal};
+use quorate_kvserver::users::CLUSTER_COMMANDS;
 use quorate_kvserver::{KvError, Op, RedisCall, Reply};
 
 use super::submission::Work;
@@ -78,7 +80,11 @@ impl Pending {
 
 pub(super) fn changes_users(op: &Op) -> bool {
     match op {
-        Op::Redis(call) => !call.is_read && call.args[0].eq_ignore_ascii_case(b"acl"),
+        Op::Redis(call) if !call.is_read => {
+            let is_switch = |arg: &Bytes| arg.eq_ignore_ascii_case(CLUSTER_COMMANDS.as_bytes());
+            call.args[0].eq_ignore_ascii_case(b"acl")
+                || call.args[0].eq_ignore_ascii_case(b"config") && call.args.iter().any(is_switch)
+        }
         Op::Atomic { ops, .. } => ops.iter().any(changes_users),
         _ => false,
     }

@@ -56,7 +56,7 @@ fn random_collection_commands_match_redis() {
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
     for seed in 0..40 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         let mut begin = request(&["flushall"]);
         begin.extend(request(&["hello", if seed % 2 == 0 { "2" } else { "3" }]));
         redis.send(&begin, 2);
@@ -137,7 +137,7 @@ fn random_collection_commands_match_redis() {
 
 #[test]
 fn random_member_commands_return_only_existing_members() {
-    let mut ours = Ours::new();
+    let mut ours = Ours::as_redis_7();
     let mut decoder = AnswerDecoder::new();
     let mut ask = |words: &[&str]| {
         decoder.buffer().extend_from_slice(&ours.send(&request(words)));

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Event and key.
-type Event = (String, String);
+pub(crate) type Event = (String, String);
 
 /// Skipped commands: those with random effects, those not in Redis, and scripts, whose commands are
 /// tested directly.
@@ -28,7 +28,7 @@ const ELSEWHERE: [&str; 10] = [
 ];
 
 /// Extracts the events from received messages.
-fn events(answers: &[Value]) -> Vec<Event> {
+pub(crate) fn events(answers: &[Value]) -> Vec<Event> {
     let text = |value: &Value| match value {
         Value::Bulk(bytes) => bytes.escape_ascii().to_string(),
         other => panic!("{other:?}"),
@@ -45,11 +45,11 @@ fn events(answers: &[Value]) -> Vec<Event> {
     answers.iter().filter_map(event).collect()
 }
 
-fn asking(command: &StoreCommand, rng: &mut ChaCha8Rng) -> Words {
+fn asking(command: &StoreCommand, has_one_score: bool, rng: &mut ChaCha8Rng) -> Words {
     let mut asking: Words = command.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
     let group = command.group;
     if COLLECTIONS.contains(&group) {
-        let word = |name: &str, rng: &mut _| collection_word(group, name, false, rng);
+        let word = |name: &str, rng: &mut _| collection_word(group, name, has_one_score, rng);
         words(&command.syntax.replace(" [WITHSCORE]", ""), &word, rng, &mut asking);
     } else if PLACES.contains(&group) {
         words(command.syntax, &|name, rng| place_word(group, name, rng), rng, &mut asking);
@@ -78,17 +78,25 @@ fn keyspace_events_of_random_commands_match_redis() {
     redis.listen("__keyevent@*");
     for seed in 0..30 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         ours.listen();
         redis.send(&request(&["flushall"]), 1);
         for _ in 0..1500 {
             let command = match rng.random_range(0..12) {
-                // Most stream commands have no effect without these two.
+                // Most stream commands have no effect without the first two. XDEL rarely draws the id of an entry.
                 0 => commands::find(b"xadd").expect("it is there"),
+                2 => by_name("xdel"),
                 1 => by_name("xgroup|create"),
                 _ => *table.choose(&mut rng).expect("a table"),
             };
-            let mut requests = vec![asking(command, &mut rng)];
+            let has_one_score = seed % 3 == 0;
+            let mut requests = vec![asking(command, has_one_score, &mut rng)];
+            // Among different scores, a range of members is unspecified.
+            if !has_one_score
+                && (command.name.ends_with("lex") || requests[0].contains(&b"BYLEX".to_vec()))
+            {
+                continue;
+            }
             if command.flags.contains("blocking") {
                 // Commands do not block in a transaction.
                 requests.insert(0, vec![b"multi".to_vec()]);

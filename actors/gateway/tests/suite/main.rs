@@ -22,6 +22,7 @@ mod scripts;
 mod slots;
 mod sort;
 mod streams;
+mod today;
 mod types;
 mod users;
 mod waiting;

@@ -39,7 +39,7 @@ fn random_geo_and_hyperloglog_commands_match_redis() {
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         let mut begin = request(&["flushall"]);
         begin.extend(request(&["hello", if seed % 2 == 0 { "2" } else { "3" }]));
         begin.extend(request(&["set", "{t}text", "text"]));

@@ -3,12 +3,13 @@
 //! `QUORATE_RANDOM=100000` sets the number of commands, and `QUORATE_SEED=n` the first seed.
 
 use quorate_kvserver::Value;
+use quorate_test_support::servers::Version;
 
 use crate::{
     common::redis::{Ours, Redis},
     differential::{
         self, Options, Server,
-        generator::{is_elsewhere, is_of, names},
+        generator::{OF_VALKEY, is_elsewhere, is_of, names},
         setting,
     },
     types::answers,
@@ -37,13 +38,18 @@ impl Server for Store {
 
 #[test]
 fn random_command_sequences_match_redis() {
-    compare(None);
+    compare(Version::REDIS, None);
+}
+
+#[test]
+fn random_sequences_of_its_own_commands_match_valkey() {
+    compare(Version::VALKEY, None);
 }
 
 #[test]
 #[ignore = "long"]
 fn random_commands_match_redis_on_three_groups() {
-    compare(Some(16 * 1024));
+    compare(Version::REDIS, Some(16 * 1024));
 }
 
 /// With large values, the lenders execute the operations, and commands access keys whose values
@@ -51,17 +57,19 @@ fn random_commands_match_redis_on_three_groups() {
 #[test]
 #[ignore = "long"]
 fn random_commands_with_large_values_match_redis_on_three_groups() {
-    compare(Some(0));
+    compare(Version::REDIS, Some(0));
 }
 
-fn compare(small_bytes_max: Option<u64>) {
-    let Some(mut redis) = Redis::start() else { return };
+fn compare(version: Version, small_bytes_max: Option<u64>) {
+    let Some(mut redis) = Redis::of(version) else { return };
     let mut store = Store(Ours::new(), small_bytes_max);
     let (ours, theirs) = (names(&mut store), names(&mut redis));
-    let wanted = setting("QUORATE_RANDOM").unwrap_or(40_000);
+    let is_valkey = version == Version::VALKEY;
+    let wanted = setting("QUORATE_RANDOM").unwrap_or(if is_valkey { 10_000 } else { 40_000 });
     let mut seeds = setting("QUORATE_SEED").unwrap_or(0)..;
     let options = Options {
         spreads_keys: small_bytes_max.is_some(),
+        is_valkey,
         has_two_clients: false,
         shrink_steps_max: usize::MAX,
     };
@@ -71,7 +79,8 @@ fn compare(small_bytes_max: Option<u64>) {
         // Subcommands are recorded only for store commands.
         let is_it = |done: &str| is_of(done, name) || is_of(name, done);
         let is_done = done.iter().any(|(done, count)| *count > 0 && is_it(done));
-        !is_done && !is_elsewhere(name) && !name.ends_with("|help")
+        let is_tried = !is_valkey || OF_VALKEY.contains(&name.as_str());
+        is_tried && !is_done && !is_elsewhere(name) && !name.ends_with("|help")
     };
     let missing: Vec<_> = ours.intersection(&theirs).filter(is_missing).collect();
     assert!(missing.is_empty(), "{missing:?} never did anything");

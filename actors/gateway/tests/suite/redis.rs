@@ -1,9 +1,9 @@
 //! Compares random commands with Redis, byte for byte.
 //!
 //! Requests are generated from the syntax in the command table, so new commands are covered
-//! automatically. Debian's redis-server 7.0 is the reference. Newer commands have their own tests.
+//! automatically. Debian's redis-server 7.0 is the reference for feature level 4, and `random.rs` compares the newest level.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::{
@@ -15,7 +15,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     common::{
-        redis::{Ours, Redis},
+        redis::{Ours, Redis, is_old},
         request,
     },
     differential::words::{COLLECTIONS, PLACES, STRING_KEYS, Words, parts, word, words},
@@ -68,6 +68,7 @@ fn table() -> Vec<(&'static str, &'static str)> {
     };
     let data = commands::all()
         .filter(of_one)
+        .filter(is_old)
         .flat_map(parts)
         .map(|command| (command.name, command.syntax));
     let elsewhere = [NEWER, KEPT, CHOSEN, SCRIPTS, PARAMETERS].concat();
@@ -111,7 +112,7 @@ fn random_commands_match_redis() {
     let (mut differences, mut rounded) = (vec![], 0);
     for seed in 0..60 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         let mut begin = request(&["flushall"]);
         begin.extend(request(&["hello", if seed % 2 == 0 { "2" } else { "3" }]));
         begin.extend(request(&["select", "0"]));
@@ -187,7 +188,7 @@ fn random_commands_match_redis() {
 #[test]
 fn dump_payloads_are_interchangeable_with_redis() {
     let Some(mut redis) = Redis::start() else { return };
-    let mut ours = Ours::new();
+    let mut ours = Ours::as_redis_7();
     let mut rng = ChaCha8Rng::seed_from_u64(5);
     let dumped = |answer: &[u8]| {
         let mut decoder = AnswerDecoder::new();
@@ -222,39 +223,9 @@ fn dump_payloads_are_interchangeable_with_redis() {
 }
 
 #[test]
-fn manual_lists_the_unsupported_redis_commands() {
-    let Some(mut redis) = Redis::start() else { return };
-    let page = include_str!("../../../../docs/reference/commands.md");
-    let (_, missing) = page.split_once("## Not there").expect("it ends so");
-    let name = |words: &str| words.to_lowercase().replace(' ', "|");
-    let missing: BTreeSet<String> = missing.split('`').skip(1).step_by(2).map(name).collect();
-    let mut commands = |ours: bool| -> BTreeSet<String> {
-        let mut decoder = AnswerDecoder::new();
-        let asked = request(&["command", "list"]);
-        decoder.buffer().extend(if ours {
-            Ours::new().send(&asked)
-        } else {
-            redis.send(&asked, 1)
-        });
-        let Ok(Some(Value::Array(names))) = decoder.decode() else { panic!("no list") };
-        let name = |name| match name {
-            Value::Bulk(name) => String::from_utf8(name.into()).expect("a name"),
-            other => panic!("{other:?}"),
-        };
-        names.into_iter().map(name).collect()
-    };
-    let (ours, theirs) = (commands(true), commands(false));
-    // The subcommands of an unsupported command need not be listed.
-    let is_expected = |name: &&String| name.split_once('|').is_none_or(|(of, _)| ours.contains(of));
-    let expected: BTreeSet<String> =
-        theirs.difference(&ours).filter(is_expected).cloned().collect();
-    assert_eq!(missing, expected);
-}
-
-#[test]
 fn config_and_out_of_memory_replies_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
-    let mut ours = Ours::new();
+    let mut ours = Ours::as_redis_7();
     let set = |script: &str| format!("eval|{script}|1|a");
     let scripts = [
         "return redis.call('set', KEYS[1], '1')",
@@ -316,7 +287,7 @@ fn config_and_out_of_memory_replies_match_redis() {
 /// SCAN, KEYS and RANDOMKEY return the existing keys in an unspecified order.
 #[test]
 fn scan_keys_and_randomkey_return_existing_keys() {
-    let mut ours = Ours::new();
+    let mut ours = Ours::as_redis_7();
     let mut decoder = AnswerDecoder::new();
     let mut ask = |ours: &mut Ours, words: &[&str]| {
         decoder.buffer().extend_from_slice(&ours.send(&request(words)));

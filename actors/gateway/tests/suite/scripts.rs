@@ -19,7 +19,7 @@ fn differences(
     keys: &[&str],
 ) -> Option<(usize, Vec<String>)> {
     let mut redis = Redis::start()?;
-    let (mut ours, mut count, mut differences) = (Ours::new(), 0, vec![]);
+    let (mut ours, mut count, mut differences) = (Ours::as_redis_7(), 0, vec![]);
     let count_of_keys = keys.len().to_string();
     for (number, script) in scripts.enumerate() {
         count += 1;

@@ -40,7 +40,7 @@ fn sort_with_random_options_matches_redis() {
     let (mut differences, mut done) = (vec![], 0);
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         let mut begin = vec![
             vec!["flushall".to_string()],
             ["rpush", "names", "b", "a", "C", "10", "9", "", "ab"].map(String::from).into(),

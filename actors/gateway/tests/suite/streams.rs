@@ -9,7 +9,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     common::{
-        redis::{Ours, Redis},
+        redis::{Ours, Redis, is_old},
         request,
     },
     differential::{
@@ -30,14 +30,17 @@ fn answers(bytes: &[u8], count: usize) -> Vec<Value> {
 #[test]
 fn random_stream_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
-    let table: Vec<_> =
-        commands::all().filter(|command| command.group == "stream").flat_map(parts).collect();
+    let table: Vec<_> = commands::all()
+        .filter(is_old)
+        .filter(|command| command.group == "stream")
+        .flat_map(parts)
+        .collect();
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
     let split =
         |line: &str| -> Words { line.split(' ').map(|word| word.as_bytes().to_vec()).collect() };
     for seed in 0..20 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let mut ours = Ours::new();
+        let mut ours = Ours::as_redis_7();
         let begin = [request(&["flushall"]), request(&["set", "{t}string", "x"])].concat();
         redis.send(&begin, 2);
         ours.send(&begin);

@@ -113,7 +113,7 @@ fn looks(kinds: &[Value]) -> Vec<Words> {
 #[ignore = "long"]
 fn every_command_matches_redis_on_every_key_type() {
     let Some(mut redis) = Redis::start() else { return };
-    let (mut ours, mut rng) = (Ours::new(), ChaCha8Rng::seed_from_u64(1));
+    let (mut ours, mut rng) = (Ours::as_redis_7(), ChaCha8Rng::seed_from_u64(1));
     let (mut differences, mut done) = (vec![], BTreeMap::<&str, u32>::new());
     let elsewhere = [NEWER, SCRIPTS].concat();
     let table: Vec<_> = commands::all()

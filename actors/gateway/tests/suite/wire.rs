@@ -3,9 +3,9 @@
 use crate::common::{Server, request};
 use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
-const HELLO_2: &str = "*14\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n7.2.4\n$5\nproto\n:2\n$2\nid\n\
+const HELLO_2: &str = "*14\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n8.8.0\n$5\nproto\n:2\n$2\nid\n\
                        :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*0\n";
-const HELLO_3: &str = "%7\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n7.2.4\n$5\nproto\n:3\n$2\nid\n\
+const HELLO_3: &str = "%7\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n8.8.0\n$5\nproto\n:3\n$2\nid\n\
                        :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*0\n";
 const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range\n";
 const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)\n";
@@ -71,7 +71,7 @@ fn ioredis_handshake_succeeds() {
     for field in [
         "=",
         "# Server",
-        "redis_version:7.2.4",
+        "redis_version:8.8.0",
         "quorate_version:0.1.0",
         "redis_mode:standalone",
         "process_id:42",
@@ -232,7 +232,7 @@ fn client_subcommands_give_the_expected_replies() {
         assert!(server.command(line).contains("id=9 addr=10.0.0.5:1234 "), "{line}");
     }
     assert!(server.command("CLIENT HELP").starts_with(
-        "*37\\r\\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\\r\\n\
+        "*39\\r\\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\\r\\n\
          +CACHING YES|NO\\r\\n"
     ));
 }
@@ -312,7 +312,7 @@ fn set_honors_its_options() {
         ("SET a 1 NX XX", "-ERR syntax error\n"),
         ("SET a 1 XX NX", "-ERR syntax error\n"),
         ("SET a 1 FOO", "-ERR syntax error\n"),
-        ("SET a 1 IFEQ 3", "-ERR syntax error\n"),
+        ("SET a 1 NX IFEQ 3", "-ERR syntax error\n"),
         ("SET a 1 EX", "-ERR syntax error\n"),
         ("SET a 1 EX 10 PX 10", "-ERR syntax error\n"),
         ("SET a 1 EX 10 KEEPTTL", "-ERR syntax error\n"),
@@ -563,7 +563,7 @@ fn command_introspection_reflects_the_command_table() {
         $5\nindex\n$4\nspec\n*2\n$5\nindex\n:1\n$9\nfind_keys\n*4\n$4\ntype\n$5\nrange\n$4\nspec\n\
         *6\n$7\nlastkey\n:0\n$7\nkeystep\n:1\n$5\nlimit\n:0\n*0\n";
     server.transcript(&[
-        ("COMMAND COUNT", ":242\n"),
+        ("COMMAND COUNT", ":254\n"),
         ("COMMAND INFO get none", &format!("*2\n{GET}$-1\n")),
         ("COMMAND FOO", "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\n"),
         ("COMMAND COUNT x", "-ERR wrong number of arguments for 'command|count' command\n"),
@@ -588,10 +588,10 @@ fn command_introspection_reflects_the_command_table() {
              $3\nkey\n$4\ntype\n$3\nkey\n$14\nkey_spec_index\n:0\n",
         ),
     ]);
-    assert!(server.command("COMMAND").starts_with("*242\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND").starts_with("*254\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
     assert_eq!(server.command("COMMAND"), server.command("COMMAND INFO"));
-    assert!(server.command("COMMAND LIST").starts_with("*376\\r\\n$3\\r\\nacl\\r\\n"));
-    assert!(server.command("COMMAND DOCS").starts_with("*484\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND LIST").starts_with("*390\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND DOCS").starts_with("*508\\r\\n$3\\r\\nacl\\r\\n"));
     server.command("HELLO 3");
     let get = server.command("COMMAND INFO get");
     assert!(get.contains("~2\\r\\n+readonly") && get.ends_with(":0\\r\\n~0\\r\\n"), "{get}");

@@ -415,7 +415,7 @@ impl Coordinator {
             return Coordinator::pause(number, operation, turn);
         }
         let is_full = operation.loans.values().filter_map(Loan::grant).any(|grant| grant.is_full);
-        if is_full && operation.job.op().is_some_and(Op::may_grow) {
+        if is_full && operation.job.op().is_some_and(|op| op.may_grow_at(turn.store.level())) {
             return Some(Reply::Error(KvError::OutOfMemory));
         }
         let Some(order) = operation.order(turn.table.group).map(Arc::new) else {

@@ -324,7 +324,7 @@ fn execute(
         Some(op) if !order.job.runs_everywhere() => op,
         _ => return done(run_on_own_keys(&order.job, turn)),
     };
-    if turn.store.is_full() && op.may_grow() {
+    if turn.store.is_full() && op.may_grow_at(turn.store.level()) {
         return done(Reply::Error(KvError::OutOfMemory));
     }
     let before = claim.has_shared_state.then(|| turn.sharing.state(turn.store));

@@ -86,7 +86,7 @@ impl Machine {
         }
         // Check here rather than in `refusal`: a retry of the write that filled the store must get
         // its original reply.
-        if self.store.is_full() && op.may_grow() {
+        if self.store.is_full() && op.may_grow_at(self.store.level()) {
             return Ok(Reply::Error(KvError::OutOfMemory));
         }
         let Some(table) = &self.table else { return Ok(self.store.apply(op)) };

@@ -93,6 +93,19 @@ impl Libraries {
         self.add_library(name, functions, numbers.chain(texts).collect());
     }
 
+    /// Removes all globals but these libraries. A name that they lack is then an error, like a missing global.
+    pub fn keep_only(&mut self, names: &[&'static str]) {
+        let old = std::mem::replace(&mut self.tables[0], Table::new(0, names.len(), &self.memory));
+        self.tables[0].metatable = old.metatable;
+        for name in names {
+            let library = old.get(&self.key(name)).clone();
+            if let Value::Table(TableId(number)) = library {
+                self.tables[number as usize].metatable = old.metatable;
+            }
+            self.set_global(name, library);
+        }
+    }
+
     /// Declares global tables that are private to each machine and start empty ([`crate::Machine::fill`]).
     /// Call this last.
     pub fn add_own_tables(&mut self, names: &[&'static str]) {

@@ -1,7 +1,8 @@
 //! Which keys a command accesses, and whether it needs their values.
 
 use super::{
-    blocking::NOTHING, context::ALL_SLOTS, key_positions::Keys, single_key, sort, sort_options,
+    blocking::NOTHING, command::REDIS_8, context::ALL_SLOTS, key_positions::Keys, single_key, sort,
+    sort_options, strings,
 };
 use crate::{
     Form, Key, RedisCall, Store, Value,
@@ -58,16 +59,17 @@ impl RedisCall {
 /// Records the keys that a command of an attempt is about to access. Returns its reply if it must not run on this
 /// store.
 pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
+    let name = call.command().map_or("", |command| command.name);
+    let looks = store.level() >= REDIS_8 && strings::looks_before_writing(name, &call.args);
     // A legacy reply includes the key's version, which a remote call does not report.
     if store.may_call_remotely() && call.form != Form::Old {
         if let Some((key, needs_value)) = single_key::only_key(call) {
-            return store.call_at_key(call, key, needs_value);
+            return store.call_at_key(call, key, needs_value || looks);
         }
         if let Some(reply) = single_key::in_steps(store, call) {
             return Some(reply);
         }
     }
-    let name = call.command().map_or("", |command| command.name);
     let served = store.served();
     if let Some(access) = store.access_mut() {
         access.moves_deadlines |= matches!(name, "copy" | "rename" | "renamenx");
@@ -82,7 +84,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
         && !call.keys().all(|key| served.contains(&store.slot_of(key).number()))
     {
         for (key, needs_value) in call.key_uses() {
-            store.record(key, if needs_value { Need::Whole } else { Need::Version });
+            store.record(key, if needs_value || looks { Need::Whole } else { Need::Version });
         }
     }
     if sort_options::reads_others(name, &call.args) {

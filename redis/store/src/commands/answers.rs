@@ -70,20 +70,35 @@ pub(super) struct Scan<'a> {
     pub(super) cursor: u64,
     pub(super) count: usize,
     pattern: Option<&'a Bytes>,
+    /// NOVALUES or NOSCORES.
+    pub(super) only_names: bool,
 }
 
+/// The options that leave out values or scores, each with its command.
+const ONLY_NAMES: [(&str, &str); 2] = [("NOVALUES", "HSCAN"), ("NOSCORES", "ZSCAN")];
+
 impl<'a> Scan<'a> {
-    /// Parses the arguments, starting at the cursor. Returns `None` and ignores the options if the
+    /// Parses a command's arguments. Returns `None` and ignores the options if the
     /// key is absent.
     pub(super) fn read<C>(
         args: &'a [Bytes],
+        is_redis_8: bool,
         found: impl FnOnce() -> Result<Option<C>, Value>,
     ) -> Result<Option<(Scan<'a>, C)>, Value> {
-        let cursor = std::str::from_utf8(&args[0]).ok().and_then(|text| text.parse().ok());
+        let cursor = std::str::from_utf8(&args[2]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.ok_or_else(|| Value::error("ERR invalid cursor"))?;
         let Some(found) = found()? else { return Ok(None) };
-        let (mut scan, mut at) = (Scan { cursor, count: 10, pattern: None }, 1);
+        let (mut scan, mut at) = (Scan { cursor, count: 10, pattern: None, only_names: false }, 3);
         while at < args.len() {
+            let only_names = ONLY_NAMES.iter().find(|(word, _)| is_redis_8 && is(&args[at], word));
+            if let Some((word, command)) = only_names {
+                if !is(&args[0], command) {
+                    let error = format!("ERR {word} option can only be used in {command}");
+                    return Err(Value::error(error));
+                }
+                (scan.only_names, at) = (true, at + 1);
+                continue;
+            }
             if is(&args[at], "COUNT") && at + 1 < args.len() {
                 let count = usize::try_from(integer(args, at + 1)?).ok().filter(|count| *count > 0);
                 scan.count = count.ok_or_else(|| Value::error(errors::SYNTAX))?;
@@ -99,6 +114,11 @@ impl<'a> Scan<'a> {
 
     pub(super) fn fits(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob::fits(pattern, name, false))
+    }
+
+    /// A name and its value, as far as the client wants them.
+    pub(super) fn pair(&self, name: &[u8], value: Value) -> impl Iterator<Item = Value> + use<> {
+        [bulk(name)].into_iter().chain((!self.only_names).then_some(value))
     }
 
     /// Builds the reply from the next cursor and the matches.

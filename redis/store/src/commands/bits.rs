@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .keys(2, -1, 1)
         .flags("write denyoom")
         .since("2.6.0")
-        .says("AND|OR|XOR|NOT destkey key...", "Combines values bit by bit"),
+        .says("AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destkey key...", "Combines values bit by bit"),
     StoreCommand::new("bitpos", -3, "bitmap", Run::Read(bitpos))
         .flags("readonly")
         .since("2.8.7")
@@ -136,18 +136,31 @@ fn in_bits(arg: Option<&Bytes>) -> Result<bool, Value> {
     }
 }
 
+/// Returns a key's string and the parsed range. Redis 7 ignores the range of an absent key.
+fn with_range<T>(
+    reader: &Reader<'_>,
+    key: &[u8],
+    range: impl Fn() -> Result<T, Value>,
+) -> Result<Option<(Text, T)>, Value> {
+    if reader.is_redis_8() {
+        range()?;
+    }
+    reader.string(key)?.map(|text| Ok((text, range()?))).transpose()
+}
+
 fn bitcount(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let Some(entry) = reader.string(&args[1])? else { return Ok(Value::Integer(0)) };
-    let range = match args.len() {
-        2 => bits_of(entry.value(), (0, -1), false),
-        4 | 5 => {
-            let ends = (integer(args, 2)?, integer(args, 3)?);
-            let in_bits = in_bits(args.get(4))?;
-            let is_empty = ends.0 < 0 && ends.1 < 0 && ends.0 > ends.1;
-            bits_of(entry.value(), ends, in_bits).filter(|_| !is_empty)
-        }
-        _ => return Err(Value::error(errors::SYNTAX)),
+    let range = || match args.len() {
+        2 => Ok(((0, -1), false)),
+        // Valkey allows a start without an end.
+        3 if reader.is_redis_8() => Ok(((integer(args, 2)?, -1), false)),
+        4 | 5 => Ok(((integer(args, 2)?, integer(args, 3)?), in_bits(args.get(4))?)),
+        _ => Err(Value::error(errors::SYNTAX)),
     };
+    let Some((entry, (ends, in_bits))) = with_range(reader, &args[1], range)? else {
+        return Ok(Value::Integer(0));
+    };
+    let is_empty = ends.0 < 0 && ends.1 < 0 && ends.0 > ends.1;
+    let range = bits_of(entry.value(), ends, in_bits).filter(|_| !is_empty);
     let Some((first, last)) = range else { return Ok(Value::Integer(0)) };
     let whole = (first / 8) as usize..=(last / 8) as usize;
     let all: u64 = entry.value()[whole].iter().map(|byte| u64::from(byte.count_ones())).sum();
@@ -161,15 +174,17 @@ fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         1 => true,
         _ => return Err(Value::error("ERR The bit argument must be 1 or 0.")),
     };
-    let Some(entry) = reader.string(&args[1])? else {
+    let range = || {
+        if args.len() > 6 {
+            return Err(Value::error(errors::SYNTAX));
+        }
+        let start = if args.len() > 3 { integer(args, 3)? } else { 0 };
+        let in_bits = in_bits(args.get(5))?;
+        Ok((start, if args.len() > 4 { integer(args, 4)? } else { -1 }, in_bits))
+    };
+    let Some((entry, (start, end, in_bits))) = with_range(reader, &args[1], range)? else {
         return Ok(Value::Integer(if wanted { -1 } else { 0 }));
     };
-    if args.len() > 6 {
-        return Err(Value::error(errors::SYNTAX));
-    }
-    let start = if args.len() > 3 { integer(args, 3)? } else { 0 };
-    let in_bits = in_bits(args.get(5))?;
-    let end = if args.len() > 4 { integer(args, 4)? } else { -1 };
     let value = entry.value();
     let Some((first, last)) = bits_of(value, (start, end), in_bits) else {
         return Ok(Value::Integer(-1));
@@ -190,15 +205,50 @@ fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(if goes_on { value.len() as i64 * 8 } else { -1 }))
 }
 
+/// The bytes of all sources at one index.
+struct Column {
+    first: u8,
+    /// The bits that any other source has.
+    others: u8,
+    /// The bits that all sources have, an odd number of them, and several.
+    all: u8,
+    odd: u8,
+    several: u8,
+}
+
+impl Column {
+    fn of(mut bytes: impl Iterator<Item = u8>) -> Column {
+        let first = bytes.next().unwrap_or(0);
+        let column = Column { first, others: 0, all: first, odd: first, several: 0 };
+        bytes.fold(column, |Column { others, all, odd, several, .. }, byte| Column {
+            first,
+            others: others | byte,
+            all: all & byte,
+            odd: odd ^ byte,
+            several: several | (first | others) & byte,
+        })
+    }
+}
+
 fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let combine: fn(u8, u8) -> u8 = match &args[1] {
-        arg if is(arg, "AND") => |one, other| one & other,
-        arg if is(arg, "OR") => |one, other| one | other,
-        arg if is(arg, "XOR") => |one, other| one ^ other,
-        arg if is(arg, "NOT") && args.len() == 4 => |_, other| !other,
-        arg if is(arg, "NOT") => {
+    let name = String::from_utf8_lossy(&args[1]).to_ascii_uppercase();
+    let combine: fn(Column) -> u8 = match &*name {
+        "AND" => |it| it.all,
+        "OR" => |it| it.first | it.others,
+        "XOR" => |it| it.odd,
+        "NOT" if args.len() == 4 => |it| !it.first,
+        "NOT" => {
             return Err(Value::error("ERR BITOP NOT must be called with a single source key."));
         }
+        _ if !writer.is_redis_8() => return Err(Value::error(errors::SYNTAX)),
+        "DIFF" | "DIFF1" | "ANDOR" if args.len() == 4 => {
+            let error = format!("ERR BITOP {name} must be called with at least two source keys.");
+            return Err(Value::error(error));
+        }
+        "DIFF" => |it| it.first & !it.others,
+        "DIFF1" => |it| !it.first & it.others,
+        "ANDOR" => |it| it.first & it.others,
+        "ONE" => |it| it.odd & !it.several,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
     let texts = args[3..].iter().map(|key| writer.string_to_change(key));
@@ -210,11 +260,8 @@ fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         writer.remove(&args[2]);
         return Ok(Value::Integer(0));
     }
-    let is_not = is(&args[1], "NOT");
     let byte = |at: usize| {
-        let mut bytes = values.iter().map(|value| value.get(at).copied().unwrap_or(0));
-        let first = bytes.next().unwrap_or(0);
-        if is_not { combine(0, first) } else { bytes.fold(first, combine) }
+        combine(Column::of(values.iter().map(|value| value.get(at).copied().unwrap_or(0))))
     };
     writer.put(&args[2], &(0..len).map(byte).collect::<Vec<u8>>(), None)?;
     Ok(Value::count(len as u64))

@@ -95,7 +95,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write blocking movablekeys")
         .since("5.0.0")
         .says(
-            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
+            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key... id...",
             "Delivers entries to one consumer of a group, optionally waiting for them",
         ),
 ];
@@ -169,8 +169,9 @@ pub fn awaited(args: &[Bytes]) -> Vec<Bytes> {
     let (mut awaited, name) = (args.to_vec(), args[0].to_ascii_lowercase());
     match &name[..] {
         b"xread" | b"xreadgroup" => {
-            if let Ok(ReadOptions { group, keys, ids, .. }) = ReadOptions::read(args) {
+            if let Ok(ReadOptions { group, min_idle, keys, ids, .. }) = ReadOptions::read(args) {
                 awaited.truncate(1);
+                awaited.extend(min_idle.map(|ms| ms.to_string().into()));
                 awaited.extend(
                     group.map(|(group, _)| group).into_iter().chain(keys).chain(ids).cloned(),
                 );

@@ -66,6 +66,8 @@ struct Combine<'a> {
     sets: Vec<Either<'a>>,
     weights: Vec<f64>,
     together: fn(f64, f64) -> f64,
+    /// AGGREGATE COUNT: every score counts as 1.
+    counts: bool,
     with_scores: bool,
 }
 
@@ -81,7 +83,7 @@ impl<'a> Combine<'a> {
         first: usize,
         (of, stores): (SetOperation, bool),
         entry: impl Fn(&[u8]) -> Option<&'a crate::store::Entry>,
-        float: ReadFloat,
+        (float, is_redis_8): (ReadFloat, bool),
     ) -> Result<Combine<'a>, Value> {
         let command = String::from_utf8_lossy(&args[0]).to_lowercase();
         integer(args, first)?;
@@ -90,7 +92,8 @@ impl<'a> Combine<'a> {
         let sets = keys.iter().map(|key| Either::read(entry(key)));
         let sets = sets.collect::<Result<Vec<_>, _>>()?;
         let weights = vec![1.0; keys.len()];
-        let mut wanted = Combine { sets, weights, together: sum, with_scores: false };
+        let mut wanted =
+            Combine { sets, weights, together: sum, counts: false, with_scores: false };
         while at < args.len() {
             let word = &args[at];
             if of != SetOperation::Difference && is(word, "WEIGHTS") && at + keys.len() < args.len()
@@ -102,8 +105,9 @@ impl<'a> Combine<'a> {
                 at += 1 + keys.len();
             } else if of != SetOperation::Difference && is(word, "AGGREGATE") && at + 1 < args.len()
             {
+                wanted.counts = is_redis_8 && is(&args[at + 1], "COUNT");
                 wanted.together = match &args[at + 1] {
-                    how if is(how, "SUM") => sum,
+                    how if is(how, "SUM") || wanted.counts => sum,
                     how if is(how, "MIN") => f64::min,
                     how if is(how, "MAX") => f64::max,
                     _ => return Err(Value::error(errors::SYNTAX)),
@@ -122,7 +126,7 @@ impl<'a> Combine<'a> {
     fn run(&self, of: SetOperation) -> SortedSet {
         let (sets, mut found) = (&self.sets, SortedSet::new());
         let weigh = |score: f64, weight: f64| {
-            let weighed = score * weight;
+            let weighed = if self.counts { weight } else { score * weight };
             if weighed.is_nan() { 0.0 } else { weighed }
         };
         match of {
@@ -163,7 +167,13 @@ impl<'a> Combine<'a> {
 }
 
 pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) -> Answer {
-    let wanted = Combine::read(args, 1, (of, false), |key| reader.entry(key), reader.float())?;
+    let wanted = Combine::read(
+        args,
+        1,
+        (of, false),
+        |key| reader.entry(key),
+        (reader.float(), reader.is_redis_8()),
+    )?;
     let found = wanted.run(of);
     match wanted.with_scores {
         true => pairs(found.iter().map(with_score), Value::Pairs),
@@ -173,7 +183,8 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
 
 pub(super) fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let entry = |key: &[u8]| writer.entry(key);
-    let found = Combine::read(args, 2, (of, true), entry, writer.float())?.run(of);
+    let found =
+        Combine::read(args, 2, (of, true), entry, (writer.float(), writer.is_redis_8()))?.run(of);
     let count = found.len();
     writer.put_collection(&args[1], found.into_collection())?;
     Ok(Value::count(count as u64))

@@ -9,6 +9,9 @@ use super::{
 };
 use crate::users::CommandTraits;
 
+/// The first feature level at which commands behave as in Redis 8.8. Below it, they behave as in Redis 7.
+pub const REDIS_8: FeatureLevel = FeatureLevel::ONE_STORE;
+
 /// A command's handler.
 #[derive(Clone, Copy)]
 pub(crate) enum Run {
@@ -163,9 +166,11 @@ impl StoreCommand {
         CommandTraits { name, flags, group, is_container: false }
     }
 
-    /// Whether the command may use more memory.
-    pub(crate) fn may_grow(&self) -> bool {
+    /// Whether a full store refuses the command. Redis 7.4 also refuses to give hash fields a deadline.
+    pub(crate) fn may_grow(&self, level: FeatureLevel) -> bool {
         self.flags.split(' ').any(|flag| flag == "denyoom")
+            || level < REDIS_8
+                && ["hexpire", "hexpireat", "hpexpire", "hpexpireat"].contains(&self.name)
     }
 
     /// Returns the key arguments.

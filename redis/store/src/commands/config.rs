@@ -3,11 +3,12 @@
 use bytes::Bytes;
 
 use super::{
+    arguments::is,
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors, glob,
 };
-use crate::{EvictionPolicy, MemoryLimit, Value};
+use crate::{EvictionPolicy, MemoryLimit, Value, users::CLUSTER_COMMANDS};
 
 /// The Redis names of the parameters.
 pub const PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
@@ -44,7 +45,7 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let mut limit = *writer.limit();
+    let (mut limit, mut hides_cluster) = (*writer.limit(), None);
     for pair in args[2..].chunks(2) {
         let name = String::from_utf8_lossy(&pair[0]).to_lowercase();
         let value = pair.get(1).map_or(&[][..], |value| value);
@@ -56,10 +57,17 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                 let (_, policy) = found.ok_or_else(|| failed(&name, &no_policy()))?;
                 limit.policy = *policy;
             }
+            CLUSTER_COMMANDS if writer.is_redis_8() => {
+                if !is(value, "yes") && !is(value, "no") {
+                    return Err(failed(&name, "argument must be 'yes' or 'no'"));
+                }
+                hides_cluster = Some(is(value, "no"));
+            }
             _ => return Err(Value::error("ERR this parameter is not one of the store")),
         }
     }
     *writer.limit() = limit;
+    hides_cluster.into_iter().for_each(|hides| writer.store.users_mut().hide_cluster(hides));
     Ok(Value::OK)
 }
 

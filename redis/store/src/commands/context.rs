@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{
+    command::REDIS_8,
     errors,
     floats::{ReadFloat, read_float},
 };
@@ -110,6 +111,11 @@ impl Reader<'_> {
         self.store.level() >= CORRECTIONS
     }
 
+    /// Whether commands behave as in Redis 8.
+    pub(super) fn is_redis_8(&self) -> bool {
+        self.store.level() >= REDIS_8
+    }
+
     /// Returns the float parser for the current feature level.
     pub(super) fn float(&self) -> ReadFloat {
         read_float(self.is_corrected())
@@ -176,6 +182,11 @@ impl Writer<'_> {
     /// Whether the bug fixes of [`CORRECTIONS`] are active.
     pub(super) fn is_corrected(&self) -> bool {
         self.store.level() >= CORRECTIONS
+    }
+
+    /// Whether commands behave as in Redis 8.
+    pub(super) fn is_redis_8(&self) -> bool {
+        self.store.level() >= REDIS_8
     }
 
     /// Returns the float parser for the current feature level.
@@ -259,6 +270,13 @@ impl Writer<'_> {
     /// Records an additional keyspace event.
     pub(super) fn note(&mut self, key: &[u8], name: &'static str) {
         self.store.note(Address { database: self.database, key }, name);
+    }
+
+    /// Records an `expire` event in addition to the event for the value.
+    pub(super) fn note_deadline(&mut self, key: &[u8]) {
+        if self.notes_changes() && self.entry(key).is_some() {
+            self.note(key, "expire");
+        }
     }
 
     /// Signals that blocked clients may find data now.

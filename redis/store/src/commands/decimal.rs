@@ -12,17 +12,37 @@ const SCALE: i64 = 17;
 /// Maximum digits before the decimal point in Redis.
 const DIGITS_MAX: i64 = 4932;
 
-enum Number {
+/// A number, in the order of the variants.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Number {
+    NegativeInfinity,
     Finite(BigDecimal),
-    Infinite,
+    Infinity,
+}
+
+impl Number {
+    /// Fails with `error` for an infinity.
+    pub(super) fn finite(&self, error: &'static str) -> Result<&BigDecimal, Value> {
+        if let Number::Finite(number) = self { Ok(number) } else { Err(Value::error(error)) }
+    }
+}
+
+impl From<i64> for Number {
+    fn from(number: i64) -> Number {
+        Number::Finite(number.into())
+    }
 }
 
 /// Parses a number as C does, but rejects leading whitespace.
-fn read(text: &[u8]) -> Option<Number> {
+pub(super) fn read(text: &[u8]) -> Option<Number> {
     let text = std::str::from_utf8(text).ok()?;
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     if ["inf", "infinity"].iter().any(|word| unsigned.eq_ignore_ascii_case(word)) {
-        return Some(Number::Infinite);
+        return Some(if text.starts_with('-') {
+            Number::NegativeInfinity
+        } else {
+            Number::Infinity
+        });
     }
     let is_plain = |byte: u8| byte.is_ascii_digit() || b".eE+-".contains(&byte);
     if !unsigned.bytes().all(is_plain)
@@ -51,17 +71,20 @@ fn read(text: &[u8]) -> Option<Number> {
 pub(super) fn add(one: &[u8], other: &[u8]) -> Result<String, Value> {
     let invalid = || Value::error("ERR value is not a valid float");
     match (read(other).ok_or_else(invalid)?, read(one).ok_or_else(invalid)?) {
-        (Number::Finite(one), Number::Finite(other)) => {
-            let sum = (one + other).with_scale_round(SCALE, RoundingMode::HalfEven);
-            let text = sum.abs().to_plain_string();
-            let text = match text.contains('.') {
-                true => text.trim_end_matches('0').trim_end_matches('.'),
-                false => &text,
-            };
-            Ok(if sum.is_negative() { format!("-{text}") } else { text.to_string() })
-        }
+        (Number::Finite(one), Number::Finite(other)) => Ok(shown(&(one + other))),
         _ => Err(Value::error("ERR increment would produce NaN or Infinity")),
     }
+}
+
+/// Rounds a number, and formats it without trailing zeros.
+pub(super) fn shown(number: &BigDecimal) -> String {
+    let number = number.with_scale_round(SCALE, RoundingMode::HalfEven);
+    let text = number.abs().to_plain_string();
+    let text = match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.'),
+        false => &text,
+    };
+    if number.is_negative() { format!("-{text}") } else { text.to_string() }
 }
 
 #[cfg(test)]

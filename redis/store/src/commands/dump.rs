@@ -8,19 +8,21 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use crc::{CRC_64_REDIS, Crc};
+use quorate_protocol::FeatureLevel;
 
 use super::{
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{REDIS_8, Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
     expiry::{ExpiryTime, live_until},
     packed::{put_collection, put_elements, take_collection},
     packed_hashes,
+    packed_streams::{self, StreamLayout},
     rdb::{BAD, put_text, take_text},
 };
 use crate::{
-    Value,
+    CORRECTIONS, Server, Value,
     store::{Collection, Content, Entry, Typed, Unix},
 };
 
@@ -28,6 +30,8 @@ const CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
 /// The format version of Redis 7.0. The next constant is the first version with field deadlines.
 pub(super) const WRITTEN_VERSION: u16 = 10;
 const DEADLINES_VERSION: u16 = 12;
+/// The format version of Redis 8.8.
+const NEWEST_VERSION: u16 = 14;
 /// Valkey's format versions since it diverged from Redis.
 const VALKEY_VERSIONS: std::ops::RangeInclusive<u16> = 80..=82;
 
@@ -48,46 +52,60 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 
 fn dump(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let entry = reader.entry(&args[1]);
-    let dumped = |entry| dumped(entry, reader.unix(), reader.is_corrected());
+    let dumped = |entry| dumped(entry, reader.unix(), reader.store.level());
     Ok(entry.map_or(Value::Null, |entry| Value::Bulk(dumped(entry))))
 }
 
-fn dumped(entry: &Entry, unix: Unix, is_corrected: bool) -> Bytes {
+/// Uses the oldest version that keeps the value, so that most servers take it.
+fn dumped(entry: &Entry, unix: Unix, level: FeatureLevel) -> Bytes {
     let Some(collection) = entry.collection() else {
         return encode(entry.string().unwrap_or_default());
     };
+    let needs_newest = level >= REDIS_8
+        && matches!(&**collection, Collection::Stream(stream)
+            if Server::keeping(stream) > Server::Redis70 || packed_streams::depends_on_padding(stream));
+    let layout = match needs_newest {
+        true => StreamLayout::of(Server::Redis88),
+        false => StreamLayout { pads: level >= CORRECTIONS, ..StreamLayout::of(Server::Redis70) },
+    };
     let mut bytes = vec![];
-    put_collection(&mut bytes, collection, unix, is_corrected);
-    // Valkey uses this type number for something else, and rejects this version.
-    let has_deadlines = bytes[0] == packed_hashes::WRITTEN && is_corrected;
-    sealed(bytes, if has_deadlines { DEADLINES_VERSION } else { WRITTEN_VERSION })
+    put_collection(&mut bytes, collection, unix, layout);
+    let version = match bytes[0] {
+        _ if needs_newest => NEWEST_VERSION,
+        // Valkey uses this type number for something else, and rejects this version.
+        packed_hashes::WRITTEN if level >= CORRECTIONS => DEADLINES_VERSION,
+        _ => WRITTEN_VERSION,
+    };
+    sealed(bytes, version)
 }
 
-/// The server that an export is for.
+/// The kind of server that an export is for. [`Server`] has more versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flavor {
     /// Redis 7.0. It has no deadlines for hash fields, so the export drops them.
     Redis70,
     /// Redis 7.4.
     Redis74,
-    /// Valkey 9. It has its own format for field deadlines, and does not pad listpacks.
+    /// Valkey 9.1. It has its own format for field deadlines.
     Valkey9,
 }
 
 /// Encodes a value for an RDB file. Its field deadlines are Unix times.
-pub(crate) fn exported(value: &DumpValue, flavor: Flavor) -> Vec<u8> {
+pub(crate) fn exported(value: &DumpValue, server: Server) -> Vec<u8> {
     let mut bytes = vec![];
     match value {
         DumpValue::String(text) => {
             bytes.push(0);
             put_text(&mut bytes, text);
         }
-        DumpValue::Collection(collection) => match (&**collection, flavor) {
-            (Collection::Hash(hash), Flavor::Valkey9) if hash.deadlines_len() > 0 => {
+        DumpValue::Collection(collection) => match &**collection {
+            Collection::Hash(hash) if server.is_valkey() && hash.deadlines_len() > 0 => {
                 packed_hashes::put_hash_of_valkey(&mut bytes, hash)
             }
-            (Collection::Hash(_), Flavor::Redis70) => put_elements(&mut bytes, collection),
-            _ => put_collection(&mut bytes, collection, Unix::default(), flavor != Flavor::Valkey9),
+            Collection::Hash(_) if server == Server::Redis70 => {
+                put_elements(&mut bytes, collection)
+            }
+            _ => put_collection(&mut bytes, collection, Unix::default(), StreamLayout::of(server)),
         },
     }
     bytes
@@ -100,9 +118,9 @@ pub(crate) enum DumpValue {
 }
 
 impl DumpValue {
-    fn decode(bytes: &[u8], unix: Unix, is_corrected: bool) -> Result<DumpValue, &'static str> {
-        let (value, version) = unsealed(bytes, is_corrected)?;
-        DumpValue::take(value, version, unix, is_corrected)
+    fn decode(bytes: &[u8], unix: Unix, level: FeatureLevel) -> Result<DumpValue, &'static str> {
+        let (value, version) = unsealed(bytes, level)?;
+        DumpValue::take(value, version, unix, level)
     }
 
     /// Decodes a payload without its version and checksum.
@@ -110,17 +128,17 @@ impl DumpValue {
         mut value: &[u8],
         version: u16,
         unix: Unix,
-        is_corrected: bool,
+        level: FeatureLevel,
     ) -> Result<DumpValue, &'static str> {
         let restored = match value.try_get_u8().map_err(|_| BAD)? {
             0 => DumpValue::String(take_text(&mut value)?),
             // Valkey's type numbers differ from Redis' starting with this one.
             kind @ packed_hashes::OF_VALKEY.. if VALKEY_VERSIONS.contains(&version) => {
-                let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix)?;
+                let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix, level)?;
                 DumpValue::Collection(triomphe::Arc::new(hash.into_collection()))
             }
             kind => {
-                let collection = take_collection(kind, &mut value, unix, is_corrected)?;
+                let collection = take_collection(kind, &mut value, unix, level)?;
                 DumpValue::Collection(triomphe::Arc::new(collection))
             }
         };
@@ -164,7 +182,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if ttl < 0 {
         return Err(Value::error("ERR Invalid TTL value, must be >= 0"));
     }
-    let restored = DumpValue::decode(&args[3], writer.unix(), writer.is_corrected());
+    let restored = DumpValue::decode(&args[3], writer.unix(), writer.store.level());
     let restored = restored.map_err(Value::error)?;
     if ttl == 0 {
         return writer.keep(&args[1], restored.content(), None);
@@ -196,14 +214,14 @@ const DAMAGED: &str = "ERR DUMP payload version or checksum are wrong";
 /// # Errors
 /// Returns Redis' error text if the payload is invalid.
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
-    match DumpValue::decode(bytes, Unix::default(), true)? {
+    match DumpValue::decode(bytes, Unix::default(), FeatureLevel::NEWEST)? {
         DumpValue::String(value) => Ok(value),
         DumpValue::Collection(_) => Err("ERR Bad data format: it is no string"),
     }
 }
 
 /// Verifies the version and the checksum. Returns the payload and the version.
-pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16), &'static str> {
+pub(super) fn unsealed(bytes: &[u8], level: FeatureLevel) -> Result<(&[u8], u16), &'static str> {
     let (rest, mut checksum) =
         bytes.split_last_chunk::<8>().map(|(rest, sum)| (rest, &sum[..])).ok_or(DAMAGED)?;
     let (value, mut version) = rest
@@ -213,8 +231,8 @@ pub(super) fn unsealed(bytes: &[u8], is_corrected: bool) -> Result<(&[u8], u16),
     // Redis writes 0 if it computed no checksum.
     let (declared, counted) = (checksum.get_u64_le(), CHECKSUM.checksum(rest));
     let version = version.get_u16_le();
-    let is_known =
-        version <= DEADLINES_VERSION || is_corrected && VALKEY_VERSIONS.contains(&version);
+    let newest = if level >= REDIS_8 { NEWEST_VERSION } else { DEADLINES_VERSION };
+    let is_known = version <= newest || level >= CORRECTIONS && VALKEY_VERSIONS.contains(&version);
     if !is_known || declared != 0 && declared != counted {
         return Err(DAMAGED);
     }

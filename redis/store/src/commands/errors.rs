@@ -21,6 +21,8 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(super) const FIELDS_MISSING: &str =
     "ERR Mandatory argument FIELDS is missing or not at the right position";
+pub(super) const NO_FIELDS: &str = "ERR missing FIELDS argument";
+pub(super) const FIELDS_TWICE: &str = "ERR FIELDS keyword specified multiple times";
 pub(super) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 
 /// Bytes reserved for the header of a collection item.
@@ -55,6 +57,10 @@ pub fn wrong_arity(command: &str) -> Value {
 /// The stored version differs from the expected one.
 pub fn other_version(stored: Version) -> Value {
     Value::error(format!("VERSION stored version is {}", stored.0))
+}
+
+pub(super) fn unknown_argument(word: &[u8]) -> Value {
+    Value::error([b"ERR unknown argument: ", word].concat())
 }
 
 pub(super) fn invalid_expiry(command: &str) -> Value {

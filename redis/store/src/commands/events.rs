@@ -4,7 +4,8 @@
 /// Removals emit `del`.
 pub(super) fn name(command: &'static str) -> &'static str {
     match command {
-        "bitop" | "getset" | "mset" | "msetnx" | "psetex" | "setex" | "setnx" | "vput" => "set",
+        "bitop" | "getset" | "mset" | "msetex" | "msetnx" | "psetex" | "setex" | "setnx"
+        | "vput" => "set",
         "decr" | "decrby" | "incr" => "incrby",
         "bitfield" => "setbit",
         "expireat" | "getex" | "pexpire" | "pexpireat" => "expire",
@@ -14,7 +15,7 @@ pub(super) fn name(command: &'static str) -> &'static str {
         "vrestore" => "restore",
         "sort" => "sortstore",
         "hexpireat" | "hpexpire" | "hpexpireat" => "hexpire",
-        "hmset" | "hsetnx" => "hset",
+        "hmset" | "hsetex" | "hsetnx" => "hset",
         "lpushx" => "lpush",
         "rpushx" => "rpush",
         "blpop" => "lpop",
@@ -31,6 +32,7 @@ pub(super) fn name(command: &'static str) -> &'static str {
         "xgroup|destroy" => "xgroup-destroy",
         "xgroup|setid" => "xgroup-setid",
         "swapdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup" => "",
+        "xcfgset" | "xidmprecord" | "xnack" => "",
         name => name,
     }
 }

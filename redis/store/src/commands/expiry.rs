@@ -72,7 +72,7 @@ impl ExpiryTime {
 }
 
 /// How a command interprets its time argument.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Time {
     command: &'static str,
     /// Whether the time is relative to now rather than to the Unix epoch.
@@ -83,6 +83,12 @@ pub(super) struct Time {
 impl Time {
     pub(super) const fn new(command: &'static str, is_relative: bool, unit_ms: i64) -> Time {
         Time { command, is_relative, unit_ms }
+    }
+
+    /// Returns the meaning of the option EX, PX, EXAT or PXAT.
+    pub(super) fn of_option(word: &[u8], command: &'static str) -> Option<Time> {
+        let place = ["EX", "PX", "EXAT", "PXAT"].iter().position(|name| is(word, name))?;
+        Some(Time::new(command, place < 2, [1000, 1][place % 2]))
     }
 
     pub(super) fn command(self) -> &'static str {

@@ -8,7 +8,7 @@ use super::{
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
-    expiry::{ExpiryConditions, Time},
+    expiry::{ExpiryConditions, ExpiryTime, Time},
 };
 use crate::{Value, canonical_i64, store::Hash};
 
@@ -64,7 +64,7 @@ const fn expiring(
     run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
 ) -> StoreCommand {
     let command = StoreCommand::new(name, -6, "hash", Run::Write(run));
-    command.flags("write denyoom fast").since("7.4.0")
+    command.flags("write fast").since("7.4.0")
 }
 
 const fn expiry_query(
@@ -80,7 +80,7 @@ fn seconds(ms: i64) -> i64 {
 }
 
 /// Parses `FIELDS numfields field...`, starting at index `at`.
-fn fields(args: &[Bytes], at: usize) -> Result<&[Bytes], Value> {
+pub(super) fn fields(args: &[Bytes], at: usize) -> Result<&[Bytes], Value> {
     let [word, number, fields @ ..] = args.get(at..).unwrap_or_default() else {
         return Err(Value::error(errors::FIELDS_MISSING));
     };
@@ -96,19 +96,71 @@ fn fields(args: &[Bytes], at: usize) -> Result<&[Bytes], Value> {
     }
 }
 
-fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
-    let hash: &Hash = writer.typed(&args[1])?;
-    let number = integer(args, 2)?;
+/// Parses `numfields` and the `step` arguments of each field. Further arguments may follow.
+pub(super) fn counted_fields<'a>(
+    args: &'a [Bytes],
+    step: usize,
+    invalid: &'static str,
+) -> Result<&'a [Bytes], Value> {
+    let count = integer(args, 0).ok().filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or_else(|| Value::error(invalid))? as usize;
+    args.get(1..=count * step).ok_or_else(|| Value::error("ERR wrong number of arguments"))
+}
+
+/// Parses the expiry time at index `at`.
+pub(super) fn field_deadline(
+    writer: &Writer<'_>,
+    args: &[Bytes],
+    at: usize,
+    time: Time,
+) -> Result<ExpiryTime, Value> {
+    let number = integer(args, at)?;
     if number < 0 {
         return Err(Value::error("ERR invalid expire time, must be >= 0"));
     }
-    let at = time.until(writer, number)?;
-    if at.unix_ms > UNIX_MS_MAX {
-        return Err(errors::invalid_expiry(time.command()));
+    let until = Some(time.until(writer, number)?).filter(|until| until.unix_ms <= UNIX_MS_MAX);
+    until.ok_or_else(|| errors::invalid_expiry(time.command()))
+}
+
+fn is_condition(word: &[u8]) -> bool {
+    ["NX", "XX", "GT", "LT"].iter().any(|name| is(word, name))
+}
+
+/// Parses a condition and the fields in any order.
+fn condition_and_fields(mut rest: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Value> {
+    let (mut condition, mut fields, mut has_several): (&[Bytes], &[Bytes], _) = (&[], &[], false);
+    while let [word, behind @ ..] = rest {
+        rest = behind;
+        if is_condition(word) {
+            has_several |= condition.iter().any(|other| !other.eq_ignore_ascii_case(word));
+            condition = std::slice::from_ref(word);
+        } else if !is(word, "FIELDS") {
+            return Err(errors::unknown_argument(word));
+        } else if !fields.is_empty() {
+            return Err(Value::error(errors::FIELDS_TWICE));
+        } else if rest.len() < 2 {
+            let error = "ERR FIELDS requires at least numfields and one field argument";
+            return Err(Value::error(error));
+        } else {
+            fields = counted_fields(rest, 1, "ERR Parameter `numFields` should be greater than 0")?;
+            rest = &rest[1 + fields.len()..];
+        }
     }
-    let conditions = usize::from(["NX", "XX", "GT", "LT"].iter().any(|word| is(&args[3], word)));
-    let only = ExpiryConditions::read(&args[3..3 + conditions])?;
-    let fields = fields(args, 3 + conditions)?;
+    match (fields, has_several) {
+        ([], _) => Err(Value::error(errors::NO_FIELDS)),
+        (_, true) => Err(Value::error("ERR Multiple condition flags specified")),
+        _ => Ok((condition, fields)),
+    }
+}
+
+fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
+    let hash: &Hash = writer.typed(&args[1])?;
+    let at = field_deadline(writer, args, 2, time)?;
+    let (condition, fields) = match 3 + usize::from(is_condition(&args[3])) {
+        _ if writer.is_redis_8() => condition_and_fields(&args[3..])?,
+        behind => (&args[3..behind], fields(args, behind)?),
+    };
+    let only = ExpiryConditions::read(condition)?;
 
     let unix = writer.unix();
     let deadline = at.deadline(writer);

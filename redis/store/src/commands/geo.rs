@@ -12,6 +12,7 @@ use super::{
     floats::ReadFloat,
     geohash::{Area, Point},
     key_positions::Keys,
+    polygon::Polygon,
     sorted_sets::zadd,
 };
 use crate::{
@@ -31,7 +32,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     })
     .says("key [member...]", "Returns locations as geohashes of eleven letters"),
     read("geopos", -2, |r, args| {
-        each(r, args, |point| point.map_or(Value::NullArray, coordinates))
+        each(r, args, |point| point.map_or(Value::NullArray, |it| coordinates(it, r.is_redis_8())))
     })
     .says("key [member...]", "Returns the longitudes and latitudes of locations"),
     write("georadius", -6, |w, args| search_or_store(w, args, Center::Coordinates)).uses(&["OW update", "RO access"]).flags("write denyoom movablekeys").also(Keys::STORED).says(
@@ -51,12 +52,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "Returns the locations within a radius around a member",
     ),
     read("geosearch", -7, |r, args| search(r, args, Center::Option)).since("6.2.0").says(
-        "key <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
-        "Returns the locations within a radius or a box",
+        "key <<FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>>|BYPOLYGON numvertices <longitude latitude...>> [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
+        "Returns the locations within a radius, a box or a polygon",
     ),
     write("geosearchstore", -8, geosearchstore).uses(&["OW update", "RO access"]).keys(1, 2, 1).since("6.2.0").says(
-        "destination source <FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>> [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
-        "Stores the locations within a radius or a box",
+        "destination source <<FROMMEMBER member|FROMLONLAT longitude latitude> <BYRADIUS radius <M|KM|FT|MI>|BYBOX width height <M|KM|FT|MI>>|BYPOLYGON numvertices <longitude latitude...>> [ASC|DESC] [COUNT count [ANY]] [STOREDIST]",
+        "Stores the locations within a radius, a box or a polygon",
     ),
 ];
 
@@ -101,8 +102,11 @@ fn distance(meters: f64, unit: f64) -> Value {
     Value::bulk(format!("{:.4}", meters / unit))
 }
 
-fn coordinates(point: Point) -> Value {
+fn coordinates(point: Point, is_redis_8: bool) -> Value {
     let digits = |degrees: f64| {
+        if is_redis_8 {
+            return Value::Double(degrees);
+        }
         let text = format!("{degrees:.17}");
         let text = text.trim_end_matches('0').trim_end_matches('.');
         Value::Decimal(Bytes::copy_from_slice(text.as_bytes()))
@@ -141,7 +145,7 @@ fn geodist(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// Maps the position of each requested member to a reply.
-fn each(reader: &Reader<'_>, args: &[Bytes], say: fn(Option<Point>) -> Value) -> Answer {
+fn each(reader: &Reader<'_>, args: &[Bytes], say: impl Fn(Option<Point>) -> Value) -> Answer {
     let set: &SortedSet = reader.typed(&args[1])?;
     let points = args[2..].iter().map(|member| set.score(member).map(Point::of_score));
     many(points.map(say), Value::Array)
@@ -162,6 +166,8 @@ enum Center {
 struct Search<'a> {
     center: Option<Point>,
     area: Option<Area>,
+    polygon: Option<Polygon>,
+    is_redis_8: bool,
     unit: f64,
     with_distance: bool,
     with_hash: bool,
@@ -203,6 +209,16 @@ fn rectangle(args: &[Bytes], float: ReadFloat) -> Result<(Area, f64), Value> {
     Ok((Area::Box(width * unit, height * unit), unit))
 }
 
+/// Parses the number of vertices, and the vertices.
+fn polygon(args: &[Bytes], float: ReadFloat) -> Result<Polygon, Value> {
+    let count = integer(args, 0).map_err(|_| Value::error("ERR invalid number of vertices"))?;
+    let count =
+        usize::try_from(count).ok().filter(|count| (3..args.len().div_ceil(2)).contains(count));
+    let few = || Value::error("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+    let vertices = args[1..].chunks(2).take(count.ok_or_else(few)?);
+    vertices.map(|vertex| point(vertex, float)).collect::<Result<_, _>>().map(Polygon)
+}
+
 impl<'a> Search<'a> {
     /// Parses the arguments after the source key. `set` is `None` if that key is absent; invalid
     /// arguments still fail. `may_store` allows STORE and STOREDIST. `stored` is a destination that
@@ -212,7 +228,7 @@ impl<'a> Search<'a> {
         args: &'a [Bytes],
         (from, name): (Center, &Bytes),
         (may_store, stored): (bool, Option<&'a Bytes>),
-        float: ReadFloat,
+        (float, is_redis_8): (ReadFloat, bool),
     ) -> Result<Search<'a>, Value> {
         let at_member = |member: &Bytes| match set {
             Some(set) => {
@@ -225,6 +241,8 @@ impl<'a> Search<'a> {
         let mut wanted = Search {
             center: None,
             area: None,
+            polygon: None,
+            is_redis_8,
             unit: 1.0,
             with_distance: false,
             with_hash: false,
@@ -254,7 +272,7 @@ impl<'a> Search<'a> {
         let mut is_of_place = false;
         while let Some(word) = args.get(at) {
             let left = args.len() - at - 1;
-            let searches = from == Center::Option;
+            let searches = from == Center::Option && wanted.polygon.is_none();
             at += 1;
             match word {
                 _ if is(word, "WITHDIST") => wanted.with_distance = true,
@@ -289,6 +307,16 @@ impl<'a> Search<'a> {
                 _ if searches && left > 2 && is(word, "BYBOX") && !has_area => {
                     let (area, unit) = rectangle(&args[at..], float)?;
                     (wanted.area, wanted.unit, has_area, at) = (Some(area), unit, true, at + 3);
+                }
+                _ if is_redis_8
+                    && left > 2
+                    && is(word, "BYPOLYGON")
+                    && !has_center
+                    && !has_area =>
+                {
+                    let polygon = wanted.polygon.insert(polygon(&args[at..], float)?);
+                    (wanted.center, has_center, has_area) = (Some(polygon.center()), true, true);
+                    at += 1 + 2 * polygon.0.len();
                 }
                 _ if stored.is_some() && is(word, "STOREDIST") => {
                     wanted.stored = stored.map(|key| (key, true));
@@ -328,14 +356,19 @@ impl<'a> Search<'a> {
 
     fn run<'s>(&self, set: &'s SortedSet) -> Vec<Match<'s>> {
         use std::ops::Bound::Included;
-        let (Some(center), Some(area)) = (self.center, self.area) else { return vec![] };
-        let ranges = area.scores(center).into_iter();
-        let members = ranges.flat_map(|(from, to)| {
+        let Some(center) = self.center else { return vec![] };
+        let ranges = self.polygon.as_ref().map(Polygon::scores);
+        let ranges = ranges.or(self.area.map(|area| area.scores(center)));
+        let members = ranges.into_iter().flatten().flat_map(|(from, to)| {
             let place = |score: u64| set.below(Included(score as f64));
             set.range(place(from)..place(to))
         });
         let near = members.filter_map(|(member, score)| {
-            let meters = area.reaches(center, Point::of_score(score))?;
+            let point = Point::of_score(score);
+            let meters = match &self.polygon {
+                Some(polygon) => polygon.contains(point).then(|| center.distance(point))?,
+                None => self.area?.reaches(center, point)?,
+            };
             Some(Match { member, score, meters })
         });
         let enough = if self.any { self.count } else { None };
@@ -354,7 +387,7 @@ impl<'a> Search<'a> {
             let more = [
                 self.with_distance.then(|| distance(meters, self.unit)),
                 self.with_hash.then_some(Value::Integer(score as i64)),
-                self.with_coordinates.then(|| coordinates(Point::of_score(score))),
+                self.with_coordinates.then(|| coordinates(Point::of_score(score), self.is_redis_8)),
             ];
             let mut all: Vec<Value> = more.into_iter().flatten().collect();
             if all.is_empty() {
@@ -378,15 +411,15 @@ impl<'a> Search<'a> {
 
 fn search(reader: &Reader<'_>, args: &[Bytes], from: Center) -> Answer {
     let set = reader.present::<SortedSet>(&args[1])?;
-    let float = reader.float();
-    let wanted = Search::read(set, &args[2..], (from, &args[0]), (false, None), float)?;
+    let rules = (reader.float(), reader.is_redis_8());
+    let wanted = Search::read(set, &args[2..], (from, &args[0]), (false, None), rules)?;
     wanted.answer(set.unwrap_or(SortedSet::none()))
 }
 
 fn search_or_store(writer: &mut Writer<'_>, args: &[Bytes], from: Center) -> Answer {
     let set = writer.present::<SortedSet>(&args[1])?;
-    let float = writer.float();
-    let wanted = Search::read(set, &args[2..], (from, &args[0]), (true, None), float)?;
+    let rules = (writer.float(), writer.is_redis_8());
+    let wanted = Search::read(set, &args[2..], (from, &args[0]), (true, None), rules)?;
     let set = set.unwrap_or(SortedSet::none());
     match wanted.stored {
         None => wanted.answer(set),
@@ -400,7 +433,8 @@ fn search_or_store(writer: &mut Writer<'_>, args: &[Bytes], from: Center) -> Ans
 fn geosearchstore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let set = writer.present::<SortedSet>(&args[2])?;
     let (around, stored) = ((Center::Option, &args[0]), (false, Some(&args[1])));
-    let wanted = Search::read(set, &args[3..], around, stored, writer.float())?;
+    let wanted =
+        Search::read(set, &args[3..], around, stored, (writer.float(), writer.is_redis_8()))?;
     let found = wanted.store(set.unwrap_or(SortedSet::none()));
     keep(writer, &args[1], found)
 }

@@ -10,7 +10,7 @@ const LONGITUDES: (f64, f64) = (-180.0, 180.0);
 /// The latitude range of the Mercator projection.
 const LATITUDES: (f64, f64) = (-85.051_128_78, 85.051_128_78);
 /// The Earth's radius in meters.
-const RADIUS: f64 = 6_372_797.560_856;
+pub(super) const RADIUS: f64 = 6_372_797.560_856;
 /// Half of the Mercator projection's width, in meters.
 const MERCATOR: f64 = 20_037_726.37;
 /// Bits per coordinate.
@@ -47,11 +47,11 @@ fn ends(part: u32, (from, to): (f64, f64), bits: u32) -> (f64, f64) {
     (end(f64::from(part)), end(f64::from(part) + 1.0))
 }
 
-fn radians(degrees: f64) -> f64 {
+pub(super) fn radians(degrees: f64) -> f64 {
     degrees * (PI / 180.0)
 }
 
-fn degrees(radians: f64) -> f64 {
+pub(super) fn degrees(radians: f64) -> f64 {
     radians / (PI / 180.0)
 }
 

@@ -60,7 +60,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("6.2.0")
         .says("key [count [WITHVALUES]]", "Picks random fields from a hash"),
     read("hscan", -3, hscan).since("2.8.0").says(
-        "key cursor [MATCH pattern] [COUNT count]",
+        "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         "Returns the fields of a hash with their values, in batches",
     ),
     write("hset", -4, |w, args| hset(w, args, "hset"))
@@ -181,10 +181,12 @@ fn hrandfield(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 fn hscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<Hash>(&args[1]);
-    let Some((scan, found)) = Scan::read(&args[2..], found)? else {
+    let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
     let (next, found) = found.fields().scan(scan.cursor, scan.count);
     let found = found.into_iter().filter(|(field, _)| scan.fits(field));
-    Scan::answer(next, found.flat_map(|(field, value)| [bulk(field), bulk(value)]))
+    // Values that are left out may be large.
+    let found = found.map(|(field, value)| (field, if scan.only_names { &[][..] } else { value }));
+    Scan::answer(next, found.flat_map(|(field, value)| scan.pair(field, bulk(value))))
 }

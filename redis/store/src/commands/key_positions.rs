@@ -103,7 +103,8 @@ impl Keys {
         let end = match last {
             Keys::COUNTED => {
                 let count = args.get(first - 1).and_then(|count| canonical_i64(count));
-                first + count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
+                let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+                first.saturating_add(count.saturating_mul(step))
             }
             last => usize::try_from(last).unwrap_or(from_end) + 1,
         };

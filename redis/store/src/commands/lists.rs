@@ -291,6 +291,11 @@ fn lset(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn lrem(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let count = integer(args, 2)?;
+    if count == i64::MIN && writer.is_redis_8() {
+        let text =
+            format!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX);
+        return Err(Value::error(text));
+    }
     let items = &writer.typed::<List>(&args[1])?.0;
     let most = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let is_it = |(_, item): &(usize, &[u8])| *item == args[3];

@@ -11,14 +11,17 @@ mod blocking;
 mod by_name;
 mod combined_sets;
 mod command;
+mod conditions;
 pub mod config;
 mod context;
+mod counters;
 mod decimal;
 mod dispatch;
 pub mod dump;
 pub mod errors;
 mod events;
 mod expiry;
+mod field_access;
 mod field_expiry;
 mod floats;
 mod geo;
@@ -33,7 +36,8 @@ mod lists;
 mod numbers;
 mod packed;
 mod packed_hashes;
-mod packed_streams;
+pub(crate) mod packed_streams;
+mod polygon;
 pub mod rdb;
 pub mod scripts;
 mod sets;
@@ -41,7 +45,11 @@ mod single_key;
 mod sort;
 pub(crate) mod sort_options;
 mod sorted_sets;
+mod stream_acks;
+mod stream_counts;
 mod stream_groups;
+mod stream_info;
+mod stream_producers;
 mod streams;
 mod strings;
 mod table;
@@ -51,10 +59,11 @@ mod versions;
 pub use self::{
     blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},
     by_name::ByName,
-    command::StoreCommand,
+    command::{REDIS_8, StoreCommand},
     dispatch::{apply, apply_at_once, query},
     floats::digits,
     key_positions::Keys,
+    stream_producers::message_name,
     strings::part_of,
     table::{all, find, numbered},
 };

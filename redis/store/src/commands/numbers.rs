@@ -26,6 +26,8 @@ pub(super) const NAMES: &[&str] = &[
     "zpopmin", "zrandmember", "zrange", "zrangebylex", "zrangebyscore", "zrangestore", "zrank", "zrem",
     "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrange", "zrevrangebylex",
     "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion", "zunionstore",
+    "delex", "digest", "hgetdel", "hgetex", "hsetex", "increx", "msetex", "xackdel", "xcfgset", "xdelex",
+    "xidmprecord", "xnack",
 ];
 
 /// The number of a command.

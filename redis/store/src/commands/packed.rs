@@ -5,7 +5,7 @@
 //! 11 set of integers                    size of each u32 | number u32 | integers         in a string
 //! 16 hash, 17 sorted set, 20 set        a listpack                                       in a string
 //! 18 list                               number of nodes | 1 and an element, or 2 and a listpack
-//! 15, 19, 21 stream                     see `packed_streams`
+//! 15, 19, 21, 26, 27 stream             see `packed_streams`
 //! 24, 25 hash with deadlines            see `packed_hashes`
 //! listpack                              bytes u32 | number u16 | elements | 0xff
 //! ```
@@ -13,20 +13,22 @@
 //! support ziplists, which Redis used for small collections before 7.0.
 
 use bytes::{Buf, BufMut};
+use quorate_protocol::FeatureLevel;
 
 use super::{
     floats::digits,
-    packed_hashes, packed_streams,
+    packed_hashes,
+    packed_streams::{self, StreamLayout},
     rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, signed, take_text},
 };
-use crate::store::{Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
+use crate::store::{CORRECTIONS, Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
 
 /// Appends a collection's type byte and content.
 pub(super) fn put_collection(
     bytes: &mut Vec<u8>,
     collection: &Collection,
     unix: Unix,
-    may_pad: bool,
+    layout: StreamLayout,
 ) {
     if let Collection::Hash(hash) = collection
         && hash.deadlines_len() > 0
@@ -35,8 +37,8 @@ pub(super) fn put_collection(
         return packed_hashes::put_hash(bytes, hash, unix);
     }
     if let Collection::Stream(stream) = collection {
-        bytes.push(packed_streams::WRITTEN);
-        return packed_streams::put_stream(bytes, stream, may_pad);
+        bytes.push(layout.kind);
+        return packed_streams::put_stream(bytes, stream, layout);
     }
     put_elements(bytes, collection);
 }
@@ -116,13 +118,14 @@ pub(super) fn take_collection(
     kind: u8,
     value: &mut &[u8],
     unix: Unix,
-    may_pad: bool,
+    level: FeatureLevel,
 ) -> Result<Collection, &'static str> {
+    let may_pad = level >= CORRECTIONS;
     if packed_hashes::READ.contains(&kind) {
         return packed_hashes::take_hash(kind, value, unix, may_pad).map(Hash::into_collection);
     }
-    if packed_streams::READ.contains(&kind) {
-        return packed_streams::take_stream(kind, value, may_pad).map(Stream::into_collection);
+    if packed_streams::reads(kind, level) {
+        return packed_streams::take_stream(kind, value, level).map(Stream::into_collection);
     }
     let mut maker = match kind {
         1 | 18 => CollectionBuilder::List(List::default()),

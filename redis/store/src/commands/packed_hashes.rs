@@ -10,8 +10,10 @@
 //! a deadline has 0, or -1 in Valkey.
 
 use bytes::{Buf, BufMut};
+use quorate_protocol::FeatureLevel;
 
 use super::{
+    command::REDIS_8,
     field_expiry::UNIX_MS_MAX,
     rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, take_number, take_text},
 };
@@ -67,6 +69,7 @@ pub(super) fn take_hash_of_valkey(
     kind: u8,
     value: &mut &[u8],
     unix: Unix,
+    level: FeatureLevel,
 ) -> Result<Hash, &'static str> {
     if kind != OF_VALKEY {
         return Err(UNKNOWN_TYPE);
@@ -75,6 +78,8 @@ pub(super) fn take_hash_of_valkey(
     for _ in 0..length(value)? {
         let (field, text) = (take_text(value)?, take_text(value)?);
         let at = value.try_get_i64_le().map_err(|_| BAD)?;
+        // Valkey also takes deadlines beyond the year 10,000.
+        let at = if level >= REDIS_8 { at.min(UNIX_MS_MAX) } else { at };
         add(&mut hash, &field, &text, (at != -1).then_some(at), unix).ok_or(BAD)?;
     }
     if hash.fields().len() == 0 { Err(BAD) } else { Ok(hash) }

@@ -3,29 +3,74 @@
 //! ```text
 //! 15 stream     number of nodes, then each: its first id | a listpack       in strings
 //!               entries u | last id
-//! 19, 21        first id | highest removed id | entries ever added
-//!               number of groups, then each: name | last id | 19, 21: entries read
+//! from 19       first id | highest removed id | entries ever added
+//!               number of groups, then each: name | last id | from 19: entries read
 //!                 number of pending entries, then each: id | given u64 | times
-//!                 number of consumers, then each: name | seen u64 | 21: active u64
+//!                 number of consumers, then each: name | seen u64 | from 21: active u64
 //!                   number of its pending entries, then their ids
+//!                 from 27: number of released entries, then their ids
+//! from 26       seconds | messages for each producer | number of producers, then each: name
+//!                 number of messages, then each: name | id
+//!               messages ever added | duplicates
 //! node          entries | removed ones | number of fields | fields | 0, then each entry:
 //!                 flags | milliseconds and number above the first id | number of fields and fields, or as above |
 //!                 values | elements of this entry
 //! ```
-//! DUMP writes type 19, which Redis 7.0 and later can read.
+
+use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use quorate_protocol::FeatureLevel;
 
-use super::rdb::{
-    BAD, PADDED_LENGTHS, elements, length, put_length, put_text, take_number, take_text,
+use super::{
+    command::REDIS_8,
+    rdb::{BAD, PADDED_LENGTHS, elements, length, put_length, put_text, take_number, take_text},
+    stream_producers::check_names,
 };
-use crate::store::{Consumer, Group, Head, Id, Pending, Stream, fields};
+use crate::{
+    CORRECTIONS, Server,
+    store::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
+};
 
-/// The type number that DUMP writes.
-pub(super) const WRITTEN: u8 = 19;
-/// The type numbers that RESTORE accepts. 19 adds stream metadata, and 21 adds consumers' active
-/// times.
-pub(super) const READ: [u8; 3] = [15, WRITTEN, 21];
+// The type numbers, each named after what it adds.
+const FIRST: u8 = 15;
+const COUNTERS: u8 = 19;
+const ACTIVE_TIMES: u8 = 21;
+const PRODUCERS: u8 = 26;
+const RELEASED: u8 = 27;
+
+/// Whether RESTORE accepts a type number as a stream.
+pub(super) fn reads(kind: u8, level: FeatureLevel) -> bool {
+    matches!(kind, FIRST | COUNTERS | ACTIVE_TIMES)
+        || level >= REDIS_8 && matches!(kind, PRODUCERS | RELEASED)
+}
+
+/// How a stream is written.
+#[derive(Clone, Copy)]
+pub(super) struct StreamLayout {
+    pub(super) kind: u8,
+    /// See [`PADDED_LENGTHS`].
+    pub(super) pads: bool,
+}
+
+impl StreamLayout {
+    pub(super) fn of(server: Server) -> StreamLayout {
+        let kind = match server {
+            Server::Redis70 => COUNTERS,
+            Server::Redis74 | Server::Valkey90 | Server::Valkey91 => ACTIVE_TIMES,
+            Server::Redis86 => PRODUCERS,
+            Server::Redis88 => RELEASED,
+        };
+        StreamLayout { kind, pads: server.pads() }
+    }
+}
+
+/// Whether a stream has a field or value that servers lay out differently.
+pub(crate) fn depends_on_padding(stream: &Stream) -> bool {
+    let mut parts = stream.all().flat_map(|(_, packed)| fields(packed));
+    // A long text has a head of five bytes.
+    parts.any(|part| PADDED_LENGTHS.contains(&(part.len() + 5)))
+}
 
 /// An entry has the same fields as the node.
 const HAS_FIELDS_OF_NODE: i64 = 2;
@@ -120,7 +165,7 @@ fn node(entries: &[(Id, &[u8])], may_pad: bool) -> Vec<u8> {
 }
 
 /// Appends a stream, without its type byte.
-pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, may_pad: bool) {
+pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, layout: StreamLayout) {
     let (mut nodes, mut open, mut held) = (vec![], vec![], 0);
     for (id, packed) in stream.all() {
         open.push((id, packed));
@@ -134,31 +179,94 @@ pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, may_pad: bool) {
     put_length(bytes, nodes.len());
     for entries in nodes {
         put_raw(bytes, &entries[0].0.0.to_be_bytes());
-        put_raw(bytes, &node(&entries, may_pad));
+        put_raw(bytes, &node(&entries, layout.pads));
     }
     let head = stream.head();
     put_length(bytes, stream.len());
     [head.last, stream.first(), head.removed].into_iter().for_each(|id| put_id(bytes, id));
     put_length(bytes, head.added as usize);
     put_length(bytes, stream.groups().count());
-    for (name, group) in stream.groups() {
-        put_text(bytes, &name);
-        put_id(bytes, group.last);
-        put_length(bytes, group.read.unwrap_or(u64::MAX) as usize);
-        put_length(bytes, stream.pending_count(&name, None));
-        for (id, pending) in stream.pending_from(&name, Id::MIN) {
-            bytes.put_u128(id.0);
-            bytes.put_u64_le(pending.given);
-            put_length(bytes, pending.times as usize);
+    stream.groups().for_each(|(name, group)| put_group(bytes, stream, (&name, group), layout.kind));
+    if layout.kind >= PRODUCERS {
+        put_producers(bytes, stream);
+    }
+}
+
+fn put_ids(bytes: &mut Vec<u8>, ids: &[Id]) {
+    put_length(bytes, ids.len());
+    ids.iter().for_each(|id| bytes.put_u128(id.0));
+}
+
+fn put_group(bytes: &mut Vec<u8>, stream: &Stream, (name, group): (&[u8], Group), kind: u8) {
+    put_text(bytes, name);
+    put_id(bytes, group.last);
+    put_length(bytes, group.read.unwrap_or(u64::MAX) as usize);
+    put_length(bytes, stream.pending_count(name, None));
+    for (id, pending) in stream.pending_from(name, Id::MIN) {
+        bytes.put_u128(id.0);
+        bytes.put_u64_le(pending.owner().1);
+        put_length(bytes, pending.times as usize);
+    }
+    let mut consumers: BTreeMap<Vec<u8>, (Consumer, Vec<Id>)> = BTreeMap::new();
+    for (consumer, known) in stream.consumers(name) {
+        let owned = stream.owned(name, &consumer, Id::MIN).collect();
+        consumers.insert(consumer, (known, owned));
+    }
+    let released = stream.released(name);
+    // In the older types, every pending entry needs a consumer.
+    if kind < RELEASED && !released.is_empty() {
+        let nobody = (Consumer { seen: 0, active: None }, vec![]);
+        consumers.entry(vec![]).or_insert(nobody).1.extend(&released);
+    }
+    put_length(bytes, consumers.len());
+    for (consumer, (known, owned)) in consumers {
+        put_text(bytes, &consumer);
+        bytes.put_u64_le(known.seen);
+        if kind >= ACTIVE_TIMES {
+            bytes.put_u64_le(known.active.unwrap_or(u64::MAX));
         }
-        put_length(bytes, stream.consumers(&name).count());
-        for (consumer, known) in stream.consumers(&name) {
-            put_text(bytes, &consumer);
-            bytes.put_u64_le(known.seen);
-            put_length(bytes, stream.pending_count(&name, Some(&consumer)));
-            stream.owned(&name, &consumer, Id::MIN).for_each(|id| bytes.put_u128(id.0));
+        put_ids(bytes, &owned);
+    }
+    if kind >= RELEASED {
+        put_ids(bytes, &released);
+    }
+}
+
+fn put_producers(bytes: &mut Vec<u8>, stream: &Stream) {
+    let Idempotence { seconds, messages_max, added, duplicates } = stream.idempotence();
+    let messages: Vec<Message> = stream.messages().collect();
+    let producers = || messages.chunk_by(|one, other| one.producer == other.producer);
+    let head = [seconds as usize, messages_max as usize, producers().count()];
+    head.into_iter().for_each(|number| put_length(bytes, number));
+    for own in producers() {
+        put_raw(bytes, &own[0].producer);
+        put_length(bytes, own.len());
+        for message in own {
+            put_raw(bytes, &message.name);
+            put_id(bytes, message.id);
         }
     }
+    [added, duplicates].into_iter().for_each(|count| put_length(bytes, count as usize));
+}
+
+fn take_producers(value: &mut &[u8], stream: &mut Stream) -> Result<(), &'static str> {
+    let mut setting =
+        |most| take_number(value).ok().filter(|it| (1..=most).contains(it)).ok_or(BAD);
+    let seconds = setting(Idempotence::SECONDS_MAX)?;
+    let messages_max = setting(Idempotence::MESSAGES_MAX)?;
+    let settings = Idempotence { seconds, messages_max, ..Idempotence::DEFAULT };
+    stream.set_idempotence(settings);
+    for _ in 0..length(value)? {
+        let producer = take_text(value)?;
+        for _ in 0..length(value)? {
+            let (name, id) = (take_text(value)?, take_id(value)?);
+            check_names(&producer, &name).map_err(|_| BAD)?;
+            stream.remember(&Message { producer: producer.clone(), name, id }, 0);
+        }
+    }
+    let (added, duplicates) = (take_number(value)?, take_number(value)?);
+    stream.set_idempotence(Idempotence { added, duplicates, ..settings });
+    Ok(())
 }
 
 fn take_id(value: &mut &[u8]) -> Result<Id, &'static str> {
@@ -213,9 +321,9 @@ fn take_node(first: Id, pack: &[u8], stream: &mut Stream, may_pad: bool) -> Opti
 pub(super) fn take_stream(
     kind: u8,
     value: &mut &[u8],
-    may_pad: bool,
+    level: FeatureLevel,
 ) -> Result<Stream, &'static str> {
-    let mut stream = Stream::new();
+    let (mut stream, may_pad) = (Stream::new(), level >= CORRECTIONS);
     stream.set_head(Head::default());
     for _ in 0..length(value)? {
         let first = take_text(value)?;
@@ -223,20 +331,24 @@ pub(super) fn take_stream(
         take_node(Id(u128::from_be_bytes(first)), &take_text(value)?, &mut stream, may_pad)
             .ok_or(BAD)?;
     }
-    if length(value)? != stream.len() {
+    // Early versions of Redis 5 miscounted after a trim, and Redis 7 loads their files.
+    if length(value)? != stream.len() && (kind != FIRST || level < REDIS_8) {
         return Err(BAD);
     }
     let mut head = Head { last: take_id(value)?, added: stream.len() as u64, ..Head::default() };
     if head.last < stream.head().last {
         return Err(BAD);
     }
-    if kind != 15 {
+    if kind >= COUNTERS {
         take_id(value)?;
         (head.removed, head.added) = (take_id(value)?, take_number(value)?);
     }
     stream.set_head(head);
     for _ in 0..length(value)? {
         take_group(kind, value, &mut stream)?;
+    }
+    if kind >= PRODUCERS {
+        take_producers(value, &mut stream)?;
     }
     Ok(stream)
 }
@@ -246,19 +358,19 @@ fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'
     let take_pending = |value: &mut &[u8]| value.try_get_u128().map(Id).map_err(|_| BAD);
     let name = take_text(value)?;
     let last = take_id(value)?;
-    let read = if kind == 15 { u64::MAX } else { take_number(value)? };
+    let read = if kind == FIRST { u64::MAX } else { take_number(value)? };
     if stream.group(&name).is_some() {
         return Err(BAD);
     }
     stream.set_group(&name, Group { last, read: Some(read).filter(|read| *read != u64::MAX) });
-    let mut pending = std::collections::BTreeMap::new();
+    let mut pending = BTreeMap::new();
     for _ in 0..length(value)? {
         let (id, given) = (take_pending(value)?, take_ms(value)?);
         pending.insert(id, (given, take_number(value)?));
     }
     for _ in 0..length(value)? {
         let (consumer, seen) = (take_text(value)?, take_ms(value)?);
-        let active = if kind == 21 { Some(take_ms(value)?) } else { None };
+        let active = if kind >= ACTIVE_TIMES { Some(take_ms(value)?) } else { None };
         let active = active.filter(|active| *active != u64::MAX);
         stream.set_consumer(&name, &consumer, Consumer { seen, active });
         for _ in 0..length(value)? {
@@ -268,7 +380,11 @@ fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'
             stream.give(&name, id, &Pending { consumer, given, times });
         }
     }
-    // Every pending entry must belong to a consumer.
+    for _ in 0..if kind >= RELEASED { length(value)? } else { 0 } {
+        let id = take_pending(value)?;
+        stream.release(&name, id, pending.remove(&id).ok_or(BAD)?.1);
+    }
+    // Every other pending entry must belong to a consumer.
     if pending.is_empty() { Ok(()) } else { Err(BAD) }
 }
 
@@ -297,6 +413,13 @@ mod tests {
                 stream.give(name, *id, &Pending { consumer: vec![], given: 5, times: 6 });
             }
         }
+        if rng.random() {
+            ids.iter().rev().step_by(7).for_each(|id| stream.release(b"one", *id, 2));
+            for (id, name) in ids.iter().zip(0..9) {
+                stream
+                    .remember(&Message { producer: vec![name % 2], name: vec![name], id: *id }, 0);
+            }
+        }
         stream
     }
 
@@ -305,16 +428,18 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         for _ in 0..300 {
             let (stream, mut bytes) = (sample(&mut rng), vec![]);
-            put_stream(&mut bytes, &stream, true);
+            let layout = StreamLayout::of(Server::keeping(&stream));
+            put_stream(&mut bytes, &stream, layout);
             let mut rest = &bytes[..];
-            assert_eq!(take_stream(WRITTEN, &mut rest, true), Ok(stream));
+            assert_eq!(take_stream(layout.kind, &mut rest, REDIS_8), Ok(stream));
             assert!(rest.is_empty());
             for _ in 0..20 {
                 let mut damaged = bytes.clone();
                 let at = rng.random_range(0..damaged.len());
                 damaged[at] = rng.random();
                 damaged.truncate(rng.random_range(0..=damaged.len()));
-                let _ = take_stream(READ[rng.random_range(0..3)], &mut &damaged[..], true);
+                let kinds = [FIRST, COUNTERS, ACTIVE_TIMES, PRODUCERS, RELEASED, layout.kind];
+                let _ = take_stream(kinds[rng.random_range(0..6)], &mut &damaged[..], REDIS_8);
             }
         }
     }

@@ -14,7 +14,7 @@ pub(super) const UNKNOWN_TYPE: &str =
 const INTEGERS: [(u8, usize); 3] = [(0xc0, 1), (0xc1, 2), (0xc2, 4)];
 
 pub(super) const COMPRESSED: u8 = 0xc3;
-/// Redis 7 pads a listpack element's trailing length with a zero if it has one of these values.
+/// Some servers ([`crate::Server::pads`]) pad a listpack element's trailing length with a zero if it has one of these values.
 /// DUMP and RESTORE handle the padding from feature level 2 on (`may_pad`).
 pub(super) const PADDED_LENGTHS: [usize; 2] = [(1 << 14) - 1, (1 << 21) - 1];
 

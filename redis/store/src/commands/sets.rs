@@ -183,7 +183,7 @@ fn srandmember(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 fn sscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<Set>(&args[1]);
-    let Some((scan, found)) = Scan::read(&args[2..], found)? else {
+    let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
     let (next, found) = found.0.scan(scan.cursor, scan.count);

@@ -56,7 +56,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly movablekeys")
         .since("6.2.0")
         .says(
-            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
             "Returns the members common to all sets",
         ),
     read("zintercard", -3, zintercard)
@@ -71,7 +71,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom movablekeys")
         .since("2.0.0")
         .says(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the members common to all sets",
         ),
     read("zlexcount", 4, |r, args| {
@@ -177,7 +177,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.0.0")
         .says("key member [WITHSCORE]", "Returns a member's rank, counted from the highest score"),
     read("zscan", -3, zscan).since("2.8.0").says(
-        "key cursor [MATCH pattern] [COUNT count]",
+        "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         "Returns the members of a sorted set with their scores, in batches",
     ),
     read("zscore", 3, |r, args| Ok(score(r.typed::<SortedSet>(&args[1])?.score(&args[2]))))
@@ -188,7 +188,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly movablekeys")
         .since("6.2.0")
         .says(
-            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
             "Returns the members found in any of the sets",
         ),
     write("zunionstore", -4, |w, args| store(w, args, SetOperation::Union))
@@ -198,7 +198,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom movablekeys")
         .since("2.0.0")
         .says(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the members found in any of the sets",
         ),
 ];
@@ -699,11 +699,14 @@ fn zrandmember(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<SortedSet>(&args[1]);
-    let Some((scan, found)) = Scan::read(&args[2..], found)? else {
+    let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
     let (next, found) = found.scan(scan.cursor, scan.count);
     let found = found.into_iter().filter(|(member, _)| scan.fits(member));
     // Scores are strings in both RESP2 and RESP3, as in Redis.
-    Scan::answer(next, found.flat_map(|(member, score)| [bulk(member), Value::bulk(digits(score))]))
+    Scan::answer(
+        next,
+        found.flat_map(|(member, score)| scan.pair(member, Value::bulk(digits(score)))),
+    )
 }

@@ -8,10 +8,11 @@ use super::{
     answers::many,
     arguments::{integer, is},
     command::StoreCommand,
-    context::{Answer, Reader, Writer},
+    context::{Answer, Writer},
     errors,
-    streams::{self, ReadOptions, behind, id, id_or_end, ids, interval_end, interval_start, now},
-    streams::{read, shown, shown_id, write},
+    stream_counts::advanced,
+    streams::{self, ReadOptions, behind, id, id_or_end, ids, interval_start, now},
+    streams::{shown, shown_id, write},
 };
 use crate::{
     Value,
@@ -52,19 +53,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
             ),
         ])
         .says("", "Manages the consumer groups of a stream"),
-    read("xinfo", -2, |_, _| Err(errors::wrong_arity("xinfo")))
-        .keys(2, 2, 1)
-        .subcommands(&[
-            info("xinfo|consumers", 4, consumers)
-                .says("key group", "Describes the consumers of a group"),
-            info("xinfo|groups", 3, groups).says("key", "Describes the groups of a stream"),
-            info("xinfo|stream", -3, whole).says("key [FULL [COUNT count]]", "Describes a stream"),
-        ])
-        .says("", "Inspects a stream"),
-    read("xpending", -3, xpending).says(
-            "key group [[IDLE min-idle-time] start end count [consumer]]",
-            "Lists a group's unacknowledged entries",
-        ),
 ];
 
 const fn part(
@@ -73,14 +61,6 @@ const fn part(
     run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
 ) -> StoreCommand {
     write(name, arity, run).keys(2, 2, 1).flags("write")
-}
-
-const fn info(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
-    read(name, arity, run).keys(2, 2, 1)
 }
 
 /// Builds an error that quotes client input.
@@ -92,11 +72,11 @@ fn no_group(key: &[u8], group: &[u8]) -> Value {
     quoting([b"NOGROUP No such key '", key, b"' or consumer group '", group, b"'"])
 }
 
-fn no_such_group(key: &[u8], group: &[u8]) -> Value {
+pub(super) fn no_such_group(key: &[u8], group: &[u8]) -> Value {
     quoting([b"NOGROUP No such consumer group '", group, b"' for key name '", key, b"'"])
 }
 
-fn wrong_subcommand(args: &[Bytes]) -> Value {
+pub(super) fn wrong_subcommand(args: &[Bytes]) -> Value {
     let help = [&args[0].to_ascii_uppercase()[..], b" HELP."].concat();
     quoting([
         b"ERR unknown subcommand or wrong number of arguments for '",
@@ -145,6 +125,11 @@ fn known_group(writer: &Writer<'_>, args: &[Bytes]) -> Result<Group, Value> {
     group.ok_or_else(|| no_such_group(&args[2], &args[3]))
 }
 
+/// A group cannot have read more entries than were added.
+fn capped(writer: &Writer<'_>, read: Option<u64>, head: Head) -> Option<u64> {
+    read.map(|read| if writer.is_redis_8() { read.min(head.added) } else { read })
+}
+
 fn create(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (read, makes) = options(args, true)?;
     let stream = match makes {
@@ -152,7 +137,7 @@ fn create(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         false => stream_of(writer, &args[2])?,
     };
     let last = if args[4] == "$" { stream.head().last } else { id(&args[4], 0)? };
-    let is_known = stream.group(&args[3]).is_some();
+    let (is_known, read) = (stream.group(&args[3]).is_some(), capped(writer, read, stream.head()));
     errors::check_items(std::iter::once(args[3].len() * 2))?;
     if is_known {
         return Err(Value::error("BUSYGROUP Consumer Group name already exists"));
@@ -169,6 +154,7 @@ fn set_id(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     known_group(writer, args)?;
     let head: Head = writer.typed::<Stream>(&args[2])?.head();
     let last = if args[4] == "$" { head.last } else { id_or_end(&args[4], 0)? };
+    let read = capped(writer, read, head);
     writer.change_unwatched(&args[2], |stream: &mut Stream| {
         stream.set_group(&args[3], Group { last, read });
     })?;
@@ -180,7 +166,13 @@ fn destroy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if stream_of(writer, &args[2])?.group(&args[3]).is_none() {
         return Ok(Value::Integer(0));
     }
-    writer.change_unwatched(&args[2], |stream: &mut Stream| stream.remove_group(&args[3]))?;
+    let is_redis_8 = writer.is_redis_8();
+    writer.change_unwatched(&args[2], |stream: &mut Stream| {
+        stream.remove_group(&args[3]);
+        if is_redis_8 {
+            stream.drop_index(&args[3]);
+        }
+    })?;
     // Clients that are blocked on the group learn that it is gone.
     writer.wake_blocked_clients();
     Ok(Value::Integer(1))
@@ -204,8 +196,10 @@ fn remove_consumer(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if writer.typed::<Stream>(&args[2])?.consumer(&args[3], &args[4]).is_none() {
         return Ok(Value::Integer(0));
     }
+    let ids: Vec<Id> =
+        writer.typed::<Stream>(&args[2])?.owned(&args[3], &args[4], Id::MIN).collect();
     let remove = |stream: &mut Stream| stream.remove_consumer(&args[3], &args[4]);
-    Ok(Value::count(writer.change_unwatched(&args[2], remove)? as u64))
+    Ok(Value::count(change_pending(writer, &args[2], (&args[3], &ids), remove)? as u64))
 }
 
 fn xack(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -219,39 +213,91 @@ fn xack(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let settle =
         |stream: &mut Stream| ids.iter().filter(|id| stream.settle(&args[2], **id)).count();
-    Ok(Value::count(writer.change_unwatched(&args[1], settle)? as u64))
+    Ok(Value::count(change_pending(writer, &args[1], (&args[2], &ids), settle)? as u64))
+}
+
+/// Changes some pending entries of a group.
+fn change_pending<T>(
+    writer: &mut Writer<'_>,
+    key: &[u8],
+    (group, ids): (&[u8], &[Id]),
+    change: impl FnOnce(&mut Stream) -> T,
+) -> Result<T, Value> {
+    match writer.is_redis_8() {
+        true => writer.change_unwatched(key, |stream| stream.reindexing(group, ids, change)),
+        false => writer.change_unwatched(key, change),
+    }
+}
+
+/// A request of a consumer.
+#[derive(Clone, Copy)]
+struct Visit<'a> {
+    group: &'a [u8],
+    consumer: &'a [u8],
+    now: u64,
+    is_redis_8: bool,
+}
+
+impl<'a> Visit<'a> {
+    fn new(writer: &Writer<'_>, group: &'a [u8], consumer: &'a [u8]) -> Result<Self, Value> {
+        errors::check_items(std::iter::once((group.len() + consumer.len()) * 2))?;
+        Ok(Visit { group, consumer, now: now(writer), is_redis_8: writer.is_redis_8() })
+    }
+
+    /// Changes these pending entries. Emits a keyspace event if the consumer is new.
+    fn change(
+        self,
+        writer: &mut Writer<'_>,
+        key: &[u8],
+        ids: &[Id],
+        change: impl FnOnce(&mut Stream),
+    ) -> Result<(), Value> {
+        let is_new = change_pending(writer, key, (self.group, ids), |stream| {
+            let was_known = stream.consumer(self.group, self.consumer).is_some();
+            change(stream);
+            !was_known && stream.consumer(self.group, self.consumer).is_some()
+        })?;
+        if is_new {
+            writer.note(key, "xgroup-createconsumer");
+        }
+        Ok(())
+    }
+
+    /// Records the request, and creates the consumer if needed.
+    fn note(self, stream: &mut Stream, is_active: bool) {
+        let Visit { group, consumer, now, .. } = self;
+        let former = || stream.consumer(group, consumer)?.active;
+        let active = if is_active { Some(now) } else { former() };
+        stream.set_consumer(group, consumer, Consumer { seen: now, active });
+    }
+
+    /// Makes an entry pending for the consumer.
+    fn give(self, stream: &mut Stream, id: Id, given: u64, times: u64) {
+        stream.give(self.group, id, &Pending { consumer: self.consumer.to_vec(), given, times });
+    }
+
+    /// Counts a further delivery.
+    fn once_more(self, times: u64) -> u64 {
+        let most = if self.is_redis_8 { i64::MAX.unsigned_abs() } else { u64::MAX };
+        times.saturating_add(1).min(most)
+    }
 }
 
 /// The entries delivered to a consumer from one stream.
-enum Delivery {
+#[derive(Default)]
+struct Delivery {
+    /// Pending entries: the consumer's own, or claimed ones.
+    again: Vec<Id>,
     /// Entries delivered for the first time.
-    New(Vec<Id>),
-    /// Redelivered entries from the consumer's pending list.
-    Again(Vec<Id>),
-}
-
-/// Modifies a stream for a consumer. Emits a keyspace event if the consumer is new.
-fn change_for(
-    writer: &mut Writer<'_>,
-    key: &[u8],
-    (group, consumer): (&[u8], &[u8]),
-    change: impl FnOnce(&mut Stream),
-) -> Result<(), Value> {
-    let is_new = writer.change_unwatched(key, |stream: &mut Stream| {
-        let was_known = stream.consumer(group, consumer).is_some();
-        change(stream);
-        !was_known && stream.consumer(group, consumer).is_some()
-    })?;
-    if is_new {
-        writer.note(key, "xgroup-createconsumer");
-    }
-    Ok(())
+    new: Vec<Id>,
+    /// Whether the consumer has asked for its own pending entries.
+    is_history: bool,
 }
 
 pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let wanted = ReadOptions::read(args)?;
+    let wanted = ReadOptions::read_as(args, writer.is_redis_8())?;
     let Some((name, consumer)) = wanted.group else { return Err(Value::error(errors::SYNTAX)) };
-    errors::check_items(std::iter::once((name.len() + consumer.len()) * 2))?;
+    let visit = Visit::new(writer, name, consumer)?;
     let mut places = vec![];
     for (key, text) in wanted.keys.iter().zip(wanted.ids) {
         let stream: &Stream = writer.typed(key)?;
@@ -259,104 +305,120 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             let place = b" in XREADGROUP with GROUP option";
             quoting([b"NOGROUP No such key '", key, b"' or consumer group '", name, b"'", place])
         })?;
-        places.push(match &text[..] {
-            b">" => None,
-            b"$" => {
-                return Err(Value::error(
-                    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this \
-                     consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just \
-                     return an empty result set.",
-                ));
+        places.push(match text[..] {
+            [b'>'] => None,
+            [sign] if sign == b'$' || sign == b'+' && visit.is_redis_8 => {
+                let sign = char::from(sign);
+                return Err(Value::error(format!(
+                    "ERR The {sign} ID is meaningless in the context of XREADGROUP: you want to read the history of this \
+                     consumer by specifying a proper ID, or use the > ID to get new messages. The {sign} ID would just \
+                     return an empty result set."
+                )));
             }
-            text => Some(id(text, 0)?),
+            _ => Some(id(text, 0)?),
         });
     }
-    let (mut found, seen) = (vec![], now(writer));
+    let mut found = vec![];
     for (key, behind_id) in wanted.keys.iter().zip(places) {
-        let given = match give(writer.typed(key)?, key, behind_id, &wanted, &mut found) {
+        if wanted.min_idle.is_some() && !writer.typed::<Stream>(key)?.is_indexed(name) {
+            writer.change_unwatched(key, |stream| stream.index(name))?;
+        }
+        let stream = writer.typed(key)?;
+        let given = match behind_id {
+            None => fresh(stream, key, &wanted, visit, &mut found),
+            Some(last) => history(stream, (key, last), wanted.count, visit, &mut found),
+        };
+        let given = match given {
             Ok(given) => given,
             // Earlier entries are already assigned to the consumer. Return them; it can request the
             // rest.
             Err(_) if !found.is_empty() => break,
             Err(error) => return Err(error),
         };
-        if let Some(given) = given {
-            change_for(writer, key, (name, consumer), |stream| {
-                take(stream, (name, consumer), seen, &given, wanted.no_ack);
-            })?;
+        let ids = [&given.again[..], &given.new].concat();
+        if visit.is_redis_8 || given.is_history || !ids.is_empty() {
+            visit.change(writer, key, &ids, |stream| take(stream, visit, &given, wanted.no_ack))?;
         }
     }
     Ok(if found.is_empty() { Value::NullArray } else { Value::Named(found) })
 }
 
-/// Selects entries for a consumer: new ones, or its pending ones after `behind_id`.
-fn give(
+/// The pending entries that CLAIM may take, each with its packed fields.
+pub(super) fn claimable<'a>(
+    stream: &'a Stream,
+    wanted: &ReadOptions<'a>,
+    now: u64,
+) -> impl Iterator<Item = (Id, Pending, &'a [u8])> + use<'a> {
+    wanted.group.zip(wanted.min_idle).into_iter().flat_map(move |((group, _), min_idle)| {
+        let idle = stream.by_idleness(group).take_while(move |(_, it)| it.is_idle(now, min_idle));
+        idle.filter_map(move |(id, pending)| Some((id, pending, stream.entry(id)?)))
+    })
+}
+
+/// Selects the entries to claim, and new ones.
+fn fresh(
     stream: &Stream,
     key: &Bytes,
-    behind_id: Option<Id>,
     wanted: &ReadOptions<'_>,
+    visit: Visit<'_>,
     found: &mut Vec<(Value, Value)>,
-) -> Result<Option<Delivery>, Value> {
-    let Some((name, consumer)) = wanted.group else { return Ok(None) };
-    let Some(last) = behind_id else {
-        let last = stream.group(name).map_or(Id::MAX, |group| group.last);
-        let entries = behind(stream, last).take(wanted.count);
-        let ids: Vec<Id> = entries.clone().map(|(id, _)| id).collect();
-        if ids.is_empty() {
-            return Ok(None);
+) -> Result<Delivery, Value> {
+    let claimed: Vec<_> = claimable(stream, wanted, visit.now).take(wanted.count).collect();
+    let last = stream.group(visit.group).map_or(Id::MAX, |group| group.last);
+    let entries = behind(stream, last).take(wanted.count - claimed.len());
+    let new: Vec<Id> = entries.clone().map(|(id, _)| id).collect();
+    let described = |entry, counts: [u64; 2]| match shown(entry) {
+        Value::Array(parts) if wanted.min_idle.is_some() => {
+            Value::Array(parts.into_iter().chain(counts.map(Value::count)).collect())
         }
-        streams::add(found, key, entries.map(shown))?;
-        return Ok(Some(Delivery::New(ids)));
+        plain => plain,
     };
+    if !claimed.is_empty() || !new.is_empty() {
+        let old = claimed.iter().map(|(id, pending, packed)| {
+            described((*id, *packed), [visit.now.saturating_sub(pending.owner().1), pending.times])
+        });
+        streams::add(found, key, old.chain(entries.map(|entry| described(entry, [0, 0]))))?;
+    }
+    Ok(Delivery { again: claimed.iter().map(|(id, ..)| *id).collect(), new, is_history: false })
+}
+
+/// Selects the consumer's own pending entries after `last`.
+fn history(
+    stream: &Stream,
+    (key, last): (&Bytes, Id),
+    count: usize,
+    visit: Visit<'_>,
+    found: &mut Vec<(Value, Value)>,
+) -> Result<Delivery, Value> {
     let from = last.next();
-    let owned = stream.owned(name, consumer, from.unwrap_or(Id::MAX));
-    let ids: Vec<Id> = owned.filter(|_| from.is_some()).take(wanted.count).collect();
-    let entries = ids.iter().map(|id| match stream.entry(*id) {
+    let owned = stream.owned(visit.group, visit.consumer, from.unwrap_or(Id::MAX));
+    let again: Vec<Id> = owned.filter(|_| from.is_some()).take(count).collect();
+    let entries = again.iter().map(|id| match stream.entry(*id) {
         Some(packed) => shown((*id, packed)),
         None => Value::Array(vec![shown_id(*id), Value::NullArray]),
     });
     streams::add(found, key, entries)?;
-    Ok(Some(Delivery::Again(ids)))
+    Ok(Delivery { again, new: vec![], is_history: true })
 }
 
 /// Records a delivery to a consumer.
-fn take(
-    stream: &mut Stream,
-    (name, consumer): (&[u8], &[u8]),
-    now: u64,
-    given: &Delivery,
-    no_ack: bool,
-) {
-    let former = stream.consumer(name, consumer);
-    let active = former.and_then(|former| former.active);
-    let is_active = matches!(given, Delivery::New(ids) if !ids.is_empty());
-    let active = if is_active { Some(now) } else { active };
-    stream.set_consumer(name, consumer, Consumer { seen: now, active });
-    match given {
-        Delivery::New(ids) => {
-            let Some(mut group) = stream.group(name) else { return };
-            for id in ids {
-                group.read = match group.read {
-                    Some(read) if !stream.has_gap_from(*id) => Some(read.saturating_add(1)),
-                    _ => stream.count_through(*id),
-                };
-                group.last = *id;
-                if !no_ack {
-                    let consumer = consumer.to_vec();
-                    stream.give(name, *id, &Pending { consumer, given: now, times: 1 });
-                }
-            }
-            stream.set_group(name, group);
-        }
-        Delivery::Again(ids) => {
-            for id in ids.iter().filter(|id| stream.entry(**id).is_some()).collect::<Vec<_>>() {
-                if let Some(pending) = stream.pending(name, *id) {
-                    let times = pending.times.saturating_add(1);
-                    stream.give(name, *id, &Pending { given: now, times, ..pending });
-                }
-            }
+fn take(stream: &mut Stream, visit: Visit<'_>, given: &Delivery, no_ack: bool) {
+    visit.note(stream, !given.new.is_empty() || !given.is_history && !given.again.is_empty());
+    for id in &given.again {
+        if let Some(pending) = stream.entry(*id).and_then(|_| stream.pending(visit.group, *id)) {
+            visit.give(stream, *id, visit.now, visit.once_more(pending.times));
         }
     }
+    let Some(mut group) = stream.group(visit.group).filter(|_| !given.new.is_empty()) else {
+        return;
+    };
+    for id in &given.new {
+        group = advanced(stream, group, *id, visit.is_redis_8);
+        if !no_ack {
+            visit.give(stream, *id, visit.now, 1);
+        }
+    }
+    stream.set_group(visit.group, group);
 }
 
 /// The options of XCLAIM.
@@ -416,7 +478,7 @@ fn min_idle(args: &[Bytes], command: &str) -> Result<u64, Value> {
 }
 
 /// Looks up the group for XCLAIM, XAUTOCLAIM and XPENDING.
-fn group_of(stream: &Stream, args: &[Bytes]) -> Result<Group, Value> {
+pub(super) fn group_of(stream: &Stream, args: &[Bytes]) -> Result<Group, Value> {
     stream.group(&args[2]).ok_or_else(|| no_group(&args[1], &args[2]))
 }
 
@@ -426,7 +488,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (min_idle, now) = (min_idle(args, "XCLAIM")?, now(writer));
     let ids: Vec<Id> = args[5..].iter().map_while(|text| id(text, 0).ok()).collect();
     let claim = Claim::read(args, 5 + ids.len(), now)?;
-    errors::check_items(std::iter::once((args[2].len() + args[3].len()) * 2))?;
+    let visit = Visit::new(writer, &args[2], &args[3])?;
     let (mut claimed, mut lost, mut done) = (vec![], vec![], BTreeSet::new());
     // A repeated id either fails the idle check the second time or is delivered again.
     for id in ids {
@@ -435,9 +497,9 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             lost.push(id);
             continue;
         }
-        let is_young = former.as_ref().is_some_and(|former| {
-            let given = if done.contains(&id) { claim.given } else { former.given };
-            now.saturating_sub(given) < min_idle
+        let is_young = former.as_ref().is_some_and(|former| match done.contains(&id) {
+            true => now.saturating_sub(claim.given) < min_idle,
+            false => !former.is_idle(now, min_idle),
         });
         if is_young || former.is_none() && !claim.is_forced && !done.contains(&id) {
             continue;
@@ -450,41 +512,29 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         _ => shown_id(*id),
     });
     let answer = many(answers, Value::Array)?;
-    change_for(writer, &args[1], (&args[2], &args[3]), |stream| {
-        let (group_name, consumer) = (&args[2], &args[3]);
+    visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         if claim.last > group.last {
-            stream.set_group(group_name, Group { last: claim.last, ..group });
+            stream.set_group(visit.group, Group { last: claim.last, ..group });
         }
-        lost.iter().for_each(|id| _ = stream.settle(group_name, *id));
-        take_over(stream, group_name, consumer, now, &claimed, |former| {
-            let times = former.map_or(1, |former| former.times);
-            let next = times.saturating_add(u64::from(!claim.only_ids));
+        lost.iter().for_each(|id| _ = stream.settle(visit.group, *id));
+        take_over(stream, visit, &claimed, |times| {
+            let next = if claim.only_ids { times } else { visit.once_more(times) };
             (claim.given, claim.times.unwrap_or(next))
         });
     })?;
     Ok(answer)
 }
 
-/// Assigns pending entries to a consumer. `given` supplies the delivery time and count.
-fn take_over(
-    stream: &mut Stream,
-    group: &[u8],
-    consumer: &[u8],
-    now: u64,
-    ids: &[Id],
-    given: impl Fn(Option<&Pending>) -> (u64, u64),
-) {
-    let former = stream.consumer(group, consumer);
-    // A new consumer that claims nothing is not created.
-    if former.is_none() && ids.is_empty() {
-        return;
+/// Assigns pending entries to a consumer. `given` maps the former delivery count to the new time and count.
+fn take_over(stream: &mut Stream, visit: Visit<'_>, ids: &[Id], given: impl Fn(u64) -> (u64, u64)) {
+    // Redis 7 does not create a consumer that claims nothing.
+    let is_known = stream.consumer(visit.group, visit.consumer).is_some();
+    if visit.is_redis_8 || is_known || !ids.is_empty() {
+        visit.note(stream, !ids.is_empty());
     }
-    let active = former.and_then(|former| former.active);
-    let active = if ids.is_empty() { active } else { Some(now) };
-    stream.set_consumer(group, consumer, Consumer { seen: now, active });
     for id in ids {
-        let (given, times) = given(stream.pending(group, *id).as_ref());
-        stream.give(group, *id, &Pending { consumer: consumer.to_vec(), given, times });
+        let (given, times) = given(stream.pending(visit.group, *id).map_or(1, |it| it.times));
+        visit.give(stream, *id, given, times);
     }
 }
 
@@ -511,8 +561,7 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let stream: &Stream = writer.typed(&args[1])?;
     group_of(stream, args)?;
-    errors::check_items(std::iter::once((args[2].len() + args[3].len()) * 2))?;
-    let now = now(writer);
+    let visit = Visit::new(writer, &args[2], &args[3])?;
     let (mut claimed, mut lost) = (vec![], vec![]);
     let mut pending = stream.pending_from(&args[2], start);
     for _ in 0..count.saturating_mul(ATTEMPTS) {
@@ -522,7 +571,7 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         let Some((id, former)) = pending.next() else { break };
         match stream.entry(id) {
             None => lost.push(id),
-            Some(_) if now.saturating_sub(former.given) < min_idle => {}
+            Some(_) if !former.is_idle(visit.now, min_idle) => {}
             Some(_) => claimed.push(id),
         }
     }
@@ -534,226 +583,11 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     });
     let answers = many(answers, Value::Array)?;
     let gone = many(lost.iter().copied().map(shown_id), Value::Array)?;
-    change_for(writer, &args[1], (&args[2], &args[3]), |stream| {
-        lost.iter().for_each(|id| _ = stream.settle(&args[2], *id));
-        take_over(stream, &args[2], &args[3], now, &claimed, |former| {
-            let times = former.map_or(1, |former| former.times);
-            (now, times.saturating_add(u64::from(!only_ids)))
+    visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
+        lost.iter().for_each(|id| _ = stream.settle(visit.group, *id));
+        take_over(stream, visit, &claimed, |times| {
+            (visit.now, if only_ids { times } else { visit.once_more(times) })
         });
     })?;
     Ok(Value::Array(vec![shown_id(next), answers, gone]))
-}
-
-fn reader_now(reader: &Reader<'_>) -> u64 {
-    u64::try_from(reader.unix().of_log(reader.time_ms())).unwrap_or(0)
-}
-
-fn xpending(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    if args.len() != 3 && !(6..=9).contains(&args.len()) {
-        return Err(Value::error(errors::SYNTAX));
-    }
-    if args.len() == 3 {
-        return pending_summary(reader.typed(&args[1])?, args);
-    }
-    let (mut at, mut min_idle) = (3, 0);
-    if is(&args[3], "IDLE") {
-        min_idle = u64::try_from(integer(args, 4)?).unwrap_or(0);
-        if args.len() < 8 {
-            return Err(Value::error(errors::SYNTAX));
-        }
-        at = 5;
-    }
-    let count = usize::try_from(integer(args, at + 2)?).unwrap_or(0);
-    let (start, end) = (interval_start(&args[at])?, interval_end(&args[at + 1])?);
-    let stream: &Stream = reader.typed(&args[1])?;
-    group_of(stream, args)?;
-    let now = reader_now(reader);
-    let shown = |(id, pending): (Id, Pending)| {
-        let idle = now.saturating_sub(pending.given);
-        (idle >= min_idle).then(|| {
-            let (name, times) = (Value::bulk(pending.consumer), Value::count(pending.times));
-            Value::Array(vec![shown_id(id), name, Value::count(idle), times])
-        })
-    };
-    match args.get(at + 3) {
-        None => {
-            let pending = stream.pending_from(&args[2], start).take_while(|(id, _)| *id <= end);
-            many(pending.filter_map(shown).take(count), Value::Array)
-        }
-        Some(consumer) => {
-            let ids = stream.owned(&args[2], consumer, start).take_while(|id| *id <= end);
-            let pending = ids.filter_map(|id| Some((id, stream.pending(&args[2], id)?)));
-            many(pending.filter_map(shown).take(count), Value::Array)
-        }
-    }
-}
-
-/// A group's pending entries: their count, their first and last id, and their consumers.
-fn pending_summary(stream: &Stream, args: &[Bytes]) -> Answer {
-    group_of(stream, args)?;
-    let group = &args[2];
-    let count = stream.pending_count(group, None);
-    let mut all = stream.pending_from(group, Id::MIN).map(|(id, _)| id);
-    let Some(first) = all.next() else {
-        return Ok(Value::Array(vec![
-            Value::Integer(0),
-            Value::Null,
-            Value::Null,
-            Value::NullArray,
-        ]));
-    };
-    let last = all.next_back().unwrap_or(first);
-    let with_whom = stream.consumers(group).filter_map(|(name, _)| {
-        let count = stream.pending_count(group, Some(&name));
-        (count > 0).then(|| Value::Array(vec![Value::bulk(name), Value::bulk(count.to_string())]))
-    });
-    let with_whom = many(with_whom, Value::Array)?;
-    Ok(Value::Array(vec![Value::count(count as u64), shown_id(first), shown_id(last), with_whom]))
-}
-
-fn map<const N: usize>(pairs: [(&'static str, Value); N]) -> Value {
-    Value::Map(pairs.into_iter().map(|(name, value)| (Value::bulk(name), value)).collect())
-}
-
-/// Returns the stream for XINFO. Fails if the key is absent.
-fn known<'a>(reader: &'a Reader<'_>, key: &[u8]) -> Result<&'a Stream, Value> {
-    reader.present(key)?.ok_or_else(|| Value::error("ERR no such key"))
-}
-
-fn consumers(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let stream = known(reader, &args[2])?;
-    if stream.group(&args[3]).is_none() {
-        return Err(no_such_group(&args[2], &args[3]));
-    }
-    let now = reader_now(reader);
-    let consumers = stream.consumers(&args[3]).map(|(name, consumer)| {
-        let pending = stream.pending_count(&args[3], Some(&name)) as u64;
-        let inactive = consumer.active.map(|active| Value::count(now.saturating_sub(active)));
-        map([
-            ("name", Value::bulk(name)),
-            ("pending", Value::count(pending)),
-            ("idle", Value::count(now.saturating_sub(consumer.seen))),
-            ("inactive", inactive.unwrap_or(Value::Integer(-1))),
-        ])
-    });
-    many(consumers, Value::Array)
-}
-
-/// Returns the number of entries that a group has not read yet, if known.
-fn lag(stream: &Stream, group: Group) -> Value {
-    let added = stream.head().added;
-    let read = match group.read {
-        _ if added == 0 => Some(0),
-        Some(read) if !stream.has_gap_from(group.last) => Some(read),
-        _ => stream.count_through(group.last),
-    };
-    read.map_or(Value::Null, |read| Value::Integer((added as i64).wrapping_sub(read as i64)))
-}
-
-fn groups(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let stream = known(reader, &args[2])?;
-    let groups = stream.groups().map(|(name, group)| {
-        map([
-            ("name", Value::bulk(name.clone())),
-            ("consumers", Value::count(stream.consumers(&name).count() as u64)),
-            ("pending", Value::count(stream.pending_count(&name, None) as u64)),
-            ("last-delivered-id", shown_id(group.last)),
-            ("entries-read", group.read.map_or(Value::Null, Value::count)),
-            ("lag", lag(stream, group)),
-        ])
-    });
-    many(groups, Value::Array)
-}
-
-/// Entries per tree node in Redis. Clients expect node counts in XINFO.
-const NODE_ENTRIES: usize = 100;
-
-fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let stream = known(reader, &args[2])?;
-    let (head, len) = (stream.head(), stream.len());
-    let nodes = len.div_ceil(NODE_ENTRIES) as u64;
-    let mut info_fields = vec![
-        ("length", Value::count(len as u64)),
-        ("radix-tree-keys", Value::count(nodes)),
-        ("radix-tree-nodes", Value::count(nodes + 1)),
-        ("last-generated-id", shown_id(head.last)),
-        ("max-deleted-entry-id", shown_id(head.removed)),
-        ("entries-added", Value::count(head.added)),
-        ("recorded-first-entry-id", shown_id(stream.first())),
-    ];
-    match &args[3..] {
-        [] => {
-            let mut all = stream.all();
-            let first = all.next();
-            let last = all.next_back().or(first);
-            info_fields.extend([
-                ("groups", Value::count(stream.groups().count() as u64)),
-                ("first-entry", first.map_or(Value::Null, shown)),
-                ("last-entry", last.map_or(Value::Null, shown)),
-            ]);
-        }
-        [full] if is(full, "FULL") => info_fields.extend(in_full(stream, 10)?),
-        [full, word, _] if is(full, "FULL") && is(word, "COUNT") => {
-            let count = usize::try_from(integer(args, 5)?).unwrap_or(10);
-            info_fields.extend(in_full(stream, if count == 0 { usize::MAX } else { count })?);
-        }
-        _ => return Err(wrong_subcommand(args)),
-    }
-    let info_fields = info_fields.into_iter().map(|(name, value)| (Value::bulk(name), value));
-    Ok(Value::Map(info_fields.collect()))
-}
-
-/// Returns the extra fields of XINFO STREAM FULL, with at most `most` items per list.
-fn in_full(stream: &Stream, most: usize) -> Result<[(&'static str, Value); 2], Value> {
-    let groups = stream.groups().map(|(name, group)| {
-        let pending = stream.pending_from(&name, Id::MIN).take(most);
-        let pending = pending.map(|(id, pending)| {
-            let (consumer, given) = (Value::bulk(pending.consumer), Value::count(pending.given));
-            Value::Array(vec![shown_id(id), consumer, given, Value::count(pending.times)])
-        });
-        let consumers = stream.consumers(&name).map(|(consumer, known)| {
-            let ids = stream.owned(&name, &consumer, Id::MIN).take(most);
-            let owned = ids.filter_map(|id| {
-                let pending = stream.pending(&name, id)?;
-                let (given, times) = (Value::count(pending.given), Value::count(pending.times));
-                Some(Value::Array(vec![shown_id(id), given, times]))
-            });
-            let count = stream.pending_count(&name, Some(&consumer)) as u64;
-            let owned = Value::Array(owned.collect());
-            let active = known.active.map_or(Value::Integer(-1), Value::count);
-            map([
-                ("name", Value::bulk(consumer)),
-                ("seen-time", Value::count(known.seen)),
-                ("active-time", active),
-                ("pel-count", Value::count(count)),
-                ("pending", owned),
-            ])
-        });
-        map([
-            ("name", Value::bulk(name.clone())),
-            ("last-delivered-id", shown_id(group.last)),
-            ("entries-read", group.read.map_or(Value::Null, Value::count)),
-            ("lag", lag(stream, group)),
-            ("pel-count", Value::count(stream.pending_count(&name, None) as u64)),
-            ("pending", Value::Array(pending.collect())),
-            ("consumers", Value::Array(consumers.collect())),
-        ])
-    });
-    let entries = many(stream.all().take(most).map(shown), Value::Array)?;
-    Ok([("entries", entries), ("groups", many(groups, Value::Array)?)])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn consumer_group_lag_is_null_when_it_cannot_be_computed() {
-        let mut stream = Stream::new();
-        (1..=5).for_each(|id| stream.add(Id(id), std::iter::empty()));
-        stream.remove(Id(3));
-        let group = Group { last: Id(1), read: None };
-        assert_eq!(lag(&stream, group), Value::Null);
-        assert_eq!(lag(&stream, Group { last: Id(5), ..group }), Value::Integer(0));
-    }
 }

@@ -11,19 +11,27 @@ use super::{
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
+    stream_acks::{Groups, References},
+    stream_groups::claimable,
+    stream_producers::{check_names, message_name},
 };
 use crate::{
     ANSWER_BYTES_MAX, Value,
-    store::{Head, Id, Stream, fields},
+    store::{Head, Id, Idempotence, Message, Stream, fields},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("xadd", -5, xadd).flags("write denyoom fast").says(
-        "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value...]",
+        "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMPAUTO producer|IDMP producer message] \
+         [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value...]",
         "Adds an entry to a stream",
     ),
-    write("xdel", -3, xdel).uses(&["RW delete"]).flags("write fast").says("key id...", "Removes entries of a stream"),
-    read("xlen", 2, |r, args| Ok(Value::count(r.typed::<Stream>(&args[1])?.len() as u64))).uses(&["RO"])
+    write("xdel", -3, xdel)
+        .uses(&["RW delete"])
+        .flags("write fast")
+        .says("key id...", "Removes entries of a stream"),
+    read("xlen", 2, |r, args| Ok(Value::count(r.typed::<Stream>(&args[1])?.len() as u64)))
+        .uses(&["RO"])
         .flags("readonly fast")
         .says("key", "Counts the entries of a stream"),
     read("xrange", -4, |r, args| range(r, args, false))
@@ -45,7 +53,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "Sets a stream's last id",
     ),
     write("xtrim", -4, xtrim).uses(&["RW delete"]).flags("write").says(
-        "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
+        "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]",
         "Removes the first entries of a stream",
     ),
 ];
@@ -142,26 +150,34 @@ enum Trim {
 
 /// The options of XADD and XTRIM.
 #[derive(Default)]
-struct Options {
+struct Options<'a> {
     trim: Option<Trim>,
+    references: Option<References>,
+    /// An idempotent producer, and the message's name unless it follows from the content.
+    producer: Option<(&'a Bytes, Option<&'a Bytes>)>,
     /// Maximum number of entries to remove.
     most: Option<usize>,
     if_present: bool,
 }
 
-impl Options {
+impl<'a> Options<'a> {
     /// Parses the options. Also returns the index of the next argument.
-    fn read(args: &[Bytes], adds: bool) -> Result<(Options, usize), Value> {
+    fn read(
+        args: &'a [Bytes],
+        adds: bool,
+        is_redis_8: bool,
+    ) -> Result<(Options<'a>, usize), Value> {
+        let wrong = |why: &str| Err(Value::error(format!("ERR syntax error, {why}")));
         let (mut options, mut at, mut is_about, mut limit) = (Options::default(), 2, false, None);
         while at < args.len() {
-            let more = args.len() - at - 1;
+            let (more, names) = (args.len() - at - 1, 1 + usize::from(is(&args[at], "IDMP")));
+            let is_producer = (names == 2 || is(&args[at], "IDMPAUTO")) && more >= names;
+            let references = References::named(&args[at]).filter(|_| is_redis_8);
             if adds && args[at] == "*" {
                 break;
             } else if (is(&args[at], "MAXLEN") || is(&args[at], "MINID")) && more > 0 {
                 if options.trim.is_some() {
-                    return Err(Value::error(
-                        "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
-                    ));
+                    return wrong("MAXLEN and MINID options at the same time are not compatible");
                 }
                 let is_len = is(&args[at], "MAXLEN");
                 is_about = more > 1 && args[at + 1] == "~";
@@ -181,8 +197,24 @@ impl Options {
                 );
             } else if adds && is(&args[at], "NOMKSTREAM") {
                 options.if_present = true;
+            } else if references.is_some() && options.references.is_none() {
+                options.references = references;
+            } else if adds && is_producer && is_redis_8 {
+                let (producer, name) = (&args[at + 1], (names == 2).then(|| &args[at + 2]));
+                if options.producer.replace((producer, name)).is_some() {
+                    return wrong("IDMP/IDMPAUTO specified multiple times");
+                }
+                match (producer.is_empty(), name.map(Bytes::is_empty)) {
+                    (true, None) => return wrong("IDMPAUTO requires a non-empty producer ID"),
+                    (true, _) => return wrong("IDMP requires a non-empty producer ID"),
+                    (_, Some(true)) => return wrong("IDMP requires a non-empty idempotent ID"),
+                    _ => at += names,
+                }
             } else if adds {
                 parts_of_id(&args[at], 0)?;
+                if options.producer.is_some() {
+                    return wrong("IDMP/IDMPAUTO can be used only with auto-generated IDs");
+                }
                 break;
             } else {
                 return Err(Value::error(errors::SYNTAX));
@@ -190,19 +222,13 @@ impl Options {
             at += 1;
         }
         if limit.is_some_and(|limit| limit > 0) && options.trim.is_none() {
-            return Err(Value::error(
-                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
-            ));
+            return wrong("LIMIT cannot be used without specifying a trimming strategy");
         }
         if !adds && options.trim.is_none() {
-            return Err(Value::error(
-                "ERR syntax error, XTRIM must be called with a trimming strategy",
-            ));
+            return wrong("XTRIM must be called with a trimming strategy");
         }
         if limit.is_some() && !is_about {
-            return Err(Value::error(
-                "ERR syntax error, LIMIT cannot be used without the special ~ option",
-            ));
+            return wrong("LIMIT cannot be used without the special ~ option");
         }
         options.most = limit.filter(|limit| *limit > 0);
         Ok((options, at))
@@ -217,6 +243,39 @@ impl Options {
         };
         count.min(self.most.unwrap_or(usize::MAX))
     }
+
+    /// Returns the entries to trim, if the groups matter.
+    fn ids(&self, stream: &Stream, groups: &Groups) -> Vec<Id> {
+        let respects = self.references == Some(References::Respect);
+        let is_in_reach = |id: &Id| {
+            let is_kept = matches!(self.trim, Some(Trim::Before(first)) if *id >= first);
+            !(is_kept || respects && *id > groups.read_through)
+        };
+        let ids = stream.all().map(|(id, _)| id).take_while(is_in_reach);
+        ids.filter(|id| !(respects && groups.need(stream, *id))).take(self.count(stream)).collect()
+    }
+
+    fn finds_any(&self, stream: &Stream) -> bool {
+        self.count(stream) > 0
+            && (self.references != Some(References::Respect)
+                || !self.ids(stream, &Groups::of(stream)).is_empty())
+    }
+
+    /// Returns the number of removed entries.
+    fn apply(&self, stream: &mut Stream) -> usize {
+        let count = self.count(stream);
+        if count == 0 || self.references.unwrap_or_default() == References::Keep {
+            stream.trim(count);
+            return count;
+        }
+        let groups = Groups::of(stream);
+        let ids = self.ids(stream, &groups);
+        for id in &ids {
+            groups.settle(stream, *id);
+            stream.discard(*id);
+        }
+        ids.len()
+    }
 }
 
 /// Returns Unix milliseconds, derived from log time.
@@ -224,8 +283,13 @@ pub(super) fn now(writer: &Writer<'_>) -> u64 {
     u64::try_from(writer.unix().of_log(writer.time_ms())).unwrap_or(0)
 }
 
+/// Like [`now`], for a read.
+pub(super) fn reader_now(reader: &Reader<'_>) -> u64 {
+    u64::try_from(reader.unix().of_log(reader.time_ms())).unwrap_or(0)
+}
+
 fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let (options, at) = Options::read(args, true)?;
+    let (options, at) = Options::read(args, true, writer.is_redis_8())?;
     let parts = args.get(at + 1..).unwrap_or(&[]);
     if parts.is_empty() || !parts.len().is_multiple_of(2) {
         return Err(errors::wrong_arity("xadd"));
@@ -242,12 +306,25 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if options.if_present && writer.entry(&args[1]).is_none() {
         return Ok(Value::Null);
     }
-    let last = stream.head().last;
+    let (last, now) = (stream.head().last, now(writer));
+    let message = options
+        .producer
+        .map(|(producer, name)| (producer, name.map_or_else(|| message_name(parts), Bytes::clone)));
+    if let Some((producer, name)) = &message {
+        check_names(producer, name)?;
+        if let Some(id) = stream.id_of_message(producer, name, now) {
+            let old = stream.idempotence();
+            let new = Idempotence { duplicates: old.duplicates.saturating_add(1), ..old };
+            writer.name_changes("", "del");
+            writer.change_unwatched(&args[1], |stream| stream.set_idempotence(new))?;
+            return Ok(shown_id(id));
+        }
+    }
     let next = last.next().ok_or_else(|| {
         Value::error("ERR The stream has exhausted the last possible ID, unable to add more items")
     })?;
     let id = match given {
-        None => next.max(Id::new(now(writer), 0)),
+        None => next.max(Id::new(now, 0)),
         Some((ms, Some(number))) => Id::new(ms, number),
         Some((ms, None)) if ms == last.ms() && next.ms() == ms => next,
         Some((ms, None)) => Id::new(ms, 0),
@@ -259,9 +336,10 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let trimmed = writer.change(&args[1], |stream: &mut Stream| {
         stream.add(id, parts.iter().map(|part| &part[..]));
-        let count = options.count(stream);
-        stream.trim(count);
-        count
+        if let Some((producer, name)) = message {
+            stream.remember(&Message { producer: producer.to_vec(), name: name.into(), id }, now);
+        }
+        options.apply(stream)
     })?;
     if trimmed > 0 {
         writer.note(&args[1], "xtrim");
@@ -271,12 +349,11 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn xtrim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let (options, _) = Options::read(args, false)?;
-    let count = options.count(writer.typed(&args[1])?);
-    if count > 0 {
-        writer.change(&args[1], |stream: &mut Stream| stream.trim(count))?;
+    let (options, _) = Options::read(args, false, writer.is_redis_8())?;
+    if !options.finds_any(writer.typed(&args[1])?) {
+        return Ok(Value::Integer(0));
     }
-    Ok(Value::count(count as u64))
+    Ok(Value::count(writer.change(&args[1], |stream| options.apply(stream))? as u64))
 }
 
 /// Parses all ids up front, so that an invalid one causes no partial change.
@@ -344,6 +421,11 @@ fn xsetid(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let stream: &Stream = writer.typed(&args[1])?;
     let (head, len) = (stream.head(), stream.len() as u64);
+    if last < head.removed && writer.is_redis_8() {
+        return Err(Value::error(
+            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
+        ));
+    }
     if stream.all().next_back().is_some_and(|(top, _)| last < top) {
         return Err(Value::error(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
@@ -370,6 +452,8 @@ pub(super) struct ReadOptions<'a> {
     pub(super) group: Option<(&'a Bytes, &'a Bytes)>,
     /// NOACK: entries need no acknowledgement.
     pub(super) no_ack: bool,
+    /// CLAIM: entries that have been pending for this many milliseconds are delivered first.
+    pub(super) min_idle: Option<u64>,
     pub(super) keys: &'a [Bytes],
     /// For each key, the id after which to read.
     pub(super) ids: &'a [Bytes],
@@ -384,12 +468,24 @@ fn block_ms(args: &[Bytes], at: usize) -> Result<u64, Value> {
 }
 
 impl<'a> ReadOptions<'a> {
+    /// Parses the options of any feature level.
     pub(super) fn read(args: &'a [Bytes]) -> Result<ReadOptions<'a>, Value> {
+        ReadOptions::read_as(args, true)
+    }
+
+    pub(super) fn read_as(args: &'a [Bytes], is_redis_8: bool) -> Result<ReadOptions<'a>, Value> {
         let of_group = is(&args[0], "XREADGROUP");
         let (count, block_ms_of, group) = (usize::MAX, None, None);
         let (keys, ids) = (&args[..0], &args[..0]);
-        let mut found =
-            ReadOptions { count, block_ms: block_ms_of, group, no_ack: false, keys, ids };
+        let mut found = ReadOptions {
+            count,
+            block_ms: block_ms_of,
+            group,
+            no_ack: false,
+            min_idle: None,
+            keys,
+            ids,
+        };
         let only_groups = |option: &str| {
             Err(Value::error(format!(
                 "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
@@ -408,9 +504,14 @@ impl<'a> ReadOptions<'a> {
             } else if is(&args[at], "STREAMS") && more > 0 {
                 let rest = &args[at + 1..];
                 if !rest.len().is_multiple_of(2) {
-                    return Err(Value::error(
-                        "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
-                    ));
+                    let (command, ids) = match (is_redis_8, of_group) {
+                        (false, _) => ("XREAD", "ID or '$'"),
+                        (true, false) => ("'xread'", "ID, '+', or '$'"),
+                        (true, true) => ("'xreadgroup'", "ID or '>'"),
+                    };
+                    return Err(Value::error(format!(
+                        "ERR Unbalanced {command} list of streams: for each stream key an {ids} must be specified."
+                    )));
                 }
                 (found.keys, found.ids) = rest.split_at(rest.len() / 2);
                 break;
@@ -420,6 +521,16 @@ impl<'a> ReadOptions<'a> {
                 }
                 found.group = Some((&args[at + 1], &args[at + 2]));
                 at += 2;
+            } else if is(&args[at], "CLAIM") && more > 0 && is_redis_8 {
+                if !of_group {
+                    return only_groups("CLAIM");
+                }
+                at += 1;
+                let wrong = |why: &str| Value::error(format!("ERR min-idle-time {why}"));
+                let ms =
+                    integer(args, at).map_err(|_| wrong("is not an integer or out of range"))?;
+                found.min_idle =
+                    Some(u64::try_from(ms).map_err(|_| wrong("must be a positive integer"))?);
             } else if is(&args[at], "NOACK") {
                 if !of_group {
                     return only_groups("NOACK");
@@ -439,12 +550,16 @@ impl<'a> ReadOptions<'a> {
         Ok(found)
     }
 
-    /// Resolves the ids after which XREAD reads. `$` is the stream's last id.
+    /// Resolves the ids after which XREAD reads. `$` is the stream's last id, and `+` precedes its last entry.
     fn behind(&self, reader: &Reader<'_>) -> Result<Vec<Id>, Value> {
         let behind = |(key, text): (&Bytes, &Bytes)| {
             let stream: &Stream = reader.typed(key)?;
             match &text[..] {
                 b"$" => Ok(stream.head().last),
+                b"+" if reader.is_redis_8() => {
+                    let last = stream.all().next_back().and_then(|(id, _)| id.former());
+                    Ok(last.unwrap_or(stream.head().last))
+                }
                 b">" => Err(Value::error(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
                      option.",
@@ -480,7 +595,7 @@ pub(super) fn add(
 }
 
 fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let wanted = ReadOptions::read(args)?;
+    let wanted = ReadOptions::read_as(args, reader.is_redis_8())?;
     let (ids, mut found) = (wanted.behind(reader)?, vec![]);
     for (key, id) in wanted.keys.iter().zip(&ids) {
         let mut entries = behind(reader.typed(key)?, *id).peekable();
@@ -492,7 +607,7 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         false => Ok(Value::Named(found)),
         // Return the resolved ids to a blocking client, because `$` will refer to another entry
         // later.
-        true if wanted.block_ms.is_some() && wanted.ids.iter().any(|id| id == "$") => {
+        true if wanted.block_ms.is_some() && wanted.ids.iter().any(|id| id == "$" || id == "+") => {
             Ok(Value::Push(ids.into_iter().map(shown_id).collect()))
         }
         true => Ok(Value::NullArray),
@@ -514,6 +629,7 @@ pub(super) fn ready(reader: &Reader<'_>, args: &[Bytes]) -> Vec<Bytes> {
             None => id(text, 0).ok(),
         };
         last.is_none_or(|last| behind(stream, last).next().is_some())
+            || claimable(stream, &wanted, reader_now(reader)).next().is_some()
     });
     places.map(|(key, _)| key.clone()).collect()
 }

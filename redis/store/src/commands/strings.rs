@@ -4,10 +4,12 @@ use bytes::Bytes;
 
 use super::{
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{REDIS_8, Run, StoreCommand},
+    conditions::Comparison,
     context::{Answer, Reader, Writer},
     decimal, errors,
     expiry::{ExpiryTime, Time, live_until},
+    key_positions::Keys,
 };
 use crate::{
     ANSWER_BYTES_MAX, VALUE_BYTES_MAX, Value, canonical_i64,
@@ -68,6 +70,16 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("write denyoom")
         .since("1.0.1")
         .says("key value [key value...]", "Stores several values"),
+    write("msetex", -4, msetex).uses(&["OW update"])
+        .keys(2, Keys::COUNTED, 2)
+        .flags("write denyoom movablekeys")
+        .since("8.4.0")
+        .level(REDIS_8.0)
+        .says(
+            "numkeys key value [key value...] [NX|XX] \
+             [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
+            "Stores several values with one expiry, optionally if all keys are absent or present",
+        ),
     write("msetnx", -3, msetnx).uses(&["OW insert"])
         .keys(1, -1, 2)
         .flags("write denyoom")
@@ -78,7 +90,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.6.0")
         .says("key milliseconds value", "Stores a value with a time to live in milliseconds"),
     write("set", -3, set).varies(set_use).flags("write denyoom").says(
-        "key value [NX|XX] [GET] \
+        "key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
         "Stores a value",
     ),
@@ -270,15 +282,8 @@ fn msetnx(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn put_for(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     let at = time.until_of(writer, &args[2])?;
     let stored = live_until(writer, &args[1], Content::String(&args[3]), at)?;
-    note_deadline(writer, &args[1]);
+    writer.note_deadline(&args[1]);
     Ok(stored)
-}
-
-/// Emits an `expire` event in addition to the event for the value.
-fn note_deadline(writer: &mut Writer<'_>, key: &[u8]) {
-    if writer.notes_changes() && writer.entry(key).is_some() {
-        writer.note(key, "expire");
-    }
 }
 
 /// The expiry option of a command.
@@ -289,8 +294,8 @@ enum ExpiryOption {
     Unspecified,
     /// KEEPTTL, PERSIST.
     Keyword,
-    /// A new deadline: the index of its argument, and the option name.
-    ExpiryTime(usize, &'static str),
+    /// A new deadline: the index of its argument, and its meaning.
+    ExpiryTime(usize, Time),
 }
 
 impl ExpiryOption {
@@ -300,33 +305,89 @@ impl ExpiryOption {
         self,
         args: &[Bytes],
         at: usize,
-        keyword: &str,
+        (command, keyword): (&'static str, &str),
     ) -> Result<(ExpiryOption, usize), Value> {
-        let time = ["EX", "PX", "EXAT", "PXAT"].into_iter().find(|word| is(&args[at], word));
-        match (self, time) {
+        match (self, Time::of_option(&args[at], command)) {
             (ExpiryOption::Unspecified | ExpiryOption::Keyword, None) if is(&args[at], keyword) => {
                 Ok((ExpiryOption::Keyword, at + 1))
             }
             (ExpiryOption::Keyword, _) | (_, None) => Err(Value::error(errors::SYNTAX)),
-            (ExpiryOption::ExpiryTime(_, former), Some(word)) if word != former => {
+            (ExpiryOption::ExpiryTime(_, former), Some(time)) if time != former => {
                 Err(Value::error(errors::SYNTAX))
             }
             (_, Some(_)) if at + 1 == args.len() => Err(Value::error(errors::SYNTAX)),
-            (_, Some(word)) => Ok((ExpiryOption::ExpiryTime(at + 1, word), at + 2)),
+            (_, Some(time)) => Ok((ExpiryOption::ExpiryTime(at + 1, time), at + 2)),
         }
     }
 
     /// Returns the requested expiry time, if any.
-    fn until(
-        self,
-        writer: &Writer<'_>,
-        args: &[Bytes],
-        command: &'static str,
-    ) -> Result<Option<ExpiryTime>, Value> {
-        let ExpiryOption::ExpiryTime(at, word) = self else { return Ok(None) };
-        let unit_ms = if word.starts_with('E') { 1000 } else { 1 };
-        let time = Time::new(command, !word.ends_with("AT"), unit_ms);
+    fn until(self, writer: &Writer<'_>, args: &[Bytes]) -> Result<Option<ExpiryTime>, Value> {
+        let ExpiryOption::ExpiryTime(at, time) = self else { return Ok(None) };
         time.until_of(writer, &args[at]).map(Some)
+    }
+}
+
+/// The options of SET and MSETEX.
+#[derive(Default)]
+struct SetOptions<'a> {
+    /// NX or XX.
+    must_exist: Option<bool>,
+    comparison: Option<Comparison>,
+    /// What the value is compared with.
+    operand: &'a [u8],
+    wants_old: bool,
+    keeps_deadline: bool,
+    until: Option<ExpiryTime>,
+}
+
+impl<'a> SetOptions<'a> {
+    /// Parses the arguments from index `at`.
+    fn read(
+        writer: &Writer<'_>,
+        args: &'a [Bytes],
+        mut at: usize,
+        command: &'static str,
+    ) -> Result<SetOptions<'a>, Value> {
+        let (mut found, mut expiry_option) = (SetOptions::default(), ExpiryOption::Unspecified);
+        let is_set = command == "set";
+        while let Some(word) = args.get(at) {
+            let must_exist = (is(word, "XX") || is(word, "NX")).then(|| is(word, "XX"));
+            let may_compare = is_set && at + 1 < args.len() && writer.is_redis_8();
+            let comparison = Comparison::named(word).filter(|_| may_compare);
+            // Redis takes NX or XX after a comparison, but not before.
+            if must_exist.is_some() && found.must_exist.is_none_or(|it| Some(it) == must_exist) {
+                (found.must_exist, at) = (must_exist, at + 1);
+            } else if comparison.is_some()
+                && found.must_exist.is_none()
+                && found.comparison.is_none_or(|it| Some(it) == comparison)
+            {
+                (found.comparison, found.operand, at) = (comparison, &args[at + 1], at + 2);
+            } else if is_set && is(word, "GET") {
+                (found.wants_old, at) = (true, at + 1);
+            } else {
+                (expiry_option, at) = expiry_option.read(args, at, (command, "KEEPTTL"))?;
+            }
+        }
+        let keeps_deadline = matches!(expiry_option, ExpiryOption::Keyword);
+        Ok(SetOptions { keeps_deadline, until: expiry_option.until(writer, args)?, ..found })
+    }
+
+    fn allow(&self, writer: &Writer<'_>, key: &[u8]) -> Result<bool, Value> {
+        if self.must_exist.is_some_and(|must| must != writer.entry(key).is_some()) {
+            return Ok(false);
+        }
+        let Some(comparison) = self.comparison else { return Ok(true) };
+        comparison.holds(writer.string(key)?.as_ref().map(Text::value), self.operand)
+    }
+
+    fn put(&self, writer: &mut Writer<'_>, key: &[u8], value: &[u8]) -> Answer {
+        let Some(at) = self.until else {
+            let kept = self.keeps_deadline.then(|| writer.entry(key)?.deadline());
+            return writer.put(key, value, kept.flatten());
+        };
+        let stored = live_until(writer, key, Content::String(value), at)?;
+        writer.note_deadline(key);
+        Ok(stored)
     }
 }
 
@@ -334,53 +395,50 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if let [_, key, value] = args {
         return writer.put(key, value, None);
     }
-    let (mut if_absent, mut if_present, mut wants_old) = (false, false, false);
-    let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 3);
-    while at < args.len() {
-        let next = at + 1;
-        if is(&args[at], "NX") && !if_present {
-            (if_absent, at) = (true, next);
-        } else if is(&args[at], "XX") && !if_absent {
-            (if_present, at) = (true, next);
-        } else if is(&args[at], "GET") {
-            (wants_old, at) = (true, next);
-        } else {
-            (expiry_option, at) = expiry_option.read(args, at, "KEEPTTL")?;
-        }
-    }
-    let until = expiry_option.until(writer, args, "set")?;
-    let (key, value) = (&args[1], &args[2]);
-    let is_plain =
-        !if_absent && !if_present && !wants_old && !matches!(expiry_option, ExpiryOption::Keyword);
-    let stored = if is_plain { None } else { writer.entry(key).cloned() };
-    let old = match wants_old {
-        true => value_or_null(super::context::string(stored.as_ref())?),
+    let (key, options) = (&args[1], SetOptions::read(writer, args, 3, "set")?);
+    let old = options.wants_old.then(|| writer.string(key).map(value_or_null)).transpose()?;
+    let reply = match options.allow(writer, key)? {
+        true => options.put(writer, key, &args[2])?,
         false => Value::Null,
     };
-    if if_absent && stored.is_some() || if_present && stored.is_none() {
-        return Ok(if wants_old { old } else { Value::Null });
-    }
-    let kept = stored
-        .filter(|_| matches!(expiry_option, ExpiryOption::Keyword))
-        .and_then(|entry| entry.deadline());
-    let stored = match until {
-        Some(at) => {
-            let stored = live_until(writer, key, Content::String(value), at)?;
-            note_deadline(writer, key);
-            stored
+    Ok(old.unwrap_or(reply))
+}
+
+fn msetex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let count = integer(args, 1).ok().filter(|count| (1..=i32::MAX.into()).contains(count));
+    let end = 2 + 2 * count.ok_or_else(|| Value::error("ERR invalid numkeys value"))? as usize;
+    let pairs =
+        args.get(2..end).ok_or_else(|| Value::error("ERR wrong number of key-value pairs"))?;
+    let options = SetOptions::read(writer, args, end, "msetex")?;
+    for pair in pairs.chunks(2) {
+        writer.check_key(&pair[0])?;
+        if pair[1].len() > VALUE_BYTES_MAX {
+            return Err(Value::error(errors::STRING_TOO_LONG));
         }
-        None => writer.put(key, value, kept)?,
-    };
-    Ok(if wants_old { old } else { stored })
+        if !options.allow(writer, &pair[0])? {
+            return Ok(Value::Integer(0));
+        }
+    }
+    pairs.chunks(2).try_for_each(|pair| options.put(writer, &pair[0], &pair[1]).map(drop))?;
+    Ok(Value::Integer(1))
+}
+
+/// Whether a command that overwrites its keys may first look at their values or deadlines.
+pub(super) fn looks_before_writing(name: &str, args: &[Bytes]) -> bool {
+    match name {
+        "set" => args.iter().skip(3).any(|word| Comparison::named(word).is_some()),
+        "msetex" => args.iter().skip(4).any(|word| is(word, "KEEPTTL")),
+        _ => false,
+    }
 }
 
 fn getex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (mut expiry_option, mut at) = (ExpiryOption::Unspecified, 2);
     while at < args.len() {
-        (expiry_option, at) = expiry_option.read(args, at, "PERSIST")?;
+        (expiry_option, at) = expiry_option.read(args, at, ("getex", "PERSIST"))?;
     }
     let Some(text) = writer.string(&args[1])? else { return Ok(Value::Null) };
-    if let Some(at) = expiry_option.until(writer, args, "getex")? {
+    if let Some(at) = expiry_option.until(writer, args)? {
         live_until(writer, &args[1], Content::String(text.value()), at)?;
     } else if matches!(expiry_option, ExpiryOption::Keyword) && text.deadline().is_some() {
         writer.name_changes("persist", "del");

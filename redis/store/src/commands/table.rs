@@ -3,24 +3,31 @@
 use std::sync::LazyLock;
 
 use super::{
-    bits, blocking, by_name::ByName, command::StoreCommand, config, dump, expiry, field_expiry,
-    geo, hashes, hyperloglog, keys, lists, numbers, scripts, sets, sort, sorted_sets,
-    stream_groups, streams, strings, users, versions,
+    bits, blocking, by_name::ByName, command::StoreCommand, conditions, config, counters, dump,
+    expiry, field_access, field_expiry, geo, hashes, hyperloglog, keys, lists, numbers, scripts,
+    sets, sort, sorted_sets, stream_acks, stream_groups, stream_info, stream_producers, streams,
+    strings, users, versions,
 };
 
 static TABLE: LazyLock<ByName<StoreCommand>> = LazyLock::new(|| {
     let families = [
         expiry::COMMANDS,
         strings::COMMANDS,
+        conditions::COMMANDS,
+        counters::COMMANDS,
         versions::COMMANDS,
         hashes::COMMANDS,
         field_expiry::COMMANDS,
+        field_access::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
         sort::COMMANDS,
         sorted_sets::COMMANDS,
         streams::COMMANDS,
         stream_groups::COMMANDS,
+        stream_acks::COMMANDS,
+        stream_info::COMMANDS,
+        stream_producers::COMMANDS,
         blocking::COMMANDS,
         bits::COMMANDS,
         hyperloglog::COMMANDS,

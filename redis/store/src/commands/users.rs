@@ -30,8 +30,9 @@ const fn part(name: &'static str, arity: i32, run: Run) -> StoreCommand {
         .since("6.0.0")
 }
 
+/// Only gateways ask, to copy the users.
 fn list(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
-    Ok(Value::Array(reader.store.users().lines().map(Value::Bulk).collect()))
+    Ok(Value::Array(reader.store.users().all_lines().map(Value::Bulk).collect()))
 }
 
 fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {

@@ -86,7 +86,7 @@ pub(crate) use self::{
     items::{Items, Splice},
     put_back::PutBackError,
     sorted_set::SortedSet,
-    stream::{Consumer, Group, Head, Id, Pending, Stream, fields},
+    stream::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
     unix::Unix,
     unsaved::Place,
 };

@@ -14,12 +14,17 @@
 //! id       milliseconds u64 | number u64
 //! group, consumer              bytes | 0 0, with 0 255 for a 0 among them: so they are in the order of the bytes
 //! ```
-//! Numbers are big-endian, and times are Unix milliseconds.
+//! Numbers are big-endian, and times are Unix milliseconds. A reserved group holds [`notes`].
+
+mod idle;
+mod notes;
+mod producers;
 
 use std::{fmt, ops::Range};
 
 use bytes::{Buf, BufMut};
 
+pub(crate) use self::producers::{Idempotence, Message};
 use super::items::{Items, Key};
 
 const HEAD: u8 = 0;
@@ -374,6 +379,11 @@ impl Stream {
         was_there
     }
 
+    /// Removes an entry as a trim does, without marking a gap.
+    pub(crate) fn discard(&mut self, id: Id) {
+        self.unset(&key(ENTRY, &[], Some(id)));
+    }
+
     /// Removes the first `count` entries.
     pub(crate) fn trim(&mut self, count: usize) {
         if count == 0 {
@@ -381,32 +391,6 @@ impl Stream {
         }
         let first = self.0.search(&[ENTRY]);
         self.clear(first..first + count);
-    }
-
-    /// Whether a deletion may have left a gap at or after `id`.
-    pub(crate) fn has_gap_from(&self, id: Id) -> bool {
-        let Head { removed, .. } = self.head();
-        let is_none = self.len() == 0 || removed == Id::MIN || self.first() > removed;
-        !is_none && id <= removed
-    }
-
-    /// Returns the number of entries ever added through `id`, if known.
-    pub(crate) fn count_through(&self, id: Id) -> Option<u64> {
-        let (head, len) = (self.head(), self.len() as u64);
-        if head.added == 0 {
-            return Some(0);
-        }
-        if len == 0 && id <= head.last || id == head.last {
-            return Some(head.added);
-        }
-        let first = self.first();
-        let is_whole = head.removed == Id::MIN || head.removed < first;
-        match id.cmp(&first) {
-            _ if id > head.last || !is_whole => None,
-            std::cmp::Ordering::Less => Some(head.added.saturating_sub(len)),
-            std::cmp::Ordering::Equal => Some(head.added.saturating_sub(len).saturating_add(1)),
-            std::cmp::Ordering::Greater => None,
-        }
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<Group> {

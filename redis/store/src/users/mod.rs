@@ -305,14 +305,23 @@ pub fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
     }
 }
 
-/// All users, by name.
+/// The parameter of CONFIG that says whether the store answers CLUSTER.
+pub const CLUSTER_COMMANDS: &str = "cluster-commands";
+/// The line that stands for `cluster-commands no`. Requires feature level 5.
+const WITHOUT_CLUSTER: &[u8] = b"cluster-commands no";
+
+/// All users, and the one rule that applies to all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Bytes", try_from = "Bytes")]
-pub struct Users(BTreeMap<Bytes, Arc<User>>);
+pub struct Users {
+    by_name: BTreeMap<Bytes, Arc<User>>,
+    hides_cluster: bool,
+}
 
 impl Default for Users {
     fn default() -> Users {
-        Users([(Bytes::from_static(DEFAULT), Arc::new(User::unlimited()))].into())
+        let by_name = [(Bytes::from_static(DEFAULT), Arc::new(User::unlimited()))].into();
+        Users { by_name, hides_cluster: false }
     }
 }
 
@@ -360,12 +369,12 @@ impl Users {
 
     /// The user of this name.
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {
-        self.0.get(name)
+        self.by_name.get(name)
     }
 
     /// Returns all user names.
     pub fn names(&self) -> impl ExactSizeIterator<Item = &Bytes> {
-        self.0.keys()
+        self.by_name.keys()
     }
 
     /// Creates or modifies a user.
@@ -376,30 +385,46 @@ impl Users {
         if has_space(name) {
             return Err(UserError::Name);
         }
-        let mut user = self.0.get(name).map_or_else(User::default, |user| User::clone(user));
+        let mut user = self.by_name.get(name).map_or_else(User::default, |user| User::clone(user));
         for rule in rules {
             user.apply(rule).map_err(|problem| UserError::Rule(rule.clone(), problem))?;
         }
         let own = name.len() + user.text().len();
-        let others = self.0.iter().filter(|(other, _)| *other != name);
+        let others = self.by_name.iter().filter(|(other, _)| *other != name);
         if own + others.map(|(name, user)| name.len() + user.text().len()).sum::<usize>()
             > USERS_BYTES_MAX
         {
             return Err(UserError::TooLong);
         }
         // Copy the name, because a slice would keep its whole batch alive.
-        self.0.insert(Bytes::copy_from_slice(name), Arc::new(user));
+        self.by_name.insert(Bytes::copy_from_slice(name), Arc::new(user));
         Ok(())
     }
 
     /// Removes a user other than `default`. Returns whether one was removed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        name != DEFAULT && self.0.remove(name).is_some()
+        name != DEFAULT && self.by_name.remove(name).is_some()
     }
 
     /// Returns one `ACL LIST` line per user.
     pub fn lines(&self) -> impl Iterator<Item = Bytes> {
-        self.0.iter().map(|(name, user)| [b"user ", &**name, b" ", &*user.text()].concat().into())
+        self.by_name
+            .iter()
+            .map(|(name, user)| [b"user ", &**name, b" ", &*user.text()].concat().into())
+    }
+
+    /// Returns all that [`Users::from_lines`] needs.
+    pub(crate) fn all_lines(&self) -> impl Iterator<Item = Bytes> {
+        self.lines().chain(self.hides_cluster.then_some(WITHOUT_CLUSTER.into()))
+    }
+
+    /// Whether CLUSTER is refused, as by a standalone Redis.
+    pub fn hides_cluster(&self) -> bool {
+        self.hides_cluster
+    }
+
+    pub(crate) fn hide_cluster(&mut self, hides: bool) {
+        self.hides_cluster = hides;
     }
 
     /// Parses `ACL LIST` lines. The `default` user exists even if no line names it.
@@ -409,10 +434,14 @@ impl Users {
     pub fn from_lines(lines: impl IntoIterator<Item = Bytes>) -> Result<Users, LineError> {
         let mut users = Users::default();
         for line in lines.into_iter().filter(|line| !line.is_empty()) {
+            if line == WITHOUT_CLUSTER {
+                users.hides_cluster = true;
+                continue;
+            }
             let rest = line.strip_prefix(b"user ").ok_or(LineError::NoUser)?;
             let end = rest.iter().position(|byte| *byte == b' ').unwrap_or(rest.len());
             let (name, rules) = (line.slice_ref(&rest[..end]), line.slice_ref(&rest[end..]));
-            users.0.remove(&name);
+            users.by_name.remove(&name);
             users.set(&name, &words(&rules)).map_err(LineError::User)?;
         }
         Ok(users)
@@ -430,7 +459,7 @@ impl Users {
 
 impl From<Users> for Bytes {
     fn from(users: Users) -> Bytes {
-        users.lines().flat_map(|line| [line, Bytes::from_static(b"\n")]).flatten().collect()
+        users.all_lines().flat_map(|line| [line, Bytes::from_static(b"\n")]).flatten().collect()
     }
 }
 

@@ -7,16 +7,20 @@
 use std::{
     io::{Read, Write},
     os::unix::net::UnixStream,
+    path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use quorate_clerk::Outcome;
 use quorate_gateway::{Connection, NodeInfo, Submission, Work, resp::client::AnswerDecoder};
-use quorate_kvserver::{Changes, Machine, Op, Value, commands::StoreCommand};
+use quorate_kvserver::{
+    Changes, Machine, Op, Value,
+    commands::{REDIS_8, StoreCommand},
+};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{At, StateMachine};
-use quorate_test_support::tools::installed;
+use quorate_test_support::{servers::Version, tools::installed};
 
 use super::{connection, deliver_users, node_at, request, sharded::Sharded};
 
@@ -43,14 +47,20 @@ impl Drop for Redis {
 }
 
 impl Redis {
-    /// Starts Redis. Returns `None` if it is not installed.
+    /// Starts Debian's Redis, for a comparison with [`Ours::as_redis_7`]. Returns `None` if it is not installed.
     pub(crate) fn start() -> Option<Redis> {
-        if !installed("redis-server") {
-            return None;
-        }
+        installed("redis-server").then(|| Redis::spawn(Path::new("redis-server")))
+    }
+
+    /// Starts a server of today. Returns `None` if it cannot be installed.
+    pub(crate) fn of(version: Version) -> Option<Redis> {
+        version.program(env!("CARGO_TARGET_TMPDIR")).map(|program| Redis::spawn(&program))
+    }
+
+    fn spawn(program: &Path) -> Redis {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("redis.sock");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         let command = command.args(["--port", "0", "--save", "", "--appendonly", "no"]);
         let command = command.arg("--unixsocket").arg(&path).current_dir(dir.path());
         let process = command.stdout(Stdio::null()).spawn().expect("redis-server starts");
@@ -67,7 +77,7 @@ impl Redis {
             std::thread::yield_now();
         };
         let decoder = AnswerDecoder::new();
-        Some(Redis { process, socket, decoder, listener: None, _dir: dir })
+        Redis { process, socket, decoder, listener: None, _dir: dir }
     }
 
     /// Sends requests and returns the bytes of `answers` replies.
@@ -140,9 +150,18 @@ pub(crate) struct Ours {
 
 impl Ours {
     pub(crate) fn new() -> Ours {
+        Ours::at(FeatureLevel::NEWEST)
+    }
+
+    /// A store at the last feature level whose commands are those of Redis 7. Upgrades and old logs depend on that.
+    pub(crate) fn as_redis_7() -> Ours {
+        Ours::at(FeatureLevel(REDIS_8.0 - 1))
+    }
+
+    fn at(level: FeatureLevel) -> Ours {
         let mut machine = Machine::whole();
-        machine.on_feature_level(FeatureLevel::NEWEST);
-        let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(FeatureLevel::NEWEST));
+        machine.on_feature_level(level);
+        let (at, node) = (At { index: Index(0), time_ms: 0 }, node_at(level));
         Ours { connection: connection(), node, machine, sharded: None, begun: Instant::now(), at }
     }
 

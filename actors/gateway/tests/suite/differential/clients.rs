@@ -14,7 +14,7 @@ use super::{
     Both, Difference, LIBRARY, PARTED, Server, Step, USER, Way,
     generator::{Generator, key},
     load_library, may_wait,
-    meant::AVOIDED,
+    meant::{AVOIDED, is_refused_only_there},
     words::{KEYS, Words, bytes, split},
 };
 
@@ -325,8 +325,13 @@ impl Both<'_> {
             self.play(others.next().ok_or_else(unserved)?)?;
         }
         self.count("served by the other", has_blocked);
-        let (our_last, their_last) = self.send(step, &[], 1);
-        ours.extend(our_last);
+        let their_last = self.redis.ask(step.client, &[], 1);
+        let waiting = step.commands.last().expect("a command");
+        if has_blocked && is_refused_only_there(waiting, &their_last[0]) {
+            self.parted += 1;
+            return Err(Difference { kind: PARTED.into(), ours: "".into(), theirs: "".into() });
+        }
+        ours.extend(self.ours.ask(step.client, &[], 1));
         theirs.extend(their_last);
         self.judge(step, &(ours, theirs))
     }

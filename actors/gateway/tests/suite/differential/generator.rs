@@ -45,6 +45,41 @@ const LIMITS: [&str; 19] = [
 /// Like C, Redis sometimes accepts these and hexadecimal strings as numbers. Quorate rejects them.
 const LENIENT: [&str; 4] = ["", "+1", "01", " 1"];
 
+/// The commands that Valkey has brought or extended.
+pub(crate) const OF_VALKEY: [&str; 14] = [
+    "delifeq",
+    "geoadd",
+    "geosearch",
+    "geosearchstore",
+    "hexpire",
+    "hgetdel",
+    "hgetex",
+    "hpersist",
+    "hscan",
+    "hsetex",
+    "httl",
+    "msetex",
+    "set",
+    "zscan",
+];
+
+/// The options that only Valkey has, and those that only Redis has, each with what remains of the syntax.
+const VALKEY_OPTIONS: [(&str, &str); 3] = [
+    ("[NX|XX] [FNX", "[FNX"),
+    (" [NOSCORES]", ""),
+    ("|BYPOLYGON numvertices <longitude latitude...>", ""),
+];
+const REDIS_OPTIONS: [(&str, &str); 1] = [("|IFNE value|IFDEQ digest|IFDNE digest", "")];
+/// Changes to the syntax for both. [`Generator::idempotent`] has the producers.
+const REPLACED: [(&str, &str); 4] = [
+    (" [IDMPAUTO producer|IDMP producer message]", ""),
+    ("producer message id", "producer message future-id"),
+    ("numvertices ", "numvertices longitude latitude longitude latitude "),
+    ("BYFLOAT increment|BYINT increment", "BYFLOAT increment|BYINT increment|BYINT decrement"),
+];
+/// A Unix time in milliseconds. After an entry of this time, ids do not depend on the clock.
+const FUTURE: &str = "4000000000000";
+
 /// The commands that a server knows.
 pub(crate) fn names(server: &mut dyn Server) -> BTreeSet<String> {
     let list = server.ask(0, &bytes(&[split("COMMAND LIST")]), 1).remove(0);
@@ -60,6 +95,7 @@ pub(crate) fn names(server: &mut dyn Server) -> BTreeSet<String> {
 pub(super) struct Generator {
     /// Names, groups and syntax.
     table: Vec<[&'static str; 3]>,
+    is_valkey: bool,
     /// A Redis dump of each type.
     dumped: Vec<Vec<u8>>,
     /// Pairs of a script command and its script.
@@ -67,10 +103,13 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    pub(super) fn new(redis: &mut dyn Server) -> Generator {
+    pub(super) fn new(redis: &mut dyn Server, is_valkey: bool) -> Generator {
         let known = names(redis);
-        let is_tried =
-            |command: &&StoreCommand| known.contains(command.name) && !is_elsewhere(command.name);
+        let is_tried = |command: &&StoreCommand| {
+            known.contains(command.name)
+                && !is_elsewhere(command.name)
+                && (!is_valkey || OF_VALKEY.contains(&command.name))
+        };
         let table = commands::all().flat_map(parts).filter(is_tried);
         let table = table.map(|command| [command.name, command.group, command.syntax]);
         let mut requests: Vec<Words> = KEYS.iter().map(|(_, make)| split(make)).collect();
@@ -91,7 +130,12 @@ impl Generator {
                 [("EVAL", &script), ("EVAL_RO", &script), ("EVALSHA", &sum), ("EVALSHA_RO", &sum)];
             scripts.extend(ways.map(|(name, script)| (name, script.clone())));
         }
-        Generator { table: table.chain(OWN).collect(), dumped: dumped.collect(), scripts }
+        Generator {
+            table: table.chain(OWN).collect(),
+            is_valkey,
+            dumped: dumped.collect(),
+            scripts,
+        }
     }
 
     fn word(&self, group: &str, name: &str, rng: &mut ChaCha8Rng) -> Vec<u8> {
@@ -107,7 +151,19 @@ impl Generator {
             "*" => any(&["20-*"], rng),
             "~" => any(&["="], rng),
             _ if name.chars().all(|letter| !letter.is_lowercase()) => name.into(),
-            "numkeys" if rng.random_range(0..10) > 0 => COUNT.into(),
+            "future-id" => format!("{FUTURE}-{}", rng.random_range(0..3)).into(),
+            // Redis answers SET twice if it has GET and a digest of another length. The first is that of `12`.
+            "digest" => any(&["7ecd2e572c949f74", "7ECD2E572C949F74", "0000000000000000"], rng),
+            "bound" => any(&["0", "5", "13", "-3", "20", "12.5", "x", "inf"], rng),
+            "decrement" if rng.random_range(0..4) > 0 => {
+                any(&["1", "-20", "9223372036854775807"], rng)
+            }
+            "value" if group == "string" && rng.random_range(0..4) == 0 => {
+                any(&["some", "12"], rng)
+            }
+            "numkeys" | "numfields" | "numids" | "numvertices" if rng.random_range(0..10) > 0 => {
+                COUNT.into()
+            }
             "serialized-value" if rng.random_range(0..10) > 0 => {
                 self.dumped.choose(rng).expect("keys were dumped").clone()
             }
@@ -118,7 +174,10 @@ impl Generator {
             "cursor" => any(&["0", "0", "x"], rng),
             "db" | "destination-db" | "index1" | "index2" => any(&["0", "1", "1", "-1", "x"], rng),
             "unix-time-seconds" | "seconds" | "milliseconds" | "unix-time-milliseconds" => {
-                word(name, rng)
+                // Valkey's fields may live beyond the year 10,000.
+                let (time, digits) =
+                    (word(name, rng), if name.contains("milli") { 13 } else { 10 });
+                if self.is_valkey && time.len() > digits { b"x".into() } else { time }
             }
             _ if !is_time && rng.random_range(0..15) == 0 => {
                 let limit = any(&LIMITS, rng);
@@ -140,13 +199,56 @@ impl Generator {
         let [name, group, syntax] = *self.table.choose(rng).expect("a table");
         let mut asking: Words = name.split('|').map(|word| word.into()).collect();
         let word = |name: &str, rng: &mut _| self.word(group, name, rng);
-        // WITHSCORE requires Redis 7.2.
-        words(&syntax.replace(" [WITHSCORE]", ""), &word, rng, &mut asking);
+        let foreign = if self.is_valkey { &REDIS_OPTIONS[..] } else { &VALKEY_OPTIONS };
+        let replace = |syntax: String, (old, new): &(&str, &str)| syntax.replace(old, new);
+        words(
+            &foreign.iter().chain(&REPLACED).fold(syntax.into(), replace),
+            &word,
+            rng,
+            &mut asking,
+        );
         count(&mut asking);
         if rng.random_range(0..50) == 0 && asking.len() > name.split('|').count() {
             asking.pop();
         }
         asking
+    }
+
+    /// Commands of an idempotent producer.
+    fn idempotent(rng: &mut ChaCha8Rng) -> Vec<Words> {
+        let key = key("stream", rng);
+        let mut add = || {
+            let [producer, message] = [(); 2].map(|()| rng.random_range(0..3));
+            split(&match rng.random() {
+                true => format!("xadd {key} IDMP {producer} {message} * f v"),
+                false => format!("xadd {key} IDMPAUTO {producer} MAXLEN 5 * f {message}"),
+            })
+        };
+        vec![split(&format!("xadd {key} {FUTURE}-0 f v")), add(), add()]
+    }
+
+    /// Commands that leave a stream with pending and released entries.
+    fn deliveries(rng: &mut ChaCha8Rng) -> Vec<Words> {
+        let key = key("stream", rng);
+        let lines = [
+            "DEL K",
+            "XADD K 1-1 f v",
+            "XADD K 2-0 f v",
+            "XADD K 2-1 f v",
+            "XADD K 3-1 f v",
+            "XADD K 5-0 f v",
+        ];
+        let more = [
+            "XGROUP CREATE K g 0",
+            "XGROUP CREATE K h 2",
+            "XREADGROUP GROUP g a COUNT 3 STREAMS K >",
+            "XREADGROUP GROUP h b COUNT 2 STREAMS K >",
+            "XACK K g 2-0",
+            "XNACK K g FAIL IDS 1 2-1",
+        ];
+        let lines =
+            lines.into_iter().chain(more.into_iter().filter(|_| rng.random_range(0..4) > 0));
+        lines.map(|line| split(&line.replace(" K", &format!(" {key}")))).collect()
     }
 
     pub(super) fn step(&self, rng: &mut ChaCha8Rng) -> Step {
@@ -161,6 +263,11 @@ impl Generator {
             let (key, make) = KEYS.choose(rng).expect("there are keys");
             step.commands = vec![split(&format!("DEL {key}")), split(make)];
             return step;
+        }
+        if !self.is_valkey && rng.random_range(0..25) == 0 {
+            step.commands =
+                if rng.random() { Self::idempotent(rng) } else { Self::deliveries(rng) };
+            return Step { way: Way::Transaction, is_limited: false, ..step };
         }
         step.way = match rng.random_range(0..13) {
             12 => Way::Discarded,

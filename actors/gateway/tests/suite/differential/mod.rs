@@ -1,4 +1,4 @@
-//! Runs random sequences of all commands on all key types against Redis and Quorate. Replies and
+//! Runs random sequences of all commands on all key types against Quorate, and Redis 8.8 or Valkey 9.1. Replies and
 //! keys must match after each step.
 //!
 //! `random.rs` runs this without sockets, and `tests/processes/differential.rs` on real nodes. A
@@ -36,6 +36,8 @@ pub(crate) trait Server {
 /// What a comparison generates.
 #[derive(Clone, Copy)]
 pub(crate) struct Options {
+    /// Whether the other side is Valkey. It gets only its own commands, and may word errors differently.
+    pub(crate) is_valkey: bool,
     /// Whether the keys lose their hash tag, and so spread over all groups.
     pub(crate) spreads_keys: bool,
     /// Whether to add the steps of `clients.rs`, which need several connections.
@@ -203,6 +205,9 @@ impl Step {
 fn name(words: &Words) -> String {
     let args: Vec<bytes::Bytes> = words.iter().map(|word| word.clone().into()).collect();
     match args.first().and_then(|name| commands::find(name)) {
+        Some(_) if words.iter().any(|word| word == b"NOVALUES" || word == b"NOSCORES") => {
+            "names of a scan".into()
+        }
         Some(command) => command.part(&args).name.into(),
         None => String::from_utf8_lossy(&words[0]).to_lowercase(),
     }
@@ -234,18 +239,29 @@ fn settled(name: &str, group: &str, value: &Value) -> Value {
     }
     match group {
         "stream" => settled_stream(value),
-        "sorted-set" | "geo" => with_numbers(value),
+        "sorted-set" => with_numbers(value),
+        "geo" => with_rounded_fractions(with_numbers(value)),
         _ => value,
     }
 }
 
-/// Parses numbers, because their format varies: Redis 7.0 prints 17 digits, and 7.2 only as many as
-/// needed.
+/// Parses numbers, because the use of exponents varies.
 fn with_numbers(value: Value) -> Value {
     let number = |text: &[u8]| std::str::from_utf8(text).ok()?.parse().ok();
     match value {
         Value::Bulk(text) => number(&text).map_or(Value::Bulk(text), Value::Double),
         Value::Array(items) => Value::Array(items.into_iter().map(with_numbers).collect()),
+        value => value,
+    }
+}
+
+/// Valkey prints a coordinate with 17 decimals, so a small one loses digits.
+fn with_rounded_fractions(value: Value) -> Value {
+    match value {
+        Value::Double(small) if small.abs() < 1.0 => Value::Double((small * 1e12).round()),
+        Value::Array(items) => {
+            Value::Array(items.into_iter().map(with_rounded_fractions).collect())
+        }
         value => value,
     }
 }
@@ -256,6 +272,10 @@ const PARTED: &str = "";
 fn is_one_number(ours: &Value, theirs: &Value) -> bool {
     let double = |value: &Value| match with_numbers(value.clone()) {
         Value::Double(number) => Some(number),
+        // INCREX.
+        Value::Array(both) => {
+            both.first().and_then(|it| if let Value::Double(it) = it { Some(*it) } else { None })
+        }
         _ => None,
     };
     double(ours).is_some() && double(ours) == double(theirs)
@@ -272,6 +292,13 @@ fn is_same(name: &str, ours: &Value, theirs: &Value) -> bool {
     match name {
         _ if ours == theirs => true,
         _ if ANSWERS.iter().any(|(_, is_meant)| is_meant(ours, theirs)) => true,
+        // A function returns the errors of its commands in an array.
+        "fcall" | "fcall_ro" => match (ours, theirs) {
+            (Value::Array(ours), Value::Array(theirs)) if ours.len() == theirs.len() => {
+                ours.iter().zip(theirs).all(|(ours, theirs)| is_same(name, ours, theirs))
+            }
+            _ => false,
+        },
         _ if OWN_ANSWERS.contains(&name) => has_error(ours, "") == has_error(theirs, ""),
         // A node counts only its own subscribers.
         "publish" | "spublish" => matches!((ours, theirs), (Value::Integer(_), Value::Integer(_))),
@@ -389,7 +416,9 @@ impl Both<'_> {
             let mut looks = types.to_vec();
             if ours == theirs {
                 let kinds = KEYS.iter().zip(&ours);
-                looks = kinds.flat_map(|((key, _), kind)| self::looks(key, kind)).collect();
+                looks = kinds
+                    .flat_map(|((key, _), kind)| self::looks(key, kind, self.options))
+                    .collect();
                 (ours, theirs) = self.ask(&looks);
             }
             let differ =
@@ -412,7 +441,9 @@ impl Both<'_> {
     fn judge(&mut self, step: &Step, (ours, theirs): &Replies) -> Result<(), Difference> {
         for (name, ours, theirs) in step.pairs(ours, theirs) {
             let parts = PARTING.iter().any(|(_, is_meant)| is_meant(&name, ours, theirs));
-            if parts || !is_same(&name, ours, theirs) {
+            let both_refuse =
+                self.options.is_valkey && has_error(ours, "") && has_error(theirs, "");
+            if parts || !both_refuse && !is_same(&name, ours, theirs) {
                 self.parted += u32::from(parts);
                 let kind = if parts { PARTED.into() } else { name };
                 let (ours, theirs) = (format!("{ours:?}"), format!("{theirs:?}"));
@@ -461,7 +492,9 @@ impl Both<'_> {
                 return Some((at, found));
             }
         }
-        self.exchange().map(|found| (steps.len().saturating_sub(1), found))
+        // Valkey has its own format for the deadlines of fields.
+        let exchanged = (!self.options.is_valkey).then(|| self.exchange());
+        exchanged.flatten().map(|found| (steps.len().saturating_sub(1), found))
     }
 
     /// Restores Quorate's dumps in Redis and returns any difference.
@@ -531,7 +564,7 @@ impl Both<'_> {
         self.shrink_steps = left;
         match self.run(&other) {
             Some((at, difference)) if difference.kind == found.difference.kind => {
-                *steps = other[..=at].to_vec();
+                *steps = other.into_iter().take(at + 1).collect();
                 *found = Failure { difference, script: self.script() };
                 true
             }
@@ -622,7 +655,7 @@ fn without_count(value: &Value) -> Value {
 }
 
 /// The requests that read the whole content of a key of this type.
-fn looks(key: &str, kind: &Value) -> Vec<Words> {
+fn looks(key: &str, kind: &Value, options: Options) -> Vec<Words> {
     let Value::Simple(kind) = kind else { panic!("{kind:?}") };
     let look = match &kind[..] {
         b"string" => format!("GET {key}"),
@@ -630,10 +663,14 @@ fn looks(key: &str, kind: &Value) -> Vec<Words> {
         b"set" => format!("SMEMBERS {key}"),
         b"hash" => format!("HGETALL {key}"),
         b"zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+        // Valkey's XINFO lacks the fields of Redis 8.
+        b"stream" if options.is_valkey => format!("XRANGE {key} - +"),
         b"stream" => format!("XINFO STREAM {key} FULL COUNT 0"),
         _ => return vec![],
     };
-    vec![split(&look), split(&format!("PEXPIRETIME {key}"))]
+    let fields =
+        (kind == "hash").then(|| format!("HPEXPIRETIME {key} FIELDS 9 a b c d ab 1 2 -7 10"));
+    [look, format!("PEXPIRETIME {key}")].iter().chain(&fields).map(|line| split(line)).collect()
 }
 
 /// A request as redis-cli reads it.
@@ -659,7 +696,7 @@ pub(crate) fn compare<'a>(
     options: Options,
     mut next_seed: impl FnMut(u64) -> Option<u64>,
 ) -> BTreeMap<String, u32> {
-    let generator = Generator::new(redis);
+    let generator = Generator::new(redis, options.is_valkey);
     let (places, sent, done) = Default::default();
     let mut both =
         Both { redis, ours, options, seed: 0, places, sent, shrink_steps: 0, done, parted: 0 };

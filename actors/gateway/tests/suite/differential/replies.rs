@@ -23,8 +23,18 @@ pub(crate) const OWN_ANSWERS: [&str; 15] = [
 ];
 
 /// Commands whose reply order is unspecified.
-pub(crate) const UNORDERED: [&str; 10] = [
-    "hgetall", "hkeys", "hscan", "hvals", "sdiff", "sinter", "smembers", "sscan", "sunion", "zscan",
+pub(crate) const UNORDERED: [&str; 11] = [
+    "names of a scan",
+    "hgetall",
+    "hkeys",
+    "hscan",
+    "hvals",
+    "sdiff",
+    "sinter",
+    "smembers",
+    "sscan",
+    "sunion",
+    "zscan",
 ];
 
 /// Whether two replies are equal, allowing for the time between the two requests.
@@ -88,6 +98,15 @@ pub(crate) fn settled_stream(value: Value) -> Value {
     if let [id @ Value::Bulk(_), Value::Integer(_), times @ Value::Integer(_)] = &items[..] {
         return Value::Array(vec![id.clone(), Value::Null, times.clone()]);
     }
+    if let [
+        id @ Value::Bulk(_),
+        fields @ Value::Array(_),
+        Value::Integer(_),
+        times @ Value::Integer(_),
+    ] = &items[..]
+    {
+        return Value::Array(vec![id.clone(), fields.clone(), Value::Null, times.clone()]);
+    }
     let (mut kept, mut items) = (vec![], items.into_iter());
     while let Some(item) = items.next() {
         let is = |names: &[&str]| names.iter().any(|name| item == Value::bulk(name.to_string()));
@@ -103,6 +122,11 @@ pub(crate) fn settled_stream(value: Value) -> Value {
             continue;
         }
         kept.push(settled_stream(item));
+    }
+    // Entries that were delivered within one millisecond are claimed in any order.
+    let is_claimed = |it: &Value| matches!(it, Value::Array(it) if matches!(it[..], [_, Value::Array(_), Value::Null, _]));
+    if kept.iter().all(is_claimed) {
+        kept.sort_by_key(|entry| format!("{entry:?}"));
     }
     Value::Array(kept)
 }

@@ -124,7 +124,15 @@ pub(crate) fn count(asking: &mut Words) {
         if asking[at] == COUNT {
             let behind = &asking[at + 1..];
             let keys = behind.iter().take_while(|word| is_key(word)).count();
-            asking[at] = if keys > 0 { keys } else { behind.len() }.to_string().into();
+            let is_option =
+                |word: &&Vec<u8>| word.len() > 1 && word.iter().all(u8::is_ascii_uppercase);
+            let items = behind.iter().take_while(|word| !is_option(word)).count();
+            let count = match &asking[0][..] {
+                b"hsetex" | b"msetex" | b"geosearch" | b"geosearchstore" => items / 2,
+                _ if keys > 0 => keys,
+                _ => items,
+            };
+            asking[at] = count.to_string().into();
         }
     }
     if let Some(at) = asking.iter().position(|word| word == b"STREAMS") {
@@ -276,7 +284,7 @@ pub(crate) fn place_word(group: &str, name: &str, rng: &mut ChaCha8Rng) -> Vec<u
         "radius" | "width" | "height" => {
             &["0", "10", "200", "1000", "5000.5", "20000", "-1", "x", "1e9"]
         }
-        "count" => &["1", "2", "3", "10", "0", "-1", "x"],
+        "count" | "numvertices" => &["1", "2", "3", "10", "0", "-1", "x"],
         _ => panic!("{name}"),
     };
     choices.choose(rng).expect("there are some").as_bytes().to_vec()

@@ -241,7 +241,7 @@ fn split_metadata(text: &[u8]) -> Result<(String, &[u8]), Value> {
 }
 
 /// Compiles a library. Returns its name and program.
-fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
+pub(super) fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
     let (name, code) = split_metadata(text)?;
     match script_of(text, code, NAME) {
         Ok(script) => Ok((name, script.program)),
@@ -439,7 +439,7 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
     }
-    let unsealed = dump::unsealed(&args[2], writer.is_corrected());
+    let unsealed = dump::unsealed(&args[2], writer.store.level());
     let (mut rest, _) = unsealed.map_err(Value::error)?;
     let mut texts = vec![];
     while let [kind, behind @ ..] = rest {

@@ -18,8 +18,8 @@ use crate::{
     users::{CommandTraits, Denied, User},
 };
 
-/// The Redis version reported to scripts.
-const VERSION: [u8; 3] = [7, 0, 15];
+/// The Redis version that scripts see, as text and as a number: below [`commands::REDIS_8`], and from then on.
+const VERSIONS: [(&str, u32); 2] = [("7.0.15", 0x07_00_0f), ("8.8.0", 0x08_08_00)];
 
 /// Blocking commands that scripts may call since Redis 7.2. In a script they return immediately.
 const WAITING: [&str; 6] = ["blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin"];
@@ -79,7 +79,7 @@ fn elsewhere(name: &str) -> Option<CommandTraits<'_>> {
 }
 
 /// Builds the Lua libraries for scripts, or for function libraries if `may_register` is set.
-pub(super) fn libraries(may_register: bool) -> Libraries {
+pub(super) fn libraries(may_register: bool, is_redis_8: bool) -> Libraries {
     let mut libraries = Libraries::new();
     let functions = &[
         "acl_check_cmd",
@@ -97,7 +97,7 @@ pub(super) fn libraries(may_register: bool) -> Libraries {
         "register_function",
     ];
     let functions = &functions[..functions.len() - usize::from(!may_register)];
-    let [major, minor, patch] = VERSION.map(f64::from);
+    let (version, number) = VERSIONS[usize::from(is_redis_8)];
     let numbers = &[
         ("LOG_DEBUG", 0.0),
         ("LOG_VERBOSE", 1.0),
@@ -108,9 +108,12 @@ pub(super) fn libraries(may_register: bool) -> Libraries {
         ("REPL_SLAVE", 2.0),
         ("REPL_REPLICA", 2.0),
         ("REPL_ALL", 3.0),
-        ("REDIS_VERSION_NUM", major * 65_536.0 + minor * 256.0 + patch),
+        ("REDIS_VERSION_NUM", number.into()),
     ];
-    libraries.add_host("redis", functions, numbers, &[("REDIS_VERSION", "7.0.15")]);
+    // Valkey's scripts may call it `server`.
+    for name in ["redis"].into_iter().chain(is_redis_8.then_some("server")) {
+        libraries.add_host(name, functions, numbers, &[("REDIS_VERSION", version)]);
+    }
     if !may_register {
         libraries.add_own_tables(&["KEYS", "ARGV"]);
     }
@@ -182,7 +185,8 @@ impl<'a, 'w> Redis<'a, 'w> {
         if command.flags.contains("noscript") || !is_corrected && WAITING.contains(&command.name) {
             return Value::error("ERR This Redis command is not allowed from script");
         }
-        if is_corrected && command.group == "stream" && commands::waits_us(&args).is_some() {
+        let refuses_block = is_corrected && !self.writer.is_redis_8() && command.group == "stream";
+        if refuses_block && commands::waits_us(&args).is_some() {
             let name = String::from_utf8_lossy(&args[0]);
             return Value::error(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
@@ -194,7 +198,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         if self.only_reads && matches!(command.run, Run::Write(_)) {
             return Value::error("ERR Write commands are not allowed from read-only scripts.");
         }
-        if !self.may_grow && command.may_grow() {
+        if !self.may_grow && command.may_grow(self.writer.store.level()) {
             return Value::error(errors::OUT_OF_MEMORY);
         }
         self.may_grow |= matches!(command.run, Run::Write(_));
@@ -372,6 +376,9 @@ impl Host for Redis<'_, '_> {
                     return Ok(vec![replies::to_lua(machine, error, false)?]);
                 };
                 let answer = match function {
+                    "error_reply" if self.writer.is_redis_8() && !text.contains(&b' ') => {
+                        Value::error([b"ERR ", &replies::code_first(&text)[..]].concat())
+                    }
                     "error_reply" => Value::Error(replies::code_first(&text)),
                     _ => Value::Simple(text),
                 };

@@ -7,6 +7,7 @@
 mod former_rights;
 pub(super) mod functions;
 mod host;
+pub mod portability;
 mod replies;
 
 use std::{
@@ -67,10 +68,8 @@ const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer
 }
 
 thread_local! {
-    /// The standard Lua libraries plus `redis`.
-    static LIBRARIES: Rc<Libraries> = Rc::new(host::libraries(false));
-    /// The variant for function libraries, which may register functions.
-    static LIBRARIES_OF_FUNCTIONS: Rc<Libraries> = Rc::new(host::libraries(true));
+    /// The Lua libraries, by the arguments of [`host::libraries`].
+    static LIBRARIES: RefCell<[[Option<Rc<Libraries>>; 2]; 2]> = RefCell::default();
     /// Cache of compiled scripts. It never affects a script's behaviour.
     static PROGRAMS: RefCell<Programs> = RefCell::default();
 }
@@ -143,6 +142,11 @@ fn split_header(text: &[u8]) -> Result<(Header, &[u8]), Value> {
 /// Compiles a script and returns its SHA-1 digest. The error is a reply for the client.
 pub fn check(text: &Bytes) -> Result<Rc<str>, Value> {
     compiled(text).map(|(_, script)| script.name)
+}
+
+/// Whether a script declares that it does not write.
+pub fn only_reads(text: &[u8]) -> bool {
+    split_header(text).is_ok_and(|(header, _)| header.only_reads)
 }
 
 fn compiled(text: &Bytes) -> Result<(Header, CompiledScript), Value> {
@@ -221,11 +225,12 @@ impl Job<'_> {
         let Job { only_reads, may_grow, registry } = self;
         writer.store.keep_undo();
         let has_resp3 = Cell::new(false);
+        let (may_register, is_redis_8) = (registry.is_some(), writer.is_redis_8());
+        let libraries = LIBRARIES.with_borrow_mut(|all| {
+            let known = &mut all[usize::from(may_register)][usize::from(is_redis_8)];
+            known.get_or_insert_with(|| host::libraries(may_register, is_redis_8).into()).clone()
+        });
         let mut redis = Redis::new(writer, (only_reads, may_grow), &has_resp3, registry);
-        let libraries = match registry {
-            Some(_) => LIBRARIES_OF_FUNCTIONS.with(Rc::clone),
-            None => LIBRARIES.with(Rc::clone),
-        };
         let seed = redis.chance();
         let mut machine = Machine::new(&libraries, SCRIPT_LIMITS, &mut redis);
         machine.seed(seed);

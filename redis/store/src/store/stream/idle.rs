@@ -1,0 +1,170 @@
+//! Released entries, and the order of a group's pending entries by idle time.
+//!
+//! A released entry is pending for a reserved consumer. Its delivery time is its rank among the released ones, which is so
+//! small that every claim takes it.
+//!
+//! ```text
+//! note     Idle | group | 0 if released, or 1 | given u64          id
+//! ```
+//! Only groups that use XNACK or CLAIM pay for this index. It is built on demand, and maintained while it is not empty.
+
+use super::{
+    Id, Pending, Stream,
+    notes::{Name, Topic},
+};
+
+/// The consumer of the released entries.
+const NOBODY: &[u8] = b"\xff\xffnobody";
+
+impl Pending {
+    /// Whether XNACK has released it.
+    pub(crate) fn is_released(&self) -> bool {
+        self.consumer == NOBODY
+    }
+
+    /// The consumer and the delivery time, as Redis shows them.
+    pub(crate) fn owner(&self) -> (&[u8], u64) {
+        if self.is_released() { (b"", 0) } else { (&self.consumer, self.given) }
+    }
+
+    /// Whether it may be claimed at `now`.
+    pub(crate) fn is_idle(&self, now: u64, min_idle: u64) -> bool {
+        self.is_released() || now.saturating_sub(self.given) >= min_idle
+    }
+
+    fn rank(&self) -> [u8; 9] {
+        let mut rank = [u8::from(!self.is_released()); 9];
+        rank[1..].copy_from_slice(&self.given.to_be_bytes());
+        rank
+    }
+}
+
+fn index(group: &[u8]) -> Name {
+    Name::of(Topic::Idle).and_text(group)
+}
+
+impl Stream {
+    /// The index may be outdated after a stay in a group of a lower feature level, so each note is checked.
+    fn indexed<'a>(&'a self, group: &'a [u8]) -> impl Iterator<Item = Option<(Id, Pending)>> {
+        self.notes(&index(group)).map(move |(name, id)| {
+            let pending = self.pending(group, id)?;
+            name.ends_with(&pending.rank()).then_some((id, pending))
+        })
+    }
+
+    /// Whether the group's index has all its pending entries.
+    pub(crate) fn is_indexed(&self, group: &[u8]) -> bool {
+        self.note_places(&index(group)).len() == self.pending_count(group, None)
+            && self.indexed(group).next().is_none_or(|first| first.is_some())
+    }
+
+    /// Builds the group's index, unless it is complete.
+    pub(crate) fn index(&mut self, group: &[u8]) {
+        if !self.is_indexed(group) {
+            self.drop_index(group);
+            let all: Vec<(Id, Pending)> = self.pending_from(group, Id::MIN).collect();
+            all.iter().for_each(|(id, it)| self.add_note(&index(group).and(&it.rank()), *id));
+        }
+    }
+
+    pub(crate) fn drop_index(&mut self, group: &[u8]) {
+        self.clear_notes(&index(group));
+    }
+
+    /// Runs a change of these pending entries, and updates the group's index if it has one.
+    pub(crate) fn reindexing<T>(
+        &mut self,
+        group: &[u8],
+        ids: &[Id],
+        change: impl FnOnce(&mut Stream) -> T,
+    ) -> T {
+        if self.note_places(&index(group)).is_empty() {
+            return change(self);
+        }
+        let each = |stream: &mut Stream, update: fn(&mut Stream, &Name, Id)| {
+            for id in ids {
+                if let Some(pending) = stream.pending(group, *id) {
+                    update(stream, &index(group).and(&pending.rank()), *id);
+                }
+            }
+        };
+        each(self, Stream::remove_note);
+        let answer = change(self);
+        each(self, Stream::add_note);
+        answer
+    }
+
+    /// A group's pending entries: the released ones in the order of their release, then the others, the idlest first.
+    pub(crate) fn by_idleness<'a>(
+        &'a self,
+        group: &'a [u8],
+    ) -> Box<dyn Iterator<Item = (Id, Pending)> + 'a> {
+        if self.is_indexed(group) {
+            return Box::new(self.indexed(group).flatten());
+        }
+        let mut all: Vec<(Id, Pending)> = self.pending_from(group, Id::MIN).collect();
+        all.sort_by_key(|(_, pending)| pending.rank());
+        Box::new(all.into_iter())
+    }
+
+    /// Makes an entry pending for nobody, behind those that were released before.
+    pub(crate) fn release(&mut self, group: &[u8], id: Id, times: u64) {
+        self.index(group);
+        let last = self.notes(&index(group).and(&[0])).next_back();
+        let last = last.and_then(|(name, _)| name.last_chunk().copied().map(u64::from_be_bytes));
+        let given = last.unwrap_or(0).saturating_add(1);
+        let pending = Pending { consumer: NOBODY.to_vec(), given, times };
+        self.reindexing(group, &[id], |stream| stream.give(group, id, &pending));
+        // The index may have been empty.
+        self.add_note(&index(group).and(&pending.rank()), id);
+    }
+
+    pub(crate) fn released_count(&self, group: &[u8]) -> usize {
+        self.pending_count(group, Some(NOBODY))
+    }
+
+    /// A group's released entries, in the order of their release.
+    pub(crate) fn released(&self, group: &[u8]) -> Vec<Id> {
+        let mut ids: Vec<Id> = self.owned(group, NOBODY, Id::MIN).collect();
+        ids.sort_by_cached_key(|id| self.pending(group, *id).map(|pending| pending.given));
+        ids
+    }
+
+    /// Whether any group has released entries.
+    pub(crate) fn has_released(&self) -> bool {
+        self.groups().any(|(name, _)| self.released_count(&name) > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng, SeedableRng};
+    use rand_chacha::ChaCha8Rng;
+
+    use super::{super::Head, *};
+
+    #[test]
+    fn index_gives_the_same_order_as_sorting_all_pending_entries() {
+        let (mut rng, mut stream) = (ChaCha8Rng::seed_from_u64(1), Stream::new());
+        stream.set_head(Head::default());
+        for step in 0..3000 {
+            let (group, id) = ([rng.random_range(0..2)], Id(rng.random_range(0..12)));
+            let pending = Pending { consumer: vec![0], given: rng.random_range(0..9), times: 1 };
+            match rng.random_range(0..7) {
+                0 => stream.index(&group),
+                1 => {
+                    stream.release(&group, id, 0);
+                    assert_eq!(stream.released(&group).last(), Some(&id));
+                    assert!(stream.is_indexed(&group));
+                }
+                2..5 => _ = stream.reindexing(&group, &[id], |it| it.settle(&group, id)),
+                _ => stream.reindexing(&group, &[id], |it| it.give(&group, id, &pending)),
+            }
+            let mut plain = stream.clone();
+            plain.drop_index(&group);
+            assert!(stream.by_idleness(&group).eq(plain.by_idleness(&group)), "step {step}");
+        }
+        let mut copy = Stream::new();
+        assert!(stream.items().iter().all(|item| copy.push_item(item)));
+    }
+}

@@ -1,0 +1,96 @@
+//! Further items of a stream, which its features beyond Redis 7 need.
+//!
+//! A note has a name and an id. It is stored like a pending entry of a reserved group, with the name in place of the
+//! consumer. No command looks there, so versions that know no notes keep and move them unchanged.
+
+use std::ops::Range;
+
+use super::{Id, OWNED, Stream, key, take_id, take_name};
+
+const GROUP: &[u8] = b"\xff\xffnotes";
+
+/// The first byte of a note's name.
+#[derive(Clone, Copy)]
+pub(super) enum Topic {
+    /// See `idle.rs`.
+    Idle = 1,
+    /// See `producers.rs`, also for the next three.
+    Settings = 2,
+    ByMessage = 3,
+    ByProducer = 4,
+    ByAge = 5,
+}
+
+/// The name of a note, or its beginning. Names sort by their parts.
+#[derive(Clone)]
+pub(super) struct Name(Vec<u8>);
+
+impl Name {
+    pub(super) fn of(topic: Topic) -> Name {
+        Name(vec![topic as u8])
+    }
+
+    /// Adds a part of fixed length.
+    pub(super) fn and(mut self, part: &[u8]) -> Name {
+        self.0.extend_from_slice(part);
+        self
+    }
+
+    /// Adds a part of any length.
+    pub(super) fn and_text(self, text: &[u8]) -> Name {
+        self.and(&(text.len() as u32).to_be_bytes()).and(text)
+    }
+
+    /// The beginning of the items whose names begin with this one.
+    fn beginning(&self) -> Vec<u8> {
+        let mut start = key(OWNED, &[GROUP, &self.0], None);
+        start.truncate(start.len() - 2);
+        start
+    }
+}
+
+/// Splits off a part that [`Name::and_text`] has added.
+pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, behind) = rest.split_first_chunk()?;
+    let (text, behind) = behind.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+    *rest = behind;
+    Some(text)
+}
+
+impl Stream {
+    /// The places of the notes whose names begin with `start`.
+    pub(super) fn note_places(&self, start: &Name) -> Range<usize> {
+        self.row(start.beginning())
+    }
+
+    /// The notes at these places. Each has its name without the topic.
+    pub(super) fn notes_at(
+        &self,
+        places: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Id)> {
+        self.0.range(places).filter_map(|item| {
+            let mut rest = &item[1..];
+            take_name(&mut rest)?;
+            Some((take_name(&mut rest)?.get(1..)?.to_vec(), take_id(&mut rest)?))
+        })
+    }
+
+    pub(super) fn notes<'a>(
+        &'a self,
+        start: &Name,
+    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Id)> + use<'a> {
+        self.notes_at(self.note_places(start))
+    }
+
+    pub(super) fn add_note(&mut self, name: &Name, id: Id) {
+        self.set(&key(OWNED, &[GROUP, &name.0], Some(id)), &[]);
+    }
+
+    pub(super) fn remove_note(&mut self, name: &Name, id: Id) {
+        self.unset(&key(OWNED, &[GROUP, &name.0], Some(id)));
+    }
+
+    pub(super) fn clear_notes(&mut self, start: &Name) {
+        self.clear(self.note_places(start));
+    }
+}
