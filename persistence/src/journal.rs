@@ -138,6 +138,8 @@ struct Current {
     /// Where the next block begins.
     end: usize,
     capacity: usize,
+    /// The number of small blocks since the last larger one.
+    small_run: usize,
 }
 
 /// The file that becomes the next segment, while zeros are written to it.
@@ -306,6 +308,8 @@ impl Journal {
             return Err(self.poisoned_by(error));
         }
         current.end += unsynced.bytes;
+        current.small_run =
+            if unsynced.bytes <= scan::SMALL_BLOCK_BYTES { current.small_run + 1 } else { 0 };
         segment.len = segment.len.max(current.end as u64);
         segment.count_block(unsynced.bytes);
         segment.mark = match is_planted(Bug::TrimByLastMark) {

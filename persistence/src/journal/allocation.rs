@@ -23,6 +23,9 @@ static ZEROS: [u8; 4096] = [0; 4096];
 /// A busy journal gets zeros while its blocks have at most this size on average.
 const BUSY_BLOCK_BYTES: u64 = 32 * 1024;
 
+/// After this many small blocks in a row, a segment that began without zeros gets them.
+const SMALL_RUN: usize = 32;
+
 /// The size of a short segment: see [`Journal::begin_short`].
 const SHORT_BYTES: usize = 256 * 1024;
 
@@ -45,6 +48,10 @@ impl Journal {
     /// Any error poisons the journal, except a full disk, which changes nothing.
     pub fn prepare(&mut self, bytes_max: usize) -> Result<(), JournalError> {
         self.check()?;
+        match self.fill_current(bytes_max) {
+            Err(error) if !error.is_full() => return Err(self.poisoned_by(error)),
+            _ => {}
+        }
         let half_full = |current: &Current| 2 * current.end >= current.capacity;
         if !self.wants_zeros() || !self.current.as_ref().is_some_and(half_full) {
             return Ok(());
@@ -54,6 +61,25 @@ impl Journal {
             Err(error) if error.is_full() => Ok(()),
             filled => filled.map_err(|error| self.poisoned_by(error)),
         }
+    }
+
+    /// Keeps zeros ahead of the blocks when a light load follows a bulk load. Otherwise its syncs would stay slow until the
+    /// segment is full. The next commit syncs the zeros.
+    fn fill_current(&mut self, bytes_max: usize) -> Result<(), DiskError> {
+        let (Some(current), Some(segment)) = (&mut self.current, self.segments.back_mut()) else {
+            return Ok(());
+        };
+        let filled = segment.len as usize;
+        let is_due = current.small_run >= SMALL_RUN && filled - current.end < bytes_max / 2;
+        if self.options.zero_fill && self.unsynced.is_none() && is_due && filled < current.capacity
+        {
+            let end = current.capacity.min(filled.saturating_add(bytes_max));
+            // On a full disk, the next attempt waits for another run.
+            write_zeros(current.file.as_mut(), filled, end)
+                .inspect_err(|_| current.small_run = 0)?;
+            segment.len = end as u64;
+        }
+        Ok(())
     }
 
     /// Whether the next segment is filled with zeros, judging by the blocks of the last one. Zeros double the bytes of
@@ -118,7 +144,7 @@ impl Journal {
         self.begins_short = false;
         let len = if zeros { capacity } else { HEADER_BYTES } as u64;
         self.segments.push_back(Segment::new(first_sequence, len));
-        self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity });
+        self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity, small_run: 0 });
         if !is_planted(Bug::SegmentNameNotSynced) {
             self.disk.sync_dir(&self.dir).map_err(|error| self.poisoned_by(error))?;
         }

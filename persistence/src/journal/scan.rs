@@ -11,7 +11,7 @@ use super::{
 use crate::disk::Disk;
 
 /// Blocks up to this size count as small.
-const SMALL_BLOCK_BYTES: usize = 8 * 1024;
+pub(super) const SMALL_BLOCK_BYTES: usize = 8 * 1024;
 
 pub(super) struct Segment {
     pub(super) first_sequence: u64,

@@ -406,3 +406,22 @@ fn segments_are_filled_with_zeros_only_while_most_bytes_are_in_small_commits() {
         assert!(percent.contains(&written), "{written} % for records of {bytes:?} bytes");
     }
 }
+
+#[test]
+fn small_commits_after_a_bulk_load_get_zeros_within_the_same_segment() {
+    let (disk, options) =
+        (SimDisk::new(1), JournalOptions { segment_bytes: 1 << 20, ..ZERO_FILLED });
+    let (mut journal, _) = open_with(&disk, options).unwrap();
+    commit(&mut journal, &vec![7; 300_000], 1).unwrap();
+    let mut growths = 0;
+    for slot in 2..1002 {
+        let before = disk.counters().bytes_stored;
+        commit(&mut journal, &[slot as u8; 100], slot).unwrap();
+        growths += u32::from(disk.counters().bytes_stored > before);
+        journal.prepare(16 * 1024).unwrap();
+    }
+    assert_eq!((growths, segments(&disk).len()), (32, 1));
+    assert_eq!(journal.stats().bytes_on_disk, disk.counters().bytes_stored);
+    let records = open_with(&disk, options).unwrap().1;
+    assert!(records[2..].iter().map(|record| record[0]).eq((2..1002).map(|slot| slot as u8)));
+}
