@@ -209,7 +209,8 @@ fn invalid_configuration_is_refused_with_a_specific_error() {
     assert_says(&error, &["missing.toml", "cannot be read"]);
 
     let mut taken = cluster.configs[0].clone();
-    let holder = std::net::TcpListener::bind(free_address()).unwrap();
+    // A child that another test is starting may still hold the socket that found the port.
+    let holder = wait_until("a port is free", || std::net::TcpListener::bind(free_address()).ok());
     taken.listen_resp = holder.local_addr().unwrap();
     let error = try_for(taken.to_toml().unwrap(), COULD_NOT_START);
     assert_says(&error, &["listen_resp", "in use"]);

@@ -79,14 +79,7 @@ fn slowlog_records_slow_commands() {
     type Entry = (u64, u64, u64, Vec<String>, String, String);
     let slow: Vec<Entry> = ask(&mut connection, "SLOWLOG GET").unwrap();
     let commands: Vec<String> = slow.iter().map(|entry| entry.3.join(" ")).collect();
-    assert_eq!(
-        commands,
-        [
-            "SET a ... (1 more arguments)",
-            "CLIENT PAUSE ... (2 more arguments)",
-            "MSET b ... (3 more arguments)"
-        ]
-    );
+    assert_eq!(commands, ["SET a 2", "CLIENT PAUSE 50 WRITE", "MSET b 1 c 2"]);
     assert!(slow[0].0 == 4 && slow[0].2 >= 49_000 && slow[0].5 == "me", "{slow:?}");
     let latest: Vec<(String, u64, u64, u64)> = ask(&mut connection, "LATENCY LATEST").unwrap();
     assert!(latest.len() == 1 && latest[0].0 == "command" && latest[0].3 >= 49, "{latest:?}");

@@ -76,16 +76,25 @@ fn keyspace_events_of_random_commands_match_redis() {
     let mut differences = vec![];
     redis.send(&request(&["config", "set", "notify-keyspace-events", "EA"]), 1);
     redis.listen("__keyevent@*");
-    for seed in 0..30 {
+    // These commands emit no events unless they create a consumer.
+    let without = ["flushall", "flushdb", "xack", "xautoclaim", "xclaim"];
+    let silent = |told: &BTreeMap<&str, u32>| -> Vec<&str> {
+        let names = table.iter().map(|command| command.name).filter(|name| !without.contains(name));
+        names.filter(|name| told.get(name).is_none_or(|count| *count == 0)).collect()
+    };
+    // Some commands rarely have an effect, and need more seeds.
+    for seed in 0..200 {
+        if seed >= 30 && silent(&told).is_empty() {
+            break;
+        }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut ours = Ours::as_redis_7();
         ours.listen();
         redis.send(&request(&["flushall"]), 1);
         for _ in 0..1500 {
             let command = match rng.random_range(0..12) {
-                // Most stream commands have no effect without the first two. XDEL rarely draws the id of an entry.
+                // Most stream commands have no effect without these two.
                 0 => commands::find(b"xadd").expect("it is there"),
-                2 => by_name("xdel"),
                 1 => by_name("xgroup|create"),
                 _ => *table.choose(&mut rng).expect("a table"),
             };
@@ -133,10 +142,5 @@ fn keyspace_events_of_random_commands_match_redis() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    let silent: Vec<_> =
-        table.iter().filter(|command| told.get(command.name).is_none_or(|n| *n == 0)).collect();
-    let silent: Vec<&str> = silent.into_iter().map(|command| command.name).collect();
-    // These commands emit no events unless they create a consumer.
-    let without = ["flushall", "flushdb", "xack", "xautoclaim", "xclaim"];
-    assert!(silent.iter().all(|name| without.contains(name)), "nothing was told of {silent:?}");
+    assert!(silent(&told).is_empty(), "nothing was told of {:?}", silent(&told));
 }

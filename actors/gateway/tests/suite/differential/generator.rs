@@ -357,6 +357,7 @@ const ELSEWHERE: [(&str, &[&str]); 4] = [
             "time",
             "unsubscribe",
             "wait",
+            "waitaof",
         ],
     ),
     ("They are ways to run others", &["eval", "eval_ro", "fcall", "fcall_ro"]),
