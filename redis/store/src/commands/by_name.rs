@@ -22,8 +22,8 @@ struct Row<T: 'static> {
 fn row_of(name: &[u8]) -> usize {
     let letter = |at: usize| name.get(at).map_or(0, |letter| usize::from(letter | 0x20));
     let (middle, last) = (name.len() / 2, name.len().saturating_sub(1));
-    let letters = ((letter(0) * 33 + letter(1)) * 33 + letter(middle)) * 33 + letter(last);
-    (letters * 33 + name.len()) % ROWS
+    let letters = ((letter(0) * 37 + letter(1)) * 37 + letter(middle)) * 37 + letter(last);
+    (letters * 37 + name.len()) % ROWS
 }
 
 impl<T> ByName<T> {
