@@ -10,7 +10,7 @@ use std::{
 
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
-use crate::common::{Cluster, redis_server::Redis};
+use crate::common::{Cluster, ask, redis_server::Redis, wait_until};
 
 const CLIENTS: usize = 6;
 
@@ -157,6 +157,11 @@ fn blocked_clients_and_subscribers_get_the_same_replies_as_from_redis() {
                     waiting.insert(client, words.clone());
                 }
             }
+            // Otherwise the next client's command may overtake this one, and an XREAD of `$` would miss its entry.
+            wait_until("as many clients are blocked as in Redis", || {
+                let info: String = ask(&cluster, 1, &["INFO", "clients"]);
+                info.contains(&format!("blocked_clients:{}\r\n", waiting.len())).then_some(())
+            });
         }
     }
     assert!(waited > 50, "{waited} have waited and were served");
