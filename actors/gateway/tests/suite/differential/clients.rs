@@ -240,7 +240,7 @@ fn blocking(generator: &Generator, rng: &mut ChaCha8Rng) -> Step {
         commands,
         ..Step::default()
     });
-    step
+    avoiding(step)
 }
 
 /// Draws subscriptions, and messages of the other client between other commands.
