@@ -78,8 +78,8 @@ pub(super) fn take_hash_of_valkey(
     for _ in 0..length(value)? {
         let (field, text) = (take_text(value)?, take_text(value)?);
         let at = value.try_get_i64_le().map_err(|_| BAD)?;
-        // Valkey also takes deadlines beyond the year 10,000.
-        let at = if level >= REDIS_8 { at.min(UNIX_MS_MAX) } else { at };
+        // Valkey also takes deadlines beyond the year 10,000, and 0, which is none in Redis' format.
+        let at = if level >= REDIS_8 && at >= 0 { at.clamp(1, UNIX_MS_MAX) } else { at };
         add(&mut hash, &field, &text, (at != -1).then_some(at), unix).ok_or(BAD)?;
     }
     if hash.fields().len() == 0 { Err(BAD) } else { Ok(hash) }
