@@ -3,7 +3,7 @@
 //! `QUORATE_RANDOM=100000` sets the number of commands, and `QUORATE_SEED=n` the first seed.
 
 #[path = "../../actors/gateway/tests/suite/differential/mod.rs"]
-mod shared;
+pub(crate) mod shared;
 
 use std::{
     collections::BTreeMap,
@@ -36,9 +36,15 @@ const EVENTS: [&str; 9] = [
 ];
 
 /// Connections to two nodes, opened on first use.
-struct Sockets {
+pub(crate) struct Sockets {
     nodes: [SocketAddr; 2],
     open: BTreeMap<usize, (TcpStream, AnswerDecoder)>,
+}
+
+impl Sockets {
+    pub(crate) fn to(nodes: [SocketAddr; 2]) -> Sockets {
+        Sockets { nodes, open: BTreeMap::new() }
+    }
 }
 
 impl Server for Sockets {
@@ -61,7 +67,10 @@ impl Server for Sockets {
                 Some(reply) => all.push(reply),
                 None => match socket.read(&mut part) {
                     Ok(read @ 1..) => decoder.buffer().extend_from_slice(&part[..read]),
-                    end => panic!("connection {connection} to {node} gets {all:?}, then {end:?}"),
+                    end => panic!(
+                        "connection {connection} to {node} sends {}\nand gets {all:?}, then {end:?}",
+                        requests.escape_ascii()
+                    ),
                 },
             }
         }
@@ -78,8 +87,8 @@ fn matches(version: Version, engine: Engine, first_seed: u64) {
         // covers moves.
         operate(cluster.resp(0), &["shards", "pause"]);
     }
-    let [mut theirs, mut ours] = [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]]
-        .map(|nodes| Sockets { nodes, open: BTreeMap::new() });
+    let [mut theirs, mut ours] =
+        [[redis.address; 2], [cluster.resp(0), cluster.resp(1)]].map(Sockets::to);
     let wanted = setting("QUORATE_RANDOM").unwrap_or(500);
     let first_seed = setting("QUORATE_SEED").unwrap_or(first_seed);
     let (mut unused, mut used, mut again) = (first_seed.., vec![], 0);

@@ -1,6 +1,7 @@
 //! `quorate import` and `quorate export` with a real Redis. Ordinary read commands verify the
 //! result.
 
+mod every_command;
 mod source;
 mod today;
 
@@ -147,10 +148,13 @@ fn value_of(connection: &mut Connection, key: &[u8], kind: &str) -> redis::Redis
     let read = |name, rest: &[&str]| command(name).arg(key).arg(rest).take();
     Ok(match kind {
         // Redis caches the estimate inside a HyperLogLog, and Quorate does not.
-        "string" if key.starts_with(b"hll") => {
-            format!("{:?}", read("PFCOUNT", &[]).query::<Value>(connection)?)
+        "string" => {
+            let mut text: Vec<u8> = read("GET", &[]).query(connection)?;
+            if text.starts_with(b"HYLL") && text.len() >= 16 {
+                text.drain(8..16);
+            }
+            text.escape_ascii().to_string()
         }
-        "string" => format!("{:?}", read("GET", &[]).query::<Value>(connection)?),
         "list" => read("LRANGE", &["0", "-1"]).query::<Vec<String>>(connection)?.join(" "),
         "set" => format!(
             "{:?}",
@@ -165,21 +169,31 @@ fn value_of(connection: &mut Connection, key: &[u8], kind: &str) -> redis::Redis
             let times = fields.keys().zip(times).filter(|(_, time)| *time > 0);
             format!("{:?} {fields:?}", Vec::from_iter(times))
         }
-        "zset" => format!(
-            "{:?}",
-            read("ZRANGE", &["0", "-1", "WITHSCORES"]).query::<Vec<(String, f64)>>(connection)?
-        ),
-        _ => {
-            let groups: Vec<Vec<Value>> = read("XINFO GROUPS", &[]).query(connection)?;
-            let groups: Vec<_> = groups.iter().map(|group| &group[..10]).collect();
-            let pending: Vec<(String, String, i64, i64)> =
-                read("XPENDING", &["g", "-", "+", "99999"]).query(connection).unwrap_or_default();
-            let pending =
-                Vec::from_iter(pending.into_iter().map(|(id, owner, _, times)| (id, owner, times)));
+        "zset" => {
+            let all: Vec<(String, f64)> =
+                read("ZRANGE", &["0", "-1", "WITHSCORES"]).query(connection)?;
+            // Redis keeps the sign of a zero only in a large sorted set.
             format!(
-                "{groups:?} {pending:?} {:?}",
-                read("XRANGE", &["-", "+"]).query::<Value>(connection)?
+                "{:?}",
+                Vec::from_iter(all.into_iter().map(|(name, score)| (name, score + 0.0)))
             )
+        }
+        _ => {
+            let info: BTreeMap<String, Value> = read("XINFO STREAM", &[]).query(connection)?;
+            let ids = ["last-generated-id", "max-deleted-entry-id"].map(|name| &info[name]);
+            let added = u64::from_redis_value(info["entries-added"].clone())?;
+            let mut text = format!("{ids:?} {added}");
+            for group in read("XINFO GROUPS", &[]).query::<Vec<Vec<Value>>>(connection)? {
+                let name = String::from_redis_value(group[1].clone())?;
+                let pending: Vec<(String, String, i64, i64)> =
+                    read("XPENDING", &[&name, "-", "+", "99999"]).query(connection)?;
+                let pending = pending.into_iter().map(|(id, owner, _, times)| (id, owner, times));
+                // Like Redis 8.8, and unlike other versions, we cap a count of read entries that is set too high.
+                let read = Option::<u64>::from_redis_value(group[9].clone())?;
+                let read = read.map(|read| read.min(added));
+                text += &format!(" {:?} {read:?} {:?}", &group[..8], Vec::from_iter(pending));
+            }
+            format!("{text} {:?}", read("XRANGE", &["-", "+"]).query::<Value>(connection)?)
         }
     })
 }
@@ -193,6 +207,9 @@ fn assert_equal(servers: &[&Redis], store: Connection) {
     for key in expected.keys().chain(actual.keys()) {
         let [want, have] =
             [&expected, &actual].map(|side| side.get(key).map_or("nothing", String::as_str));
+        let same = want.bytes().zip(have.bytes()).take_while(|(one, other)| one == other).count();
+        let [want, have] =
+            [want, have].map(|text| text.get(same.saturating_sub(300)..).unwrap_or(text));
         assert!(
             want == have,
             "{} in database {}:\n{want:.600}\n{have:.600}",
@@ -224,6 +241,12 @@ fn ends(command: &mut Command, code: i32, text: &str) {
     );
 }
 
+/// Fails on an error, and also on a difference, so that the import's repair cannot hide a bug.
+#[track_caller]
+fn assert_sound(event: &Json) {
+    assert!(event["error"].is_null() && event["event"] != "difference", "{event}");
+}
+
 /// A running import.
 struct Import {
     process: NodeProcess,
@@ -242,8 +265,7 @@ impl Import {
         Import { process: NodeProcess { child }, events }
     }
 
-    /// Waits for an event. Fails on an unexpected `difference` event, so that the import's repair
-    /// cannot hide a bug.
+    /// Waits for an event. All before it must be sound.
     #[track_caller]
     fn expect(&self, name: &str) -> Json {
         for _ in 0..40 {
@@ -251,10 +273,7 @@ impl Import {
             if event["event"] == name || event[name].is_string() {
                 return event;
             }
-            assert!(
-                event["error"].is_null() && event["event"] != "difference",
-                "waiting for {name}: {event}"
-            );
+            assert_sound(&event);
         }
         panic!("no event {name}");
     }

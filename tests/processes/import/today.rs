@@ -84,6 +84,8 @@ fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
             "XADD quiet 1 a 1",
             "XGROUP CREATE quiet g 0",
             "XREADGROUP GROUP g old STREAMS quiet >",
+            "COPY quiet deleted",
+            "XDEL deleted 1",
         ] {
             call::<Value>(source, line);
         }
@@ -102,6 +104,9 @@ fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
         for line in ["XREADGROUP GROUP g old STREAMS quiet 0", "XAUTOCLAIM quiet g idle 9000000 0"]
         {
             call::<Value>(source, line);
+        }
+        if id.is_some() {
+            call::<Value>(source, "XDELEX deleted DELREF IDS 1 1");
         }
         running.switch();
         assert_eq!(count(), writer.join().unwrap());

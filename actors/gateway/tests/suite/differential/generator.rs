@@ -92,7 +92,7 @@ pub(crate) fn names(server: &mut dyn Server) -> BTreeSet<String> {
 }
 
 /// Generates random steps.
-pub(super) struct Generator {
+pub(crate) struct Generator {
     /// Names, groups and syntax.
     table: Vec<[&'static str; 3]>,
     is_valkey: bool,
@@ -103,12 +103,13 @@ pub(super) struct Generator {
 }
 
 impl Generator {
-    pub(super) fn new(redis: &mut dyn Server, is_valkey: bool) -> Generator {
+    /// Draws from the commands that the server knows, or from those of them that `only` names.
+    pub(crate) fn new(redis: &mut dyn Server, is_valkey: bool, only: Option<&[&str]>) -> Generator {
         let known = names(redis);
         let is_tried = |command: &&StoreCommand| {
             known.contains(command.name)
                 && !is_elsewhere(command.name)
-                && (!is_valkey || OF_VALKEY.contains(&command.name))
+                && only.is_none_or(|only| only.contains(&command.name))
         };
         let table = commands::all().flat_map(parts).filter(is_tried);
         let table = table.map(|command| [command.name, command.group, command.syntax]);
@@ -251,7 +252,7 @@ impl Generator {
         lines.map(|line| split(&line.replace(" K", &format!(" {key}")))).collect()
     }
 
-    pub(super) fn step(&self, rng: &mut ChaCha8Rng) -> Step {
+    pub(crate) fn step(&self, rng: &mut ChaCha8Rng) -> Step {
         let mut step = Step {
             protocol: rng.random_range(2..=3),
             database: u8::from(rng.random_range(0..3) == 0),

@@ -17,7 +17,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use self::{
-    generator::Generator,
+    generator::{Generator, OF_VALKEY},
     meant::{ANSWERS, PARTING},
     replies::{OWN_ANSWERS, UNORDERED, is_alike, settled_stream, sort},
     words::{KEYS, Words, bytes, split},
@@ -86,7 +86,7 @@ fn load_library(code: &str) -> Words {
 }
 
 /// The setup requests for both sides.
-fn beginning() -> Vec<Words> {
+pub(crate) fn beginning() -> Vec<Words> {
     let begin =
         ["HELLO 2 AUTH default x", "SELECT 0", UNLIMITED, "FLUSHALL", "FUNCTION FLUSH", USER];
     let makes = KEYS.iter().map(|(_, make)| *make);
@@ -116,7 +116,7 @@ enum Way {
 
 /// Commands that are sent together.
 #[derive(Clone, Debug, Default)]
-struct Step {
+pub(crate) struct Step {
     client: usize,
     protocol: u8,
     database: u8,
@@ -131,13 +131,13 @@ struct Step {
 
 impl Step {
     /// The requests that select the protocol, user and database.
-    fn place(&self) -> [Words; 2] {
+    pub(crate) fn place(&self) -> [Words; 2] {
         let user = if self.is_limited { "some" } else { "default" };
         let hello = format!("HELLO {} AUTH {user} x", self.protocol);
         [split(&hello), split(&format!("SELECT {}", self.database))]
     }
 
-    fn requests(&self) -> Vec<Words> {
+    pub(crate) fn requests(&self) -> Vec<Words> {
         let mut commands = self.commands.clone();
         match &self.way {
             Way::Pipeline | Way::Blocking | Way::Listening => {}
@@ -696,7 +696,8 @@ pub(crate) fn compare<'a>(
     options: Options,
     mut next_seed: impl FnMut(u64) -> Option<u64>,
 ) -> BTreeMap<String, u32> {
-    let generator = Generator::new(redis, options.is_valkey);
+    let generator =
+        Generator::new(redis, options.is_valkey, options.is_valkey.then_some(&OF_VALKEY));
     let (places, sent, done) = Default::default();
     let mut both =
         Both { redis, ours, options, seed: 0, places, sent, shrink_steps: 0, done, parted: 0 };
