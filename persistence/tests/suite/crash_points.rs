@@ -247,6 +247,42 @@ fn crash_at_any_operation_on_zero_filled_segments_loses_no_commit() {
     assert!(points > 600, "{points} crash points are too few to mean anything");
 }
 
+/// The zeros that follow a bulk load are written into the segment in use, and are synced only by the next commit.
+#[test]
+fn crash_while_a_segment_in_use_gets_its_zeros_loses_no_commit() {
+    let options = JournalOptions { segment_bytes: 1 << 20, ..ZERO_FILLED };
+    let commit = |owner: &mut Owner, journal: &mut Journal, bytes| {
+        owner.appended += 1;
+        let mut record = [&b"D"[..], &owner.appended.to_le_bytes()].concat();
+        record.resize(bytes, owner.appended as u8);
+        journal.append(&record, owner.appended).unwrap();
+        owner.slots.insert(owner.appended, record);
+        owner.commit(journal)
+    };
+    for operations in 0.. {
+        let (stopped, mut owner) = (SimDisk::new(0), Owner::default());
+        let (mut journal, _) = open_with(&stopped, options).unwrap();
+        commit(&mut owner, &mut journal, 300_000).unwrap();
+        (0..30).for_each(|_| commit(&mut owner, &mut journal, 90).unwrap());
+        stopped.crash_after(operations);
+        if (0..10).try_for_each(|_| commit(&mut owner, &mut journal, 90)).is_ok() {
+            let segment = stopped.peek(&segments(&stopped)[0]).unwrap();
+            assert!(segment.ends_with(&[0; 100]), "the segment has got no zeros");
+            break;
+        }
+        for seed in 0..SEEDS {
+            let (disk, mut owner) = (stopped.fork(), owner.clone());
+            disk.reseed(seed);
+            for _ in 0..2 {
+                disk.crash();
+                disk.restart();
+                recover(&disk, options, &mut owner);
+                commit(&mut owner, &mut open_with(&disk, options).unwrap().0, 90).unwrap();
+            }
+        }
+    }
+}
+
 /// Interrupts many runs on one disk at random points, including during recovery.
 #[test]
 fn repeated_random_crashes_lose_nothing_committed() {
