@@ -54,6 +54,7 @@ nodes() {
     done
     run python3 benches/rounds.py "${builds[@]}"
     run python3 benches/rounds.py "${builds[@]}" --nodes 6
+    each nodes SECONDS_EACH=5
 }
 
 pipelines() {
@@ -73,7 +74,7 @@ latency() {
 sizes() {
     each bulk LOADS=values SECONDS_EACH=5
     each sizes ROUNDS=3 SECONDS_EACH=1
-    each members ROUNDS=1 SIZES='1000 1000000'
+    each members ROUNDS=3 REQUESTS=50000 SIZES='1000 1000000'
 }
 
 recovery() {
@@ -89,7 +90,7 @@ groups() {
     run python3 benches/large_moves.py "$new"
 }
 
-queues() { run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --turns 9 --settle 30; }
+queues() { run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --turns 5 --settle 20; }
 
 import() { each import PARTS='single gigabyte'; }
 
