@@ -112,8 +112,9 @@ fn unused(source: &mut Connection, built: &BTreeSet<String>) -> Vec<String> {
         let Some((_, rest)) = statistics.split_once(&format!("cmdstat_{name}:calls=")) else {
             return false;
         };
-        let line = rest.lines().next().unwrap();
-        !line.ends_with(&format!("failed_calls={}", line.split(',').next().unwrap()))
+        let fields = Vec::from_iter(rest.lines().next().unwrap().split(','));
+        let failed = fields.iter().find_map(|field| field.strip_prefix("failed_calls=")).unwrap();
+        fields[0] != failed
     };
     let writing: Value = call(source, "COMMAND LIST FILTERBY ACLCAT write");
     let writing = Vec::<String>::from_redis_value(writing).unwrap();
@@ -192,9 +193,9 @@ fn is_imported_and_exported(version: Version) {
 #[ignore = "long"]
 fn results_of_all_commands_of_each_version_are_imported_and_exported() {
     let only = std::env::var("QUORATE_VERSION").ok();
-    for version in
-        Version::ALL.into_iter().filter(|it| only.as_ref().is_none_or(|only| only == it.number))
-    {
+    let is_wanted = |version: &Version| only.as_ref().is_none_or(|only| only == version.number);
+    assert!(Version::ALL.iter().any(is_wanted), "no server has the version {only:?}");
+    for version in Version::ALL.into_iter().filter(is_wanted) {
         println!("{version:?}");
         is_imported_and_exported(version);
     }
