@@ -454,6 +454,26 @@ fn idle_group_drops_its_retained_log() {
     }
 }
 
+/// Otherwise each of many small groups would keep a sixteenth of `log_bytes_max`.
+#[test]
+fn idle_group_with_a_small_state_keeps_a_small_log() {
+    for engine in ENGINES {
+        let options = Options { log_bytes_max: 64 << 20, engine, ..Options::servers(3) };
+        run(1, options, async |world| {
+            world.start_all(false);
+            let client = Client::new(&world, world.servers());
+            for n in 0..100 {
+                client.put("key", vec![n; 10_000]).await;
+            }
+            world.sleep_ms(5_000).await;
+            for node in world.servers() {
+                let bytes = world.log_bytes(node).await.expect("it does not crash");
+                assert!(bytes <= 256 << 10, "{engine:?}: {node} keeps {bytes} bytes");
+            }
+        });
+    }
+}
+
 /// `u64::MAX` (the labs' -1): there is never a checkpoint.
 #[test]
 fn unlimited_log_size_triggers_no_checkpoint() {

@@ -101,10 +101,14 @@ impl Checkpoints {
         self.retention.set_fetched(is_fetched, now);
     }
 
+    /// The size of the last checkpoint.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum())
+    }
+
     /// The log bytes to keep (RSM-5).
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
-        let state = self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum());
-        self.retention.bytes_max(ports.config.log_bytes_max, state, now)
+        self.retention.bytes_max(ports.config.log_bytes_max, self.state_bytes(), now)
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
