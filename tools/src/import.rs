@@ -10,6 +10,7 @@ mod batch;
 mod changes;
 mod check;
 mod compare;
+mod consumers;
 mod copies;
 mod error;
 mod file;

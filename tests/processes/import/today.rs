@@ -2,7 +2,10 @@
 
 use std::{
     fs,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::{
+        atomic::{AtomicBool, Ordering::SeqCst},
+        mpsc::channel,
+    },
     thread,
     time::Duration,
 };
@@ -142,6 +145,73 @@ fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
         assert_equal(&[&redis], cluster.connect(0));
         is_whole(&mut cluster.connect(0));
         clear();
+    }
+}
+
+/// What programs see of a group: its pending entries with their consumers and deliveries, and its number of consumers.
+fn group_of(connection: &mut Connection, key: &str) -> (Vec<(String, String, u64)>, usize) {
+    let pending: Vec<(String, String, i64, u64)> =
+        call(connection, &format!("XPENDING {key} g - + 1000000"));
+    let consumers: Vec<Value> = call(connection, &format!("XINFO CONSUMERS {key} g"));
+    (pending.into_iter().map(|(id, name, _, count)| (id, name, count)).collect(), consumers.len())
+}
+
+#[test]
+#[ignore = "long"]
+fn switch_keeps_the_changes_to_consumer_groups_that_redis_does_not_replicate() {
+    // Too long to be copied again during the pause.
+    const LONG: usize = 150_000;
+    const GAPS: usize = 6000;
+    const SHORT_STREAMS: usize = 1000;
+    let Some(redis) = Redis::of(Version::REDIS, &[]) else { return };
+    let (cluster, source) = (started(), &mut redis.connect());
+    let shorts = (0..SHORT_STREAMS).map(|number| (format!("short:{number}"), 2));
+    let streams: Vec<_> = shorts.chain([("long".into(), LONG), ("gaps".into(), GAPS)]).collect();
+    for (key, length) in &streams {
+        let mut pipeline = redis::pipe();
+        for id in 1..=*length {
+            pipeline.add_command(command(&format!("XADD {key} {id} field value")));
+        }
+        pipeline.add_command(command(&format!("XGROUP CREATE {key} g 0")));
+        pipeline.add_command(command(&format!("XREADGROUP GROUP g first STREAMS {key} >")));
+        for id in (1..=*length).step_by(2) {
+            pipeline.add_command(command(&format!("XDEL {key} {id}")));
+        }
+        pipeline.exec(source).unwrap();
+    }
+    let mut running = Import::start(&mut import(url(redis.address), &cluster));
+    running.expect("ready");
+    let (mut writer, (began, has_begun)) = (redis.connect(), channel());
+    let changes = thread::spawn(move || {
+        for round in 0.. {
+            // The ids spread over all pages of pending entries.
+            let (short, odd) = (round % SHORT_STREAMS, round * 1202 % LONG + 1);
+            for line in [
+                format!("XDELEX short:{short} DELREF IDS 1 1"),
+                format!("XREADGROUP GROUP g first STREAMS short:{short} 1"),
+                format!("XDELEX long DELREF IDS 1 {odd}"),
+                format!("XREADGROUP GROUP g first COUNT 1 STREAMS long {odd}"),
+                format!("XAUTOCLAIM long g idle:{round} 9000000 {LONG} COUNT 1"),
+                format!("XREADGROUP GROUP g first COUNT 1 STREAMS gaps {}", odd % GAPS),
+                format!("XDEL gaps {}", odd % GAPS + 1),
+            ] {
+                if let Err(error) = command(&line).exec(&mut writer) {
+                    return assert_eq!(error.code(), Some("NOREPLICAS"), "{line}: {error}");
+                }
+            }
+            began.send(()).unwrap();
+            pause(5);
+        }
+    });
+    has_begun.recv().unwrap();
+    running.order_switch();
+    assert_eq!(running.process.wait(), Some(0));
+    changes.join().unwrap();
+    let store = &mut cluster.connect(0);
+    for (key, _) in &streams {
+        let (want, have) = (group_of(source, key), group_of(store, key));
+        let first = want.0.iter().zip(&have.0).find(|(one, other)| one != other);
+        assert_eq!((have.0.len(), have.1, first), (want.0.len(), want.1, None), "{key}");
     }
 }
 

@@ -266,14 +266,6 @@ impl Changes {
         self.large.iter().filter(|(_, large)| large.kind == Kind::Stream).map(|(key, _)| key)
     }
 
-    pub(super) fn replayed_streams(&self) -> Vec<Key> {
-        self.large
-            .iter()
-            .filter(|(_, large)| large.has_replays && large.kind == Kind::Stream)
-            .map(|(key, _)| key.clone())
-            .collect()
-    }
-
     pub(super) fn pending(&self) -> usize {
         self.work.replays.len() + self.work.copies.len()
     }

@@ -18,6 +18,7 @@ use super::{
     batch::{Batch, Key, Mode},
     changes::{Changes, Exception, Position, Replay, Work},
     compare::{SKEW_MS, differences, length_query},
+    consumers,
     copies::{copy_functions, copy_keys},
     error::{Done, Fatal, Interruption, Stop},
     info::Info,
@@ -362,10 +363,11 @@ impl<'a> Follower<'a> {
         for key in differences {
             // Checking again rules out a concurrent FLUSHDB, which names no keys.
             if !self.changes.unverified().contains(&key) && self.differs_at_rest(&key)? {
-                let text = format!(
-                    "Key {} differs and is copied again. Does a program already write to Quorate?",
-                    show(&key.1)
-                );
+                let cause = match self.queues.contains(&key) {
+                    true => "Redis does not replicate every change to a consumer group.",
+                    false => "Does a program already write to Quorate?",
+                };
+                let text = format!("Key {} differs and is copied again. {cause}", show(&key.1));
                 self.report.event(
                     "difference",
                     &text,
@@ -418,7 +420,6 @@ impl<'a> Follower<'a> {
         self.target.check_owner()?;
         let expected = self.source.counts()?;
         self.catch_up()?;
-        self.copy_group_counters()?;
         let keys = self.changes.take_unverified();
         let different = self.differences(keys)?;
         // Redis does not replicate an XDELEX that only removes the references to a deleted entry.
@@ -441,46 +442,23 @@ impl<'a> Follower<'a> {
         Ok(counts.iter().sum())
     }
 
-    /// Copies the streams that may have consumer groups. Redis does not replicate it when a consumer reads its pending
-    /// entries again, or is created and gets nothing.
+    /// The streams that may have consumer groups.
+    fn queues(&self) -> Vec<Key> {
+        let all: BTreeSet<&Key> = self.changes.large_streams().chain(&self.queues).collect();
+        all.into_iter().cloned().collect()
+    }
+
+    /// Copies those streams again, since Redis does not replicate when each consumer was last seen.
     pub(super) fn copy_queues(&mut self) -> Result<(), Stop> {
-        let keys: Vec<Key> = self.changes.large_streams().chain(&self.queues).cloned().collect();
-        keys.into_iter().for_each(|key| self.changes.copy(key));
+        self.queues().into_iter().for_each(|key| self.changes.copy(key));
         self.catch_up()
     }
 
-    /// Redis 7.0 does not replicate how many entries a consumer group has read.
-    fn copy_group_counters(&mut self) -> Result<(), Stop> {
-        let mut batch = Batch::default();
-        for (database, key) in self.changes.replayed_streams() {
-            let groups = match self.source.ask_in(
-                self.source.owner(&key),
-                database,
-                &[b"XINFO", b"GROUPS", &key],
-            ) {
-                // The stream has just expired.
-                Err(Stop::Fatal(_)) => continue,
-                result => result?,
-            };
-            for group in array(&groups) {
-                if let [_, name, _, _, _, _, _, last, _, read, ..] = array(group) {
-                    batch.push(
-                        Mode::Write,
-                        database,
-                        vec![
-                            "XGROUP".into(),
-                            "SETID".into(),
-                            key.clone(),
-                            bytes(name),
-                            bytes(last),
-                            "ENTRIESREAD".into(),
-                            if *read == Value::Null { "-1".into() } else { bytes(read) },
-                        ],
-                    );
-                }
-            }
-        }
-        Ok(self.target.run(&batch).map(drop)?)
+    /// Makes their groups equal. The source must take no writes, and the store must have caught up.
+    pub(super) fn mend_queues(&mut self) -> Result<(), Stop> {
+        let queues = self.queues();
+        let unmended = consumers::mend(&mut self.source, self.target, &queues)?;
+        self.copy(unmended)
     }
 
     pub(super) fn finish(&mut self) -> Done {

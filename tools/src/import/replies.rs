@@ -24,6 +24,11 @@ pub(super) fn text(reply: &Value) -> String {
     String::from_utf8_lossy(&bytes(reply)).into_owned()
 }
 
+/// Whether an error only says that the key, or its consumer group, is gone or has another type. That may happen at any time.
+pub(super) fn is_gone(error: &str) -> bool {
+    ["WRONGTYPE", "NOGROUP", "ERR no such key"].iter().any(|start| error.starts_with(start))
+}
+
 /// Parses a reply to SCAN. Returns the next cursor, unless the scan has ended, and the keys.
 pub(super) fn scanned(
     reply: &Value,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_client::{ErrorCode, Value, encode};
+use quorate_client::{Value, encode};
 use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, commands};
 use quorate_rdb::{Item, decode_dump};
 
@@ -17,7 +17,7 @@ use super::{
     error::{Fatal, Interruption, Stop},
     info::{Info, address, info},
     login::Login,
-    replies::{array, scanned, text},
+    replies::{array, is_gone, scanned, text},
     servers::{Servers, Survey, not_a_master},
 };
 use crate::remote::Client;
@@ -229,7 +229,16 @@ impl Source {
         self.ask(master, args)
     }
 
-    /// A key may change its type at any time, so WRONGTYPE counts as a reply.
+    /// Sends each command to the master and database of its key. The replies are in the order of the commands.
+    pub(super) fn ask_each(&mut self, commands: &[(Key, Vec<Bytes>)]) -> Result<Vec<Value>, Stop> {
+        let replies = self.exchange_by_key(commands, |_, (_, args), requests| {
+            encode(&args.iter().map(|arg| &arg[..]).collect::<Vec<_>>(), requests);
+            1
+        })?;
+        Ok(replies.into_iter().flat_map(|(_, replies)| replies).collect())
+    }
+
+    /// An error is a failure, unless it says that a key is gone.
     fn exchange(
         &mut self,
         master: usize,
@@ -238,8 +247,7 @@ impl Source {
     ) -> Result<Vec<Value>, Stop> {
         let replies = self.masters[master].ask_all(requests, count)?;
         let mut all = replies.iter().chain(replies.iter().flat_map(array));
-        match all.find(|reply| reply.error_code().is_some_and(|code| code != ErrorCode::WrongType))
-        {
+        match all.find(|reply| matches!(reply, Value::Error(error) if !is_gone(error))) {
             Some(Value::Error(error)) => Err(Stop::of_reply(self.masters[master].address(), error)),
             _ => Ok(replies),
         }
@@ -391,28 +399,37 @@ impl Source {
 
     /// Reads keys from their masters. The results are in the order of the queries.
     pub(super) fn read(&mut self, queries: &[(Key, Query)]) -> Result<Vec<Reading>, Stop> {
+        let replies = self.exchange_by_key(queries, Source::encode)?;
+        let read =
+            |((_, query), (master, replies)): (&(Key, Query), _)| reading(master, *query, replies);
+        queries.iter().zip(replies).map(read).collect()
+    }
+
+    /// Returns the master and the replies for each question. `encode_one` returns the number of its commands.
+    fn exchange_by_key<T>(
+        &mut self,
+        questions: &[(Key, T)],
+        encode_one: impl Fn(&Source, &(Key, T), &mut Vec<u8>) -> usize,
+    ) -> Result<Vec<(usize, Vec<Value>)>, Stop> {
         let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
-        for (place, ((database, key), _)) in queries.iter().enumerate() {
+        for (place, ((database, key), _)) in questions.iter().enumerate() {
             groups.entry((self.owner(key), *database)).or_default().push(place);
         }
-        let mut readings = BTreeMap::new();
+        let mut answers = BTreeMap::new();
         for ((master, database), places) in groups {
             let mut requests = vec![];
             encode(&[b"SELECT", database.number().to_string().as_bytes()], &mut requests);
-            let counts: Vec<usize> =
-                places.iter().map(|place| self.encode(&queries[*place], &mut requests)).collect();
+            let count = |place: &usize| encode_one(self, &questions[*place], &mut requests);
+            let counts: Vec<usize> = places.iter().map(count).collect();
             let mut replies = self
                 .exchange(master, &requests, 1 + counts.iter().sum::<usize>())?
                 .into_iter()
                 .skip(1);
             for (place, count) in places.into_iter().zip(counts) {
-                readings.insert(
-                    place,
-                    reading(master, queries[place].1, replies.by_ref().take(count).collect())?,
-                );
+                answers.insert(place, (master, replies.by_ref().take(count).collect()));
             }
         }
-        Ok(readings.into_values().collect())
+        Ok(answers.into_values().collect())
     }
 
     /// Returns the number of commands.

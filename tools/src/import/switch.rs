@@ -21,8 +21,6 @@ use super::{
 use crate::{clock, output::thousands, remote::Client};
 
 const PAUSE: Duration = Duration::from_secs(10);
-/// A copy of all queues is repeated during the pause if it takes less than this.
-const QUICK: Duration = Duration::from_millis(500);
 /// No master has this many replicas, so a fenced master answers each write with NOREPLICAS.
 const FENCE: [(&str, &str); 2] =
     [("min-replicas-max-lag", "10"), ("min-replicas-to-write", "1000000")];
@@ -66,9 +64,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
         json!({ "servers": servers }),
     );
     follower.verify_changes()?;
-    let start = clock::now();
     follower.copy_queues()?;
-    let copies_again = start.elapsed() < QUICK;
     // Each round leaves fewer keys to compare during the pause.
     let mut before = usize::MAX;
     while let left = follower.verify_changes()?
@@ -77,7 +73,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
         before = left;
     }
     let start = clock::now();
-    let keys = fence.stop_writes(follower, copies_again).inspect_err(|_| {
+    let keys = fence.stop_writes(follower).inspect_err(|_| {
         let stuck = fence.servers().filter(|server| server.restore(login).is_err());
         let stuck: Vec<&str> = stuck.map(|server| server.client.address()).collect();
         let text = match stuck.is_empty() {
@@ -151,16 +147,9 @@ impl Fence {
         self.masters.iter_mut().chain(&mut self.replicas)
     }
 
-    fn stop_writes(
-        &mut self,
-        follower: &mut Follower<'_>,
-        copies_queues: bool,
-    ) -> Result<u64, Stop> {
+    fn stop_writes(&mut self, follower: &mut Follower<'_>) -> Result<u64, Stop> {
         let start = clock::now();
         self.masters.iter_mut().try_for_each(|master| master.pause(PAUSE))?;
-        if copies_queues {
-            follower.copy_queues()?;
-        }
         follower.conclude().map_err(|stop| match stop {
             // Redis takes writes again, so a difference is no sign of damage.
             Stop::Fatal(Fatal::KeyDiffers { .. } | Fatal::CountDiffers { .. })
@@ -182,6 +171,7 @@ impl Fence {
         // The first pause may have ended early, so only these checks prove that nothing is missing.
         self.check_replicas(follower.source())?;
         let keys = follower.conclude()?;
+        follower.mend_queues()?;
         for master in self.masters.iter_mut().filter(|_| is_redis_7) {
             ask(&mut master.client, &[b"CLIENT", b"UNPAUSE"])?;
         }

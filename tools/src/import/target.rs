@@ -16,7 +16,7 @@ use super::{
     changes::Position,
     error::{Done, Fatal, TargetError},
     info::Info,
-    replies::{array, bytes, scanned, text},
+    replies::{array, bytes, is_gone, scanned, text},
     report::show,
 };
 use crate::{
@@ -398,6 +398,9 @@ fn passing_error(
         batch.commands().iter().filter(|command| is_retry || command.mode != Mode::Cleanup);
     for (command, reply) in commands.zip(replies) {
         let Value::Error(error) = reply else { continue };
+        if command.mode == Mode::Plain && is_gone(error) {
+            continue;
+        }
         let subject = command.args.get(1).map(|key| format!(" {}", show(key))).unwrap_or_default();
         let command = format!("{}{subject}", command.args[0].escape_ascii());
         let why = TargetError::Reply { command, error: error.clone() };
