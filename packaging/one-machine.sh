@@ -148,10 +148,15 @@ ok 'users.md'
 
 begin start/tour.md 'quorate local --nodes 5 --dir data'
 redis-cli -p 7001 set colour green >/dev/null
+printf '%s\n' 'set user:7 ada' 'select 2' 'set size 1' | redis-cli -p 7001 >/dev/null
 follow operate/backups.md 'quorate backup --out all.backup --dir data' >/dev/null
 follow operate/backups.md 'quorate verify all.backup' >/dev/null
 follow operate/backups.md 'quorate backup --out - ' 2>/dev/null
 hears 'a whole backup' operate/backups.md 'gunzip'
+redis-cli -p 7001 -n 2 set size 2 >/dev/null
+hears '1 equal' operate/backups.md 'quorate restore all.backup --pattern'
+hears '1 created' operate/backups.md 'quorate restore all.backup --key'
+hears '1 overwritten' operate/backups.md 'quorate restore all.backup --db'
 begin operate/backups.md 'quorate local --port 7300 --dir new'
 follow operate/backups.md 'quorate restore all.backup' >/dev/null
 [ "$(redis-cli -p 7301 get colour)" = green ] || die 'colour is not restored'

@@ -1,30 +1,26 @@
 //! `quorate export`: writes an RDB file for Redis or Valkey, from a running store or a backup.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
-    io::{BufWriter, Seek, Write},
+    io::{BufWriter, Write},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
-use quorate_kvserver::{
-    Database, KeyRecord, Object, Server, backup::Heading,
-    commands::scripts::portability::try_loading,
-};
+use quorate_kvserver::{Server, commands::scripts::portability::try_loading};
 use quorate_rdb::{Survey, Writer};
 use serde_json::json;
 
 use crate::{
-    backup::{Nodes, decode},
+    backup::Nodes,
     clock,
     exit::{Done, Failure, Kind},
-    import::MARKER,
     new_file::NewFile,
     output::{self, say, thousands},
     pipe,
     progress::Progress,
+    records::each_record,
 };
 
 #[derive(Debug, ClapArgs)]
@@ -124,23 +120,30 @@ fn export(args: Args) -> Done {
     // The version goes into the header, so find it first. The lowest possible version loads on the
     // most servers.
     let (mut survey, mut unusual) = (Survey::default(), None);
-    let (heading, keys) =
-        each_record(&backup, name, Progress::new("checked", 0, json), |record| {
+    let (heading, keys) = each_record(
+        (&backup, name),
+        |_, _| true,
+        Progress::new("checked", 0, json),
+        |record| {
             survey.add(&record.object);
             if unusual.is_none() && survey.depends_on_padding() {
                 unusual = Some(record.key.clone());
             }
             Ok(())
-        })?;
+        },
+    )?;
     let server = server_for(server, &survey, unusual.as_deref())?;
     let libraries = if no_functions { &[][..] } else { &heading.libraries };
     libraries.iter().try_for_each(|text| check_library(text, server))?;
     let (needs, bytes) = new_file.write(|file| {
         let unwritten = |error| Failure::of_file(&out, error);
         let mut writer = Writer::for_server(file, server, &survey, libraries).map_err(unwritten)?;
-        each_record(&backup, name, Progress::new("exported", keys, json), |record| {
-            writer.push(record).map_err(unwritten)
-        })?;
+        each_record(
+            (&backup, name),
+            |_, _| true,
+            Progress::new("exported", keys, json),
+            |record| writer.push(&record).map_err(unwritten),
+        )?;
         let needs = writer.needs();
         writer.finish().map(|()| needs).map_err(unwritten)
     })?;
@@ -172,37 +175,4 @@ fn temporary_backup(
     writer.flush().map_err(|error| Failure::of_file(out, error))?;
     drop(writer);
     Ok(file)
-}
-
-/// Reads a backup from its start, and joins the parts of each key. Returns the number of keys too.
-fn each_record(
-    mut backup: &File,
-    name: &Path,
-    mut progress: Progress,
-    mut visit: impl FnMut(&KeyRecord) -> Done,
-) -> Result<(Heading, u64), Failure> {
-    backup.rewind().map_err(|error| Failure::of_file(name, error))?;
-    let (mut decoder, heading) = decode(backup, name)?;
-    let (taken_ms, mut keys) = (heading.taken_ms as i64, 0);
-    let invalid = || Failure::of_file(name, "the parts of a collection do not fit together");
-    // Blocks of different groups alternate, and each group may be in the middle of a key.
-    let mut open: BTreeMap<u32, Object> = BTreeMap::new();
-    while let Some(block) = decoder.next_block().map_err(|error| Failure::of_file(name, error))? {
-        for pair in block.pairs {
-            let object = match open.remove(&block.group) {
-                Some(object) => object.extend(&pair, taken_ms),
-                None => Object::begin(&pair, taken_ms),
-            };
-            let (object, database) = (object.ok_or_else(invalid)?, pair.extras.database);
-            if pair.extras.part.is_some_and(|part| !part.is_last) {
-                open.insert(block.group, object);
-            } else if (database, &pair.key[..]) != (Database::FIRST, MARKER) {
-                let deadline_ms = pair.extras.deadline.map(|at| at.shifted(taken_ms).ms());
-                visit(&KeyRecord { database, key: pair.key, object, deadline_ms })?;
-                keys += 1;
-            }
-        }
-        progress.at(keys);
-    }
-    if open.is_empty() { Ok((heading, keys)) } else { Err(invalid()) }
 }

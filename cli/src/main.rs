@@ -30,6 +30,7 @@ mod node;
 mod overview;
 mod packaged;
 mod password;
+mod records;
 mod recover;
 mod restore;
 mod setup;
@@ -138,7 +139,7 @@ enum Command {
     /// Save a point-in-time copy of each group's data to a file
     #[command(after_help = exit::HELP)]
     Backup(backup::Args),
-    /// Restore a backup into a new cluster
+    /// Restore a backup into a new cluster, or chosen keys into one that is in use
     #[command(after_help = exit::HELP)]
     Restore(restore::Args),
     /// Copy a running Redis, or an RDB or AOF file, into an empty store

@@ -1,4 +1,4 @@
-//! `quorate restore`: loads a backup into a new cluster.
+//! `quorate restore`: loads a backup into a new cluster. [`mend`] restores chosen keys into one that is in use.
 //!
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
 //! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
@@ -6,6 +6,10 @@
 //! The lost store may have issued versions after the backup. So all versions in the new store start
 //! above a floor: the time of the restore in microseconds. Versions rise by one per write, so they
 //! never overtake that clock.
+
+mod choice;
+mod link;
+mod mend;
 
 use std::collections::VecDeque;
 use std::io::{Seek, Write};
@@ -17,6 +21,7 @@ use quorate_client::{ErrorCode, Value, encode};
 use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, Pair};
 use serde_json::json;
 
+use self::{choice::Choice, link::Link};
 use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url;
@@ -47,7 +52,7 @@ const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments
 pub(crate) struct Args {
     /// The backup; - is standard input
     file: PathBuf,
-    /// Client address of any node of the new cluster
+    /// Client address of any node of the cluster
     #[arg(long, value_name = "HOST:PORT")]
     #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
     node: String,
@@ -60,6 +65,8 @@ pub(crate) struct Args {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    choice: choice::Args,
 }
 
 /// Runs `quorate restore`.
@@ -69,13 +76,16 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 fn restore(args: Args) -> Done {
-    let Args { file, node, go_on, wait_ms, json } = args;
+    let Args { file, node, go_on, wait_ms, json, choice } = args;
     let begun = clock::now();
     let mut input = pipe::open_seekable(&file).map_err(|error| Failure::of_file(&file, error))?;
+    let patience = Duration::from_millis(wait_ms);
+    if let Some(choice) = Choice::of(choice) {
+        return mend::run((&input, &file), &choice, Link::open(node, patience)?, json);
+    }
     let mut progress = Progress::new("checked", 0, json);
     let (heading, end) = verify::backup(&input, &file, &mut progress)?;
     drop(progress);
-    let patience = Duration::from_millis(wait_ms);
     input.rewind().map_err(|error| Failure::of_file(&file, error))?;
     let (mut decoder, _) = decode(&input, &file)?;
     let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
@@ -94,7 +104,8 @@ fn restore(args: Args) -> Done {
     if there > 0 && !go_on {
         let text = format!(
             "the cluster of {node} holds {} keys already, and nothing was stored: a backup is restored into a \
-             new cluster, or with --continue into one in which its restore was interrupted",
+             new cluster, or with --continue into one in which its restore was interrupted. To mend a store that is \
+             in use, choose keys with --key, --pattern or --db",
             thousands(there)
         );
         return Err(Failure::refused(text));

@@ -76,7 +76,7 @@ fn quorate_json(args: &[&str]) -> (i32, Json) {
     (code.expect("it has ended by itself"), report)
 }
 
-fn backup(cluster: &Cluster, name: &str) -> PathBuf {
+pub(crate) fn backup(cluster: &Cluster, name: &str) -> PathBuf {
     let path = cluster.dir.path().join(name);
     let urls = debug_urls(cluster);
     let (code, report) = quorate_json(&["backup", "--out", text(&path), "--debug", &urls]);
@@ -84,7 +84,7 @@ fn backup(cluster: &Cluster, name: &str) -> PathBuf {
     path
 }
 
-fn restore(cluster: &Cluster, path: &Path, more: &[&str]) -> (i32, Json) {
+pub(crate) fn restore(cluster: &Cluster, path: &Path, more: &[&str]) -> (i32, Json) {
     let node = cluster.resp(1).to_string();
     quorate_json(&[&["restore", text(path), "--node", &node], more].concat())
 }

@@ -7,6 +7,7 @@ mod bad_input;
 mod beside_redis;
 mod calendar;
 mod check;
+mod chosen_keys;
 mod client;
 mod cluster;
 mod common;

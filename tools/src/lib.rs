@@ -19,6 +19,7 @@ pub mod output;
 pub mod pipe;
 pub mod placement;
 pub mod progress;
+pub mod records;
 pub mod remote;
 pub mod status;
 pub mod tcp;

@@ -12,7 +12,7 @@ use crate::{
         dump::{self, DumpValue, Flavor},
         packed_streams::depends_on_padding,
     },
-    store::{Collection, Id, Stream, Unix},
+    store::{Collection, Hash, Id, Stream, Unix},
 };
 
 /// The size at which [`Object::parts`] starts a new part.
@@ -142,12 +142,39 @@ impl Object {
         sum([(self.kind().name(), content)])
     }
 
+    /// Whether the values are equal at the Unix time `now_ms`, if the deadlines of their fields may be off by `tolerance_ms`.
+    pub fn is_like(&self, other: &Object, now_ms: u64, tolerance_ms: u64) -> bool {
+        let (Some(Collection::Hash(one)), Some(Collection::Hash(other))) =
+            (self.collection(), other.collection())
+        else {
+            return self.digest() == other.digest();
+        };
+        [(one, other), (other, one)].into_iter().all(|(one, other)| {
+            one.fields().iter().all(|(field, value)| {
+                let [own, others] = [one, other].map(|hash| field_deadline(hash, field));
+                own <= now_ms + tolerance_ms
+                    || own.abs_diff(others) <= tolerance_ms
+                        && other.fields().get(field) == Some(value)
+            })
+        })
+    }
+
+    /// Whether it is a hash whose fields have all expired at the Unix time `now_ms`.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        let Some(Collection::Hash(hash)) = self.collection() else { return false };
+        hash.fields().iter().all(|(field, _)| field_deadline(hash, field) <= now_ms)
+    }
+
     fn collection(&self) -> Option<&Collection> {
         match &self.0 {
             DumpValue::String(_) => None,
             DumpValue::Collection(collection) => Some(collection),
         }
     }
+}
+
+fn field_deadline(hash: &Hash, field: &[u8]) -> u64 {
+    hash.deadline(field).map_or(u64::MAX, Deadline::ms)
 }
 
 /// Omits idle times and counters, which Redis changes without telling its replicas.

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use quorate_kvserver::{Database, KeyRecord};
 
+use crate::records::storing;
+
 /// A key with its database.
 pub(super) type Key = (Database, Bytes);
 
@@ -73,24 +75,10 @@ impl Batch {
 
     /// Adds the commands that store a key. `removal` is the mode for deleting its old value.
     pub(super) fn put(&mut self, record: &KeyRecord, removal: Mode) {
-        let KeyRecord { database, key, object, deadline_ms } = record;
-        let number = |number: u64| Bytes::from(number.to_string());
-        let deadline = deadline_ms.iter().flat_map(|ms| ["PXAT".into(), number(*ms)]);
-        if let Some(text) = object.as_string() {
-            let args = ["SET".into(), key.clone(), Bytes::copy_from_slice(text)];
-            return self.push(Mode::Write, *database, args.into_iter().chain(deadline).collect());
+        let KeyRecord { database, key, object, .. } = record;
+        if object.as_string().is_none() {
+            self.push(removal, *database, vec!["DEL".into(), key.clone()]);
         }
-        self.push(removal, *database, vec!["DEL".into(), key.clone()]);
-        for (part, items) in object.parts() {
-            let mut args = vec!["VRESTORE".into(), key.clone(), items, "1".into(), "PART".into()];
-            args.extend([part.form.into(), part.from, part.is_last.into()].map(number));
-            args.extend(
-                deadline_ms
-                    .iter()
-                    .flat_map(|_| ["CALENDAR".into(), "1".into()])
-                    .chain(deadline.clone()),
-            );
-            self.push(Mode::Write, *database, args);
-        }
+        storing(key, record).for_each(|args| self.push(Mode::Write, *database, args));
     }
 }
