@@ -19,6 +19,9 @@ const LINE_BYTES_MAX: u64 = 4096;
 /// Redis accepts no larger command from a client.
 const COMMAND_BYTES_MAX: u64 = 1 << 30;
 
+/// The latest deadline of a hash field in Redis and in Quorate, as a Unix time in milliseconds.
+const FIELD_DEADLINE_MAX: u64 = (1 << 48) - 2;
+
 /// Reads a command, and adds its length to `offset`. Returns `None` at the end of the input.
 ///
 /// # Errors
@@ -30,7 +33,7 @@ pub fn read_command(
     let mut input = input.take(COMMAND_BYTES_MAX);
     let args = read_arguments(&mut input).map_err(|problem| Error { offset: *offset, problem })?;
     *offset += COMMAND_BYTES_MAX - input.limit();
-    Ok(args.map(without_trim_limit))
+    Ok(args.map(without_trim_limit).map(with_field_deadline_in_range))
 }
 
 /// Returns the index of each option of XADD or XTRIM, and then that of the first word after them, if there is one.
@@ -65,6 +68,23 @@ fn without_trim_limit(mut args: Vec<Bytes>) -> Vec<Bytes> {
         trim.filter(|at| args[at + 1] == "=").and_then(|_| stream_option(&args, b"LIMIT"))
     {
         args.drain(at..at + 2);
+    }
+    args
+}
+
+/// Valkey allows later deadlines for hash fields. It logs them as Unix times in milliseconds.
+fn with_field_deadline_in_range(mut args: Vec<Bytes>) -> Vec<Bytes> {
+    let is = |arg: &Bytes, word: &[u8]| arg.eq_ignore_ascii_case(word);
+    let at = if is(&args[0], b"HSETEX") || is(&args[0], b"HGETEX") {
+        let mut options = args.iter().skip(2).take_while(|arg| !is(arg, b"FIELDS"));
+        options.position(|arg| is(arg, b"PXAT")).map(|at| at + 3)
+    } else {
+        is(&args[0], b"HPEXPIREAT").then_some(2)
+    };
+    if let Some(time) = at.and_then(|at| args.get_mut(at))
+        && unsigned(time).is_some_and(|ms| ms > FIELD_DEADLINE_MAX)
+    {
+        *time = FIELD_DEADLINE_MAX.to_string().into();
     }
     args
 }

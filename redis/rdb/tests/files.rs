@@ -163,6 +163,21 @@ fn oversized_string_is_reported_and_skipped() {
 }
 
 #[test]
+fn field_deadline_that_only_valkey_allows_becomes_the_latest_one() {
+    let lines =
+        "HSETEX a FNX PXAT # FIELDS 1 PXAT 9000000000000000;HSET b f 1;HPEXPIREAT b # FIELDS 1 f";
+    let mut file = String::new();
+    for line in lines.replace('#', "1101310000000000").split(';') {
+        file += &format!("*{}\r\n", line.split(' ').count());
+        line.split(' ').for_each(|word| file += &format!("${}\r\n{word}\r\n", word.len()));
+    }
+    let mut store = OfflineStore::new(0);
+    aof::replay(file.as_bytes(), &mut store, &mut |why, key| panic!("{key:?}: {why:?}")).unwrap();
+    let expected = contents(&lines.replace('#', "281474976710654"));
+    assert_eq!((expected.len(), store.records().map(summary).collect::<Vec<_>>()), (2, expected));
+}
+
+#[test]
 fn aof_manifest_lists_its_base_first_and_cannot_leave_its_directory() {
     let text = "\u{feff}file b seq 2 type i startoffset 5\r\n# note\r\nfile old seq 1 type h\r\nfile \"a a\" seq 2 type b\r\n";
     assert_eq!(aof::manifest(text), Ok(vec!["a a", "b"]));

@@ -16,7 +16,7 @@ use super::{
     source::Source,
     target::Target,
 };
-use crate::clock;
+use crate::{clock, progress::Progress};
 
 /// The number of streams, and of pending entries, that are read together.
 const PAGE: usize = 5000;
@@ -55,9 +55,11 @@ pub(super) fn mend(
     source: &mut Source,
     target: &mut Target,
     streams: &[Key],
+    mut progress: Progress,
 ) -> Result<BTreeSet<Key>, Stop> {
     let mut mender = Mender { source, target, repairs: vec![], unmended: BTreeSet::new() };
-    for keys in streams.chunks(PAGE) {
+    for (done, keys) in (0..).step_by(PAGE).zip(streams.chunks(PAGE)) {
+        progress.at(done);
         let mut rests = mender.compare_groups(keys)?;
         while !rests.is_empty() {
             let (mut page, mut entries) = (vec![], 0);

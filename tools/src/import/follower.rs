@@ -457,7 +457,8 @@ impl<'a> Follower<'a> {
     /// Makes their groups equal. The source must take no writes, and the store must have caught up.
     pub(super) fn mend_queues(&mut self) -> Result<(), Stop> {
         let queues = self.queues();
-        let unmended = consumers::mend(&mut self.source, self.target, &queues)?;
+        let progress = self.report.progress("compared", queues.len() as u64);
+        let unmended = consumers::mend(&mut self.source, self.target, &queues, progress)?;
         self.copy(unmended)
     }
 
