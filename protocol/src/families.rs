@@ -47,6 +47,16 @@ impl Rule {
         self.bounds.partition_point(|bound| *bound <= slot) % 2 == 1
     }
 
+    /// [`Rule::has_gathered`] for each hash slot. This is many times quicker than asking for each.
+    pub fn gathered(&self) -> Vec<bool> {
+        let mut gathered = vec![false; SLOTS.into()];
+        for bounds in self.bounds.chunks(2) {
+            let end = bounds.get(1).map_or(SLOTS, |end| SLOTS.min(*end));
+            gathered.get_mut(bounds[0].into()..end.into()).unwrap_or_default().fill(true);
+        }
+        gathered
+    }
+
     /// Whether all its keys are at home.
     pub fn is_complete(&self) -> bool {
         self.bounds == [0]
@@ -130,7 +140,8 @@ impl Families {
 
     /// The ways that keys go if `next` replaces these rules.
     pub fn transfers(&self, next: &Families) -> BTreeSet<Transfer> {
-        let mut transfers = BTreeSet::new();
+        // The whole store waits for this. So the rules of a home are joined before any hash slot is visited.
+        let mut moving = BTreeMap::new();
         for (is_gathering, with, without) in [(false, self, next), (true, next, self)] {
             for rule in &with.rules {
                 let covers =
@@ -139,18 +150,23 @@ impl Families {
                 if others.contains(&rule) {
                     continue;
                 }
-                let slots = (0..SLOTS).filter(|slot| {
-                    rule.has_gathered(*slot)
-                        && !others.iter().any(|other| other.has_gathered(*slot))
-                });
-                transfers.extend(slots.filter(|slot| *slot != rule.home).map(|slot| {
-                    let (from, to) =
-                        if is_gathering { (slot, rule.home) } else { (rule.home, slot) };
-                    Transfer { is_gathering, from, to }
-                }));
+                let mut own = rule.gathered();
+                for other in others {
+                    own.iter_mut().zip(other.gathered()).for_each(|(own, stays)| *own &= !stays);
+                }
+                let all = moving.entry((is_gathering, rule.home));
+                let all = all.or_insert_with(|| vec![false; SLOTS.into()]);
+                all.iter_mut().zip(own).for_each(|(all, own)| *all |= own);
             }
         }
-        transfers
+        let ways = moving.into_iter().flat_map(|((is_gathering, home), moves)| {
+            let slots = (0..SLOTS).filter(move |slot| moves[usize::from(*slot)] && *slot != home);
+            slots.map(move |slot| {
+                let (from, to) = if is_gathering { (slot, home) } else { (home, slot) };
+                Transfer { is_gathering, from, to }
+            })
+        });
+        ways.collect()
     }
 }
 
@@ -198,6 +214,15 @@ mod tests {
         let widening = families.next([rule("rq:*", 1, 10..20), rule("rq:a", 1, 0..SLOTS)]);
         let keys = [("rq:a", 5), ("rq:b", 5), ("rq:b", 15)];
         assert_eq!(keys.map(|(name, slot)| widening.place(name.as_bytes(), slot)), [1, 5, 1]);
+    }
+
+    #[test]
+    fn rule_lists_the_hash_slots_that_it_has_gathered() {
+        let any = rule("a", 1, 0..1);
+        for bounds in [vec![0], vec![3, 9, 9, 12, SLOTS - 1], vec![5, SLOTS + 7], vec![SLOTS + 1]] {
+            let rule = Rule { bounds, ..any.clone() };
+            assert!((0..SLOTS).map(|slot| rule.has_gathered(slot)).eq(rule.gathered()), "{rule:?}");
+        }
     }
 
     #[test]

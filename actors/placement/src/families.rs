@@ -37,8 +37,12 @@ struct Unfinished<'a> {
 impl Unfinished<'_> {
     /// The hash slots that are left.
     fn open(&self) -> impl Iterator<Item = u16> {
-        (0..SLOTS)
-            .filter(|slot| self.rules.iter().any(|rule| has(*rule, *slot) != self.is_gathering))
+        let mut is_open = vec![false; SLOTS.into()];
+        for rule in &self.rules {
+            let slots = is_open.iter_mut().zip(gathered(*rule));
+            slots.for_each(|(is_open, has)| *is_open |= has != self.is_gathering);
+        }
+        (0..SLOTS).filter(move |slot| is_open[usize::from(*slot)])
     }
 }
 
@@ -102,8 +106,8 @@ impl<'a> Overview<'a> {
     }
 }
 
-fn has(rule: Option<&Rule>, slot: u16) -> bool {
-    rule.is_some_and(|rule| rule.has_gathered(slot))
+fn gathered(rule: Option<&Rule>) -> Vec<bool> {
+    rule.map_or_else(|| vec![false; SLOTS.into()], Rule::gathered)
 }
 
 impl FamilyView {
@@ -233,13 +237,9 @@ impl FamilyView {
         let (mut patterns, mut changed) = (vec![], vec![]);
         for family in present() {
             for (&pattern, &rule) in family.patterns.iter().zip(&family.rules) {
-                let is_chosen = |slot| {
-                    if near.binary_search(&slot).is_ok() {
-                        family.is_gathering
-                    } else {
-                        has(rule, slot)
-                    }
-                };
+                let mut chosen = gathered(rule);
+                near.iter().for_each(|slot| chosen[usize::from(*slot)] = family.is_gathering);
+                let is_chosen = |slot| chosen[usize::from(slot)];
                 changed.extend(Rule::new(pattern.clone(), family.home, is_chosen));
                 patterns.push(pattern);
             }
