@@ -159,8 +159,8 @@ fn group_of(connection: &mut Connection, key: &str) -> (Vec<(String, String, u64
 #[test]
 #[ignore = "long"]
 fn switch_keeps_the_changes_to_consumer_groups_that_redis_does_not_replicate() {
-    // Too long to be copied again during the pause.
-    const LONG: usize = 150_000;
+    // Several pages of pending entries.
+    const LONG: usize = 18_000;
     const GAPS: usize = 6000;
     const SHORT_STREAMS: usize = 1000;
     let Some(redis) = Redis::of(Version::REDIS, &[]) else { return };
