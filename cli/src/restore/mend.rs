@@ -130,8 +130,9 @@ impl Mender<'_> {
             let name = draft_name(&record.key);
             [vec!["DEL".into(), name.clone()]].into_iter().chain(storing(&name, record)).collect()
         };
+        // A late copy of these commands could cut a finished draft short, so they are not repeated in doubt.
         let result = self
-            .ask(database, drafts.iter().map(build))
+            .send(database, drafts.iter().map(build), InDoubt::Stop)
             .and_then(|_| self.install(database, &writes));
         // A draft remains if its key has appeared meanwhile, or after an error.
         let removals = drafts.iter().map(|record| job("UNLINK", &draft_name(&record.key)));
@@ -141,17 +142,27 @@ impl Mender<'_> {
         }
     }
 
-    /// Runs jobs that may be repeated. An error reply is a failure.
+    /// Runs jobs that may be repeated.
     fn ask(
         &mut self,
         database: Database,
         jobs: impl Iterator<Item = Job>,
     ) -> Result<Vec<Value>, Failure> {
+        self.send(database, jobs, InDoubt::Repeat)
+    }
+
+    /// Runs jobs. An error reply is a failure.
+    fn send(
+        &mut self,
+        database: Database,
+        jobs: impl Iterator<Item = Job>,
+        in_doubt: InDoubt,
+    ) -> Result<Vec<Value>, Failure> {
         let checked = |reply| match reply {
             Value::Error(text) => Err(Failure::refused(text)),
             reply => Ok(reply),
         };
-        let replies = self.link.run(database, &jobs.collect::<Vec<_>>(), InDoubt::Repeat)?;
+        let replies = self.link.run(database, &jobs.collect::<Vec<_>>(), in_doubt)?;
         replies.into_iter().map(checked).collect()
     }
 
@@ -203,10 +214,13 @@ impl Mender<'_> {
                 .collect()
         };
         let jobs: Vec<Job> = writes.iter().map(install).collect();
+        // Whatever stops the jobs, some of them may have taken effect.
+        let replies = self
+            .link
+            .run(database, &jobs, InDoubt::Stop)
+            .map_err(|failure| Failure::new(Kind::Unknown, failure.text))?;
         let mut result = Ok(());
-        for ((record, fate), reply) in
-            writes.iter().zip(self.link.run(database, &jobs, InDoubt::Stop)?)
-        {
+        for ((record, fate), reply) in writes.iter().zip(replies) {
             let expires = record.deadline_ms.or(record.object.first_field_deadline()).is_some();
             match reply {
                 Value::Null | Value::Integer(0) => self.note(database, record, Fate::Kept)?,
