@@ -58,6 +58,11 @@ impl Batch {
         self.commands.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
     }
 
+    /// Whether it is large enough for a load, which keeps two batches at once.
+    pub(super) fn is_full_for_load(&self) -> bool {
+        self.is_full() || self.bytes >= BYTES_MAX / 4
+    }
+
     /// Whether a large key makes it too long to send at once.
     pub(super) fn is_oversized(&self) -> bool {
         self.bytes > 2 * BYTES_MAX

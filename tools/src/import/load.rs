@@ -20,7 +20,7 @@ const CHECK_EVERY_MS: u64 = 1000;
 /// Reads an RDB file from its start.
 pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
     file.rewind().map_err(|error| Error { offset: 0, problem: error.into() })?;
-    Reader::new(BufReader::with_capacity(1 << 20, file))
+    Reader::new(BufReader::with_capacity(1 << 18, file))
 }
 
 pub(super) struct Loader {
@@ -57,7 +57,7 @@ impl Loader {
             }
             Item::Unsupported(..) => {}
         }
-        if self.batch.is_full() {
+        if self.batch.is_full_for_load() {
             if clock::wall_ms().abs_diff(self.checked_ms) >= CHECK_EVERY_MS {
                 target.check_owner()?;
                 self.checked_ms = clock::wall_ms();

@@ -27,6 +27,8 @@ use crate::{
 /// This key exists in the first database while an import is unfinished.
 pub const MARKER: &[u8] = b"quorate:import";
 
+/// How much of a batch is encoded before it is sent.
+const PIECE_BYTES: usize = 128 << 10;
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Each run of an import has this many serials.
@@ -262,6 +264,11 @@ impl Target {
         let (mut requests, mut selected, mut count) = (vec![], None, 0);
         for command in batch.commands().iter().filter(|command| command.mode != Mode::Cleanup) {
             count += 1 + usize::from(self.encode(command, &mut selected, &mut requests));
+            // Two batches are kept for a retry, so their encoding must not be a third copy.
+            if requests.len() >= PIECE_BYTES {
+                self.client.take_if(|client| client.send_all(&requests).is_err());
+                requests.clear();
+            }
         }
         self.client.take_if(|client| client.send_all(&requests).is_err());
         self.settle(Some((batch, count)))
