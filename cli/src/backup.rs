@@ -354,7 +354,7 @@ fn join(
         // An early return drops the receiver, which stops the readers.
         for block in blocks {
             let block: Block = block?;
-            write(&block, &mut encoder, file).map_err(unwritten)?;
+            encoder.write(&block, file).map_err(unwritten)?;
             progress.at(encoder.written().keys);
         }
         Done::Ok(())
@@ -362,18 +362,6 @@ fn join(
     let end = encoder.written();
     file.write_all(&encoder.end()).map_err(unwritten)?;
     Ok(end)
-}
-
-/// Writes a block, unless it is empty.
-pub(crate) fn write(block: &Block, encoder: &mut Encoder, file: &mut impl Write) -> io::Result<()> {
-    let mut out = encoder.pairs(block.group);
-    for pair in &block.pairs {
-        out.push_full(&pair.key, &pair.value, pair.version, pair.extras);
-    }
-    match out.is_empty() {
-        true => Ok(()),
-        false => file.write_all(&out.finish()),
-    }
 }
 
 fn read(open: GroupStream, plan: &Plan, send: &SyncSender<Result<Block, Failure>>) {

@@ -5,6 +5,7 @@
 //! the doctor and the benchmark are in `quorate_tools`, with the modules that all subcommands share.
 
 mod allocator;
+mod archive;
 mod backup;
 mod bench;
 mod certs;
@@ -139,7 +140,10 @@ enum Command {
     /// Save a point-in-time copy of each group's data to a file
     #[command(after_help = exit::HELP)]
     Backup(backup::Args),
-    /// Restore a backup into a new cluster, or chosen keys into one that is in use
+    /// Copy every change to a directory or to S3, so that any moment can be restored
+    #[command(after_help = exit::HELP)]
+    Archive(archive::Args),
+    /// Restore a backup or a moment of an archive into a new cluster, or chosen keys into one that is in use
     #[command(after_help = exit::HELP)]
     Restore(restore::Args),
     /// Copy a running Redis, or an RDB or AOF file, into an empty store
@@ -148,7 +152,7 @@ enum Command {
     /// Write an RDB file that Redis or Valkey can load
     #[command(after_help = exit::HELP)]
     Export(export::Args),
-    /// Check every byte of a backup or of a stopped node's directory
+    /// Check every byte of a backup, an archive or a stopped node's directory
     #[command(after_help = verify::HELP)]
     Verify(verify::Args),
     /// Build a backup from surviving nodes after a majority is permanently lost
@@ -219,6 +223,7 @@ fn main() -> ExitCode {
         Command::Password(args) => password::run(args),
         Command::Certs(args) => certs::run(args),
         Command::Backup(args) => backup::run(args),
+        Command::Archive(args) => archive::run(args),
         Command::Restore(args) => restore::run(args),
         Command::Import(args) => import::run(&args),
         Command::Export(args) => export::run(args),

@@ -2,20 +2,17 @@
 //! from the survivors' data, to restore into a new cluster. It does not modify their directories.
 
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 
-use bytes::{Buf, Bytes};
 use clap::Args as ClapArgs;
-use quorate_kvserver::backup::plan::rescue;
-use quorate_kvserver::backup::{Decoder, Encoder, Heading, Stream};
+use quorate_kvserver::backup::{Heading, Rescue};
 use quorate_node::recover::{Remains, Survivor, recover_store};
 use quorate_persistence::RealDisk;
 use quorate_shardmaster::ShardId;
 use serde_json::{Value as Json, json};
 
-use crate::backup::{described, write};
+use crate::backup::described;
 use crate::clock;
 use crate::exit::{Done, Failure};
 use crate::new_file::NewFile;
@@ -76,15 +73,10 @@ fn recover(args: Args) -> Done {
     let heading = common_heading(&all, &survivors);
     let groups: Vec<Json> = all.iter().map(standing).collect();
     let mut lines: Vec<String> = all.iter().map(|remains| line(remains, &survivors)).collect();
-    let open = |remains: &Remains| {
-        let capture = Arc::new(remains.machine.capture(remains.through));
-        let stream = capture.stream(remains.group.0, heading.clone());
-        let read = Blocks { stream, rest: Bytes::new() };
-        Decoder::begin(read).map_err(Failure::refused)
-    };
-    let opened: Vec<_> = all.iter().map(open).collect::<Result<_, Failure>>()?;
-    let (decoders, headings): (Vec<_>, Vec<Heading>) = opened.into_iter().unzip();
-    let (plan, missing, old) = rescue(&headings);
+    let capture = |remains: &Remains| (remains.group.0, remains.machine.capture(remains.through));
+    let rescue = Rescue::of(all.iter().map(capture), &heading).map_err(Failure::refused)?;
+    let (heading, missing, old) =
+        (rescue.heading.clone(), rescue.missing.clone(), rescue.old.clone());
     lines.extend(shards(
         &missing,
         "belong to groups that no survivor had a replica of: they are lost",
@@ -93,27 +85,13 @@ fn recover(args: Args) -> Done {
         &old,
         "were moving, and come from their former group. They lack writes only if the move had ended on nodes that are lost",
     ));
-    let heading = plan.heading(&headings);
     let Some(target) = target else {
         return print_result(&json!({ "groups": groups, "written": false }), &lines, json);
     };
     let mut progress = Progress::new("saved", 0, json);
     let (end, bytes) = target.write(|file| {
-        let unwritten =
-            |error: io::Error| Failure::refused(format!("the backup cannot be written: {error}"));
-        let mut encoder = Encoder::joining(&decoders);
-        file.write_all(&encoder.begin(&heading)).map_err(unwritten)?;
-        for mut decoder in decoders {
-            loop {
-                let block = decoder.next_block_for(&plan).map_err(Failure::refused)?;
-                let Some(block) = block else { break };
-                write(&block, &mut encoder, file).map_err(unwritten)?;
-                progress.at(encoder.written().keys);
-            }
-        }
-        let end = encoder.written();
-        file.write_all(&encoder.end()).map_err(unwritten)?;
-        Ok(end)
+        let written = rescue.write(file, |keys| progress.at(keys));
+        written.map_err(|error| Failure::refused(format!("the backup cannot be written: {error}")))
     })?;
     drop(progress);
     let path = out.unwrap_or_default();
@@ -216,21 +194,4 @@ fn shards(shards: &[ShardId], what: &str) -> Option<String> {
         Some(more) => format!(" and {more} more"),
     };
     (!shards.is_empty()).then(|| format!("shards {named}{more} {what}"))
-}
-
-/// Adapts a stream of blocks to `Read`.
-struct Blocks {
-    stream: Stream,
-    rest: Bytes,
-}
-
-impl Read for Blocks {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.rest.is_empty() {
-            self.rest = self.stream.next().unwrap_or_default();
-        }
-        let taken = self.rest.len().min(bytes.len());
-        self.rest.split_to(taken).copy_to_slice(&mut bytes[..taken]);
-        Ok(taken)
-    }
 }

@@ -1,4 +1,5 @@
-//! `quorate restore`: loads a backup into a new cluster. [`mend`] restores chosen keys into one that is in use.
+//! `quorate restore`: loads a backup into a new cluster. A moment of an archive becomes a backup first.
+//! [`mend`] restores chosen keys into one that is in use.
 //!
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
 //! stored if its key is absent, and ignored if the same pair exists. Retries are therefore safe.
@@ -10,10 +11,12 @@
 mod choice;
 mod link;
 mod mend;
+mod settings;
 
 use std::collections::VecDeque;
-use std::io::{Seek, Write};
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::{BufWriter, Seek, Write};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args as ClapArgs;
@@ -22,6 +25,10 @@ use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, Pair};
 use serde_json::json;
 
 use self::{choice::Choice, link::Link};
+use crate::archive::{
+    source::{Access, When, extract, is_archive},
+    time,
+};
 use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url;
@@ -50,7 +57,7 @@ const NO_FLOORS: [&str; 2] = ["ERR syntax error", "ERR wrong number of arguments
 /// `quorate restore`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// The backup; - is standard input
+    /// The backup (- is standard input), or an archive: a directory, or s3://BUCKET/PREFIX
     file: PathBuf,
     /// Client address of any node of the cluster
     #[arg(long, value_name = "HOST:PORT")]
@@ -62,11 +69,18 @@ pub(crate) struct Args {
     /// Give up after this many milliseconds without progress
     #[arg(long, value_name = "N", default_value_t = 60_000)]
     wait_ms: u64,
+    /// Leave out the users, so that the cluster keeps its passwords
+    #[arg(long)]
+    without_users: bool,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     choice: choice::Args,
+    #[command(flatten)]
+    when: When,
+    #[command(flatten)]
+    access: Access,
 }
 
 /// Runs `quorate restore`.
@@ -75,10 +89,40 @@ pub(crate) fn run(args: Args) -> Done {
     restore(args).map_err(|failure| failure.in_json(json))
 }
 
+/// Opens the backup. For an archive it makes one in a temporary file.
+fn open(source: (&Path, &Access, &When), node: &str, json: bool) -> Result<File, Failure> {
+    let (path, _, when) = source;
+    if !is_archive(path) && !path.is_dir() {
+        return match when.at.is_some() || when.timeline.is_some() {
+            true => Err(Failure::usage(format!(
+                "{} is no archive, so it has no moments to choose from",
+                path.display()
+            ))),
+            false => pipe::open_seekable(path).map_err(|error| Failure::of_file(path, error)),
+        };
+    }
+    // A wrong address must not cost a replay.
+    Client::connect(node, LIMIT).map_err(Failure::unreachable)?;
+    let unwritable = |error| {
+        Failure::refused(format!("a temporary file cannot be written: {error}; see TMPDIR"))
+    };
+    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    let (heading, _) = extract(source, &mut BufWriter::new(&file), json)?;
+    if !json {
+        let _ = writeln!(std::io::stderr(), "the moment is {}", time::show(heading.taken_ms));
+    }
+    file.rewind().map(|()| file).map_err(unwritable)
+}
+
 fn restore(args: Args) -> Done {
-    let Args { file, node, go_on, wait_ms, json, choice } = args;
+    let Args { file, node, go_on, wait_ms, without_users, json, choice, when, access } = args;
     let begun = clock::now();
-    let mut input = pipe::open_seekable(&file).map_err(|error| Failure::of_file(&file, error))?;
+    if go_on && when.at.is_some_and(|at| at.is_relative) {
+        return Err(Failure::usage(
+            "--continue needs the exact moment of the first attempt in --at",
+        ));
+    }
+    let mut input = open((&file, &access, &when), &node, json)?;
     let patience = Duration::from_millis(wait_ms);
     if let Some(choice) = Choice::of(choice) {
         return mend::run((&input, &file), &choice, Link::open(node, patience)?, json);
@@ -146,6 +190,10 @@ fn restore(args: Args) -> Done {
     }
     sender.send_ahead(batch, 0, &mut conflicts)?;
     drop(progress);
+    // A memory limit could evict keys, and a password could end the restore, so they come last.
+    sender.restore_settings(decoder.settings())?;
+    let users =
+        if without_users { vec![] } else { sender.restore_users(&decoder.settings().users)? };
     let (restored, took) = (sender.restored, begun.elapsed());
     if conflicts.count > 0 {
         let text = format!(
@@ -162,15 +210,26 @@ fn restore(args: Args) -> Done {
             let mut answer = described(&heading, &end);
             answer["file"] = json!(file.display().to_string());
             answer["restored"] = json!(restored);
+            answer["users"] = users.iter().map(|name| shown(name)).collect();
             answer["seconds"] = json!(took.as_secs_f64());
             answer.to_string()
         }
         false => format!(
-            "{}: {} keys of {} restored in {:.1} s",
+            "{}: {} keys of {} restored in {:.1} s{}",
             file.display(),
             thousands(restored),
             groups_of(&heading),
-            took.as_secs_f64()
+            took.as_secs_f64(),
+            match users.is_empty() {
+                true => String::new(),
+                false => {
+                    let names = Vec::from_iter(users.iter().map(|name| shown(name).to_string()));
+                    format!(
+                        ". These users have their former passwords and rights: {}",
+                        names.join(", ")
+                    )
+                }
+            }
         ),
     };
     say(&text).map_err(|error| {

@@ -1,4 +1,4 @@
-//! `quorate verify`: reads every byte of a backup or of a stopped node's directory, and reports
+//! `quorate verify`: reads every byte of a backup, an archive or a stopped node's directory, and reports
 //! damage.
 
 use std::fs::{self, File};
@@ -13,6 +13,10 @@ use quorate_persistence::{
 };
 use serde_json::{Value as Json, json};
 
+use crate::archive::{
+    report,
+    source::{Access, is_archive},
+};
 use crate::backup::{decode, described, groups_of};
 use crate::exit::{Done, Failure};
 use crate::output::{say, thousands};
@@ -26,11 +30,13 @@ pub(crate) const HELP: &str = "Exit codes: 0 no damage; 1 something is damaged o
 /// `quorate verify`.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Args {
-    /// A backup (- is standard input), or the data directory of a node
+    /// A backup (- is standard input), an archive, or the data directory of a node
     path: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    access: Access,
 }
 
 /// Runs `quorate verify`.
@@ -40,7 +46,10 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 fn verify(args: &Args) -> Done {
-    let Args { path, json } = args;
+    let Args { path, json, access } = args;
+    if is_archive(path) {
+        return report::verify(path, access, *json);
+    }
     if path.is_dir() && !pipe::is_standard(path) {
         return directory(path, *json);
     }

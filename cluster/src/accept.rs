@@ -251,6 +251,7 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                 Ok(Some(Frame::Commits(commits))) => {
                     hub.retained.copies.on_commits(guest.member, commits)
                 }
+                Ok(Some(Frame::Clock(stamp_ms))) => hub.clock.observe(stamp_ms),
                 Ok(Some(other)) => {
                     let kind = other.kind();
                     let text =

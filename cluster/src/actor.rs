@@ -139,6 +139,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
             inboxes.clone(),
             save_pins.clone(),
             counted.clone(),
+            ctx.node().hybrid_clock().clone(),
             quorate_runtime::Rng::new(ctx.rng().number()),
         );
         Cluster {

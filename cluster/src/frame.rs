@@ -8,6 +8,7 @@
 //!   Envelope   4  class: u8  from: role u8, group u32, node u32  to: the same  message: the rest
 //!   Outdated 5  magic: 4 bytes  version: u16  rmp-serde of `Outdated`, by names
 //!   Commits  6  count: u64
+//!   Clock    7  stamp: u64
 //! ```
 //!
 //! The version in the header is the oldest protocol that the sender supports. The newest is a field
@@ -51,6 +52,7 @@ const REFUSE: u8 = 3;
 const ENVELOPE: u8 = 4;
 const OUTDATED: u8 = 5;
 const COMMITS: u8 = 6;
+const CLOCK: u8 = 7;
 
 /// The first frame of a connection, from the node that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +122,8 @@ pub enum Frame<'a> {
     /// The number of durable commits in the sender's journals. It precedes the envelopes that
     /// depend on those commits.
     Commits(u64),
+    /// The latest stamp of the sender's hybrid clock. It precedes the envelopes that depend on what has that stamp.
+    Clock(u64),
     /// A message for an actor.
     Envelope {
         /// The sender.
@@ -142,6 +146,7 @@ impl Frame<'_> {
             Frame::Refuse { .. } => "Refuse",
             Frame::Outdated(_) => "Outdated",
             Frame::Commits(_) => "Commits",
+            Frame::Clock(_) => "Clock",
             Frame::Envelope { .. } => "Envelope",
         }
     }
@@ -207,9 +212,18 @@ pub fn encode_outdated(outdated: &Outdated, out: &mut Vec<u8>) {
 
 /// Appends a [`Frame::Commits`].
 pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
+    encode_number(COMMITS, commits, out);
+}
+
+/// Appends a [`Frame::Clock`].
+pub fn encode_clock(stamp_ms: u64, out: &mut Vec<u8>) {
+    encode_number(CLOCK, stamp_ms, out);
+}
+
+fn encode_number(kind: u8, number: u64, out: &mut Vec<u8>) {
     out.put_u32_le(1 + 8);
-    out.put_u8(COMMITS);
-    out.put_u64_le(commits);
+    out.put_u8(kind);
+    out.put_u64_le(number);
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
@@ -282,6 +296,7 @@ fn role_number(role: Role) -> u8 {
         Role::Membership => 16,
         Role::Monitor => 17,
         Role::Placement => 18,
+        Role::Archiver => 19,
     }
 }
 
@@ -305,6 +320,7 @@ fn role_of(number: u8) -> Result<Role, FrameError> {
         16 => Role::Membership,
         17 => Role::Monitor,
         18 => Role::Placement,
+        19 => Role::Archiver,
         _ => return Err(FrameError::UnknownRole(number)),
     })
 }
@@ -322,6 +338,7 @@ fn announced(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
 
 /// Decodes a frame body.
 pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
+    let number = || body[1..].try_into().map(u64::from_le_bytes).map_err(|_| FrameError::Truncated);
     match body.first() {
         None => Err(FrameError::Truncated),
         Some(&HELLO) => Ok(Frame::Hello(decode_opening(body, true)?)),
@@ -329,10 +346,8 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
         Some(&REFUSE) => Ok(Frame::Refuse { reason: decode_opening(body, false)? }),
         Some(&ENVELOPE) => decode_envelope(body),
         Some(&OUTDATED) => Ok(Frame::Outdated(decode_opening(body, true)?)),
-        Some(&COMMITS) => {
-            let count = body[1..].try_into().map_err(|_| FrameError::Truncated)?;
-            Ok(Frame::Commits(u64::from_le_bytes(count)))
-        }
+        Some(&COMMITS) => number().map(Frame::Commits),
+        Some(&CLOCK) => number().map(Frame::Clock),
         Some(&other) => Err(FrameError::UnknownKind(other)),
     }
 }

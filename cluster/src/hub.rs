@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_protocol::{Member, Name, NodeId, Role};
-use quorate_runtime::{Class, Envelope, Mailbox, Rng, Sender};
+use quorate_runtime::{Class, Envelope, HybridClock, Mailbox, Rng, Sender};
 use quorate_tls::Encryption;
 use tokio::{
     sync::Notify,
@@ -71,6 +71,7 @@ pub(crate) struct Hub {
     queues: RefCell<BTreeMap<NodeId, Rc<Queue>>>,
     pub(crate) delays: DelayLine<Delayed>,
     pub(crate) counters: Arc<Counters>,
+    pub(crate) clock: Arc<HybridClock>,
     mailbox: Mailbox<Message>,
     inboxes: Inboxes,
     save_pins: Sender<Vec<Member>>,
@@ -91,6 +92,7 @@ impl Hub {
         inboxes: Inboxes,
         save_pins: Sender<Vec<Member>>,
         counters: Arc<Counters>,
+        clock: Arc<HybridClock>,
         rng: Rng,
     ) -> Self {
         retained.epoch.set(retained.epoch.get() + 1);
@@ -105,6 +107,7 @@ impl Hub {
             queues: RefCell::default(),
             delays: DelayLine::new(),
             counters,
+            clock,
             mailbox,
             inboxes,
             save_pins,

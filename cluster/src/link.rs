@@ -254,7 +254,7 @@ pub(crate) async fn read_opening(
             Some(Frame::Welcome(welcome)) => return Ok(Opening::Welcome(welcome)),
             Some(Frame::Refuse { reason }) => return Ok(Opening::Refuse(reason)),
             Some(Frame::Outdated(outdated)) => return Ok(Opening::Outdated(outdated)),
-            Some(Frame::Envelope { .. } | Frame::Commits(_)) => {
+            Some(Frame::Envelope { .. } | Frame::Commits(_) | Frame::Clock(_)) => {
                 return Err(OpeningError::NoOpening);
             }
             None => {}
@@ -271,7 +271,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
     let (mut reader, mut writer) = split(stream.io);
     let mut out = Vec::new();
     let mut unexpected = [0; 16];
-    let mut reported = 0;
+    let (mut reported, mut stamp_ms) = (0, 0);
     loop {
         if queue.hang_up.get() {
             return "the peer may be at another address".into();
@@ -285,7 +285,17 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
             frame::encode_commits(commits, &mut out);
             reported = commits;
         }
+        let (latest_ms, start) = (hub.clock.latest_ms(), out.len());
+        if latest_ms != stamp_ms && protocol >= Protocol::ARCHIVE {
+            frame::encode_clock(latest_ms, &mut out);
+        }
+        let before = out.len();
         queue.drain(&mut out);
+        match out.len() > before {
+            true => stamp_ms = latest_ms,
+            // The stamp alone is not worth a write.
+            false => out.truncate(start),
+        }
         let came = if out.is_empty() {
             tokio::select! { biased;
                 came = reader.read(&mut unexpected) => came,

@@ -17,7 +17,7 @@ use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
 
-pub use self::file::{AuthorityConfig, Enrollment, Extras, NodeFile};
+pub use self::file::{ArchiveConfig, AuthorityConfig, Enrollment, Extras, NodeFile};
 
 /// The maximum `log_bytes_max`: one pebibyte. A larger value is a mistake, and TOML integers end at
 /// 2^63.

@@ -49,6 +49,7 @@ use crate::{
     error::NodeError,
     frontend::{
         admin::{self, AdminService},
+        archive::{ArchiveService, PendingArchiver},
         clients::{ConfigurationCache, changes, describe, look, node_info},
         gateway_threads::{self, PendingGateway},
         log_windows,
@@ -116,6 +117,7 @@ struct Wiring<'a> {
     clerk: Mailbox<ToClerk>,
     gateway: Mailbox<ToGateway>,
     monitor: Mailbox<ToMonitor>,
+    archiver: ArchiveService,
     links: Links,
     inboxes: Inboxes,
     /// Owns `reachable`.
@@ -130,6 +132,7 @@ struct PendingActors {
     clerk: PendingActor<Clerk>,
     gateway: PendingGateway,
     monitor: PendingActor<Monitor>,
+    archiver: PendingArchiver,
     /// The gateway will own it.
     listener: Publisher<Option<Sender<Changed>>>,
 }
@@ -172,6 +175,7 @@ impl<'a> Wiring<'a> {
             clerk: PendingActor::new(&host.node, name(Role::Clerk)),
             gateway,
             monitor: PendingActor::new(&host.node, name(Role::Monitor)),
+            archiver: PendingArchiver::new(&host.node),
             listener: Publisher::default(),
         };
         let (links, (link_events, reachable)) = (Links::default(), reachable::track());
@@ -187,6 +191,7 @@ impl<'a> Wiring<'a> {
             describe: describe(&resources.config, &reachable),
         };
         let (stage, outside) = (first_stage(&resources.config), name(Role::Outside));
+        let members = tracker::start(peer_directory, stage, division, subscribers, outside);
         let wiring = Wiring {
             resources,
             ports,
@@ -195,11 +200,12 @@ impl<'a> Wiring<'a> {
             clerk: actors.clerk.mailbox(),
             gateway: actors.gateway.mailbox(),
             monitor: actors.monitor.mailbox(),
+            archiver: actors.archiver.service(&links, &members),
             links,
             inboxes: Inboxes::default(),
             link_events,
             reachable,
-            members: tracker::start(peer_directory, stage, division, subscribers, outside),
+            members,
             _gateway_thread: gateway_thread,
         };
         Ok((wiring, actors))
@@ -257,6 +263,7 @@ impl<'a> Wiring<'a> {
             reachable: self.reachable.clone(),
             listener,
             site: site(&resources.extras),
+            archiver: Some(self.archiver.mailbox.clone()),
         };
         let Hosted { replicas, placement } = hosting::spawn_in_node(services, config, list, state)?;
         let awaited = replicas.awaited();
@@ -285,7 +292,10 @@ impl<'a> Groups<'a> {
         };
         let config = monitor::config(monitor.clone(), (links, members), meters);
         actors.monitor.spawn(move |_| Monitor::new(config.clone()));
+        actors.archiver.spawn(self.wiring.resources, links, members, &self.replicas);
+        let archiver = &self.wiring.archiver.mailbox;
         inboxes.open([
+            (archiver.name(), archiver.inbox()),
             (clerk.name(), clerk.inbox()),
             (gateway.name(), gateway.inbox()),
             (monitor.name(), monitor.inbox()),
@@ -371,6 +381,7 @@ impl<'a> Groups<'a> {
             memberships: directories.memberships.clone(),
             replicas: replicas.clone(),
             placement: self.placement.clone(),
+            archive: wiring.archiver.clone(),
             links: links.clone(),
             reachable: reachable.clone(),
             members: members.clone(),
@@ -446,6 +457,8 @@ impl<'a> Frontend<'a> {
         members.tell(wiring.name);
         let (sources, mut extras) = (self.sources(exchange)?, Extras::default());
         (extras.zone, extras.client_port) = (resources.extras.zone.clone(), Some(self.client_port));
+        let archiver = wiring.archiver.clone();
+        extras.archive = Some(Arc::new(move || archiver.status()));
         let listener = duplicate(&wiring.ports.debug)?;
         let http = giving_way(|| quorate_dashboard::spawn_thread_with(listener, sources, extras))?;
         Ok(LiveNode { http, groups: self.groups, totals: self.totals })
@@ -534,6 +547,9 @@ impl LiveNode<'_> {
                 break;
             }
             sleep(LOOK).await;
+        }
+        if let Some(archive) = wiring.resources.extras.archive.clone() {
+            actix_rt::spawn(wiring.archiver.clone().follow(archive, replicas.clone(), *name));
         }
         if let Some(sharding) = &wiring.resources.config.sharding {
             actix_rt::spawn(shards::form(wiring.clerk.clone(), sharding.clone(), *name));

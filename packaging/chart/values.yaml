@@ -20,6 +20,19 @@ settings: ""
 # "metrics", and `metrics-password`. Without one, the chart makes its own, and keeps it when it is uninstalled.
 existingSecret: ""
 
+# Copies every change to S3, so that any moment can be restored.
+archive:
+  # Such as s3://bucket/prefix. Without one, the chart starts no archive.
+  place: ""
+  keepDays: 7
+  # The default is Amazon's.
+  endpoint: ""
+  region: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Whether to encrypt the archive with `encryption-key` of that Secret.
+  encrypted: false
+
 # Whether a pod reads its zone from its machine's label topology.kubernetes.io/zone. That needs a ClusterRole.
 zones: true
 

@@ -155,6 +155,37 @@ groups:
             It is good for {{ $value | humanizeDuration }}. Run `quorate certs` where ca.key is, and replace the files of the
             node: it reads them within a minute.
 
+      - alert: QuorateArchiveBehind
+        expr: quorate_archive_on == 1 and time() - quorate_archive_newest_timestamp_seconds > 60
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: The archive lacks the latest writes, as {{ $labels.node }} sees it
+          description: >-
+            `quorate archive status` shows its newest moment and what fails. The nodes keep the writes for a while; after that
+            the archive gets a gap. The first copy of a large store may take this long.
+
+      - alert: QuorateArchiveProblem
+        expr: quorate_archive_problems > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has a problem with the archive, as {{ $labels.node }} sees it
+          description: >-
+            `quorate archive status` names the node and the error. Other nodes may be doing its work.
+
+      - alert: QuorateArchiveGap
+        expr: time() - quorate_archive_gap_end_timestamp_seconds < 3600
+        labels:
+          severity: warning
+        annotations:
+          summary: The archive has a new gap, as {{ $labels.node }} sees it
+          description: >-
+            The moments in it cannot be restored; `quorate archive status` shows them. All nodes were down at once, or the
+            archive failed for longer than they could keep its entries.
+
       - alert: QuorateActorRestarted
         expr: sum by (job, node, actor) (increase(quorate_actor_restarts_total[1h])) > 0
         labels:

@@ -7,7 +7,9 @@ use crate::extent::{self, Owner};
 use crate::files::{AtomicReader, FileError, read_atomic};
 use crate::images;
 use crate::journal::{self, JournalError};
-use crate::layout::{DataDir, Identity, LayoutError, Numbered, REPLICAS_FILE};
+use crate::layout::{
+    ARCHIVE_FILE, DataDir, Identity, LayoutError, Numbered, REPLICAS_FILE, SPOOL_DIR,
+};
 use crate::pins::read_pins;
 use crate::quarantine::PROTECTED;
 use crate::real::LOCK_FILE;
@@ -139,8 +141,8 @@ fn directory(
     for name in names {
         let path = dir.join(&name);
         if disk.kind(&path)? == Some(Kind::Dir) {
-            // The file system creates this directory at its root.
-            if name == "lost+found" {
+            // The file system creates this directory at its root. The spool holds only copies.
+            if name == "lost+found" || name == SPOOL_DIR {
                 continue;
             }
             directory(disk, &path, found, read)?;
@@ -185,8 +187,10 @@ fn directory(
 
 /// Returns whether a node writes atomic files with this name. Other files never count as damage.
 fn is_atomic(name: &str) -> bool {
-    matches!(name, "identity" | "peers" | "lineage" | "member" | "users" | REPLICAS_FILE)
-        || Numbered::of(name).is_some()
+    matches!(
+        name,
+        "identity" | "peers" | "lineage" | "member" | "users" | REPLICAS_FILE | ARCHIVE_FILE
+    ) || Numbered::of(name).is_some()
 }
 
 /// Checks that a checkpoint's images exist. Their content is verified separately.

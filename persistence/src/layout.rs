@@ -52,6 +52,12 @@ const LINEAGE_FILE: &str = "lineage";
 /// The file that lists a node's replicas in a sharded store.
 pub const REPLICAS_FILE: &str = "replicas";
 
+/// The atomic file with the settings of the store's archive.
+pub const ARCHIVE_FILE: &str = "archive";
+
+/// The directory for log entries that the archive has not taken yet.
+pub const SPOOL_DIR: &str = "spool";
+
 /// The owner of a data directory. Only [`DataDir::fork`] changes the owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {

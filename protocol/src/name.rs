@@ -48,13 +48,15 @@ pub enum Role {
     Placement,
     /// A sender that is not an actor, such as a test or a debug endpoint.
     Outside,
+    /// Copies the groups' logs and states to the archive.
+    Archiver,
 }
 
 /// The names that releases have used for three roles. Metrics and `/debug/actors` keep them.
 const RELEASED: [(Role, &str); 3] =
     [(Role::Migrator, "mover"), (Role::Snapshots, "courier"), (Role::Membership, "steward")];
 
-const ROLES: [(Role, &str); 18] = [
+const ROLES: [(Role, &str); 19] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
     (Role::Learner, "learner"),
@@ -73,6 +75,7 @@ const ROLES: [(Role, &str); 18] = [
     (Role::Monitor, "monitor"),
     (Role::Placement, "placement"),
     (Role::Outside, "outside"),
+    (Role::Archiver, "archiver"),
 ];
 
 impl Role {

@@ -339,6 +339,19 @@ bugs! {
     DeletionNotInDelta = "deletion-not-in-delta",
     /// A checkpoint adds deltas although those before them were never written.
     DeltaAfterLostDelta = "delta-after-lost-delta",
+
+    // The archive.
+
+    /// A batch is stamped with its node's wall clock, which may be behind the stamp of its cause.
+    StampIgnoresCauses = "stamp-ignores-causes",
+    /// A restore leaves the operations between groups unfinished.
+    LoansLeftOpen = "loans-left-open",
+    /// A restore takes a group's last archived state for any later moment.
+    LaggingGroupRestored = "lagging-group-restored",
+    /// An upload that failed counts as done.
+    FailedUploadCounted = "failed-upload-counted",
+    /// Expiry removes the base on which the oldest kept moments rest.
+    NeededBaseExpired = "needed-base-expired",
 }
 
 impl fmt::Display for Bug {

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
 /// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports; `Leading` and `Relaying` between gateways |
+/// | 16 | ARCHIVE_COMMIT | the frame `Clock`; stamps in batches; `Report` and `Decision` between archivers |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -30,7 +31,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(15);
+    pub const NEWEST: Protocol = Protocol(16);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -45,6 +46,8 @@ impl Protocol {
     pub const INSPECTION: Protocol = Protocol(14);
     /// The first protocol that carries the operations of [`FeatureLevel::ONE_STORE`].
     pub const ONE_STORE: Protocol = Protocol(15);
+    /// The first protocol in which nodes keep an archive.
+    pub const ARCHIVE: Protocol = Protocol(16);
 }
 
 impl fmt::Display for Protocol {

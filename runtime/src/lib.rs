@@ -24,6 +24,7 @@
 //! - `Stats`, `Timings` and the `Tracer` are memory shared between threads. They are the one exception,
 //!   so that an unresponsive actor can be inspected.
 
+mod clock;
 mod context;
 mod driver;
 mod durable_actor;
@@ -38,6 +39,7 @@ mod timings;
 mod trace;
 mod wire;
 
+pub use clock::HybridClock;
 pub use context::{Actor, Context, InjectedCrash};
 pub use driver::{Driver, Effects, Ledger};
 pub use durable_actor::{DurableActor, JournalLink};

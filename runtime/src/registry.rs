@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
+    clock::HybridClock,
     gate::Gate,
     mailbox::{Inspection, Sender},
     stats::Stats,
@@ -119,6 +120,7 @@ struct Shared {
     jumped_ms: AtomicI64,
     /// The system clock, if the node uses one.
     clock: OnceLock<fn() -> u64>,
+    hybrid_clock: Arc<HybridClock>,
     gate: Gate,
     seed: u64,
     limits: Limits,
@@ -153,6 +155,7 @@ impl Node {
             wall_ms,
             jumped_ms: AtomicI64::new(0),
             clock: OnceLock::new(),
+            hybrid_clock: Arc::default(),
             gate: Gate::default(),
             seed,
             limits,
@@ -191,6 +194,16 @@ impl Node {
     /// Moves the wall clock forward or back by `by_ms`.
     pub fn jump_clock(&self, by_ms: i64) {
         self.0.jumped_ms.fetch_add(by_ms, Relaxed);
+    }
+
+    /// The clock that orders events across nodes.
+    pub fn hybrid_clock(&self) -> &Arc<HybridClock> {
+        &self.0.hybrid_clock
+    }
+
+    /// The present time by that clock.
+    pub fn stamp_ms(&self) -> u64 {
+        self.0.hybrid_clock.stamp(self.wall_ms())
     }
 
     /// The gate that pauses all of the node's actors.

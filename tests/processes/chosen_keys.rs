@@ -22,12 +22,12 @@ fn command(line: &str) -> redis::Cmd {
 }
 
 #[track_caller]
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+pub(crate) fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     command(line).query(connection).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
 /// Runs commands that are separated by semicolons.
-fn calls(connection: &mut Connection, lines: &str) -> Vec<Value> {
+pub(crate) fn calls(connection: &mut Connection, lines: &str) -> Vec<Value> {
     lines.split("; ").map(|line| call(connection, line)).collect()
 }
 

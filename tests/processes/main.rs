@@ -2,6 +2,7 @@
 //! each with its own clusters and addresses.
 
 mod any_keys;
+mod archive;
 mod backup;
 mod bad_input;
 mod beside_redis;

@@ -159,6 +159,7 @@ fn snippets(name: &str) -> Vec<(String, bool)> {
 /// instead.
 const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
+    ("docs/operate/archive.md", "", "tests/processes/archive.rs"),
     ("docs/operate/copies.md", "quorate fork", "tests/processes/copies.rs"),
     ("docs/operate/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
     ("docs/start/import.md", "quorate ", "tests/processes/import.rs"),
@@ -401,7 +402,7 @@ fn every_key_of_the_configuration_is_described() {
     let page = page("docs/reference/configuration.md");
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let described: BTreeSet<String> = rows.map(str::to_string).collect();
-    let tables = ["", "[[nodes]]", "[sharding]", "[tls]", "[authority]"];
+    let tables = ["", "[[nodes]]", "[sharding]", "[tls]", "[authority]", "[archive]"];
     let extras = Extras::KEYS.iter().map(ToString::to_string);
     let known: BTreeSet<String> = tables.into_iter().flat_map(keys).chain(extras).collect();
     assert_eq!(described.difference(&known).count(), 0, "of {described:?} there are {known:?}");

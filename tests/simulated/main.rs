@@ -3,6 +3,7 @@
 //! The suites share one binary, so their dependencies are compiled and linked once.
 
 mod actors;
+mod archive;
 mod chaos;
 mod conformance;
 mod determinism;

@@ -77,9 +77,14 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
-/// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
+/// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 29] = [
+const ELSEWHERE: [Bug; 34] = [
+    Bug::StampIgnoresCauses,
+    Bug::LoansLeftOpen,
+    Bug::LaggingGroupRestored,
+    Bug::FailedUploadCounted,
+    Bug::NeededBaseExpired,
     Bug::FamilyForgetsSessions,
     Bug::FamiliesStayBehind,
     Bug::FamilyGathersMovingKeys,

@@ -4,6 +4,7 @@
 //! Each module first gathers facts, then evaluates them without I/O. This makes the evaluation
 //! testable.
 
+mod archive;
 mod certificates;
 mod directory;
 mod finding;
@@ -95,6 +96,7 @@ fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Secti
     let mut findings = others::examine(own, nodes, &url.map(reports::gather).unwrap_or_default());
     findings.extend(url.into_iter().flat_map(links::examine));
     findings.extend(url.into_iter().flat_map(zones::examine));
+    findings.extend(url.and_then(archive::examine));
     Section::new("the cluster", None, findings)
 }
 

@@ -17,6 +17,7 @@ const REDRAW: Duration = Duration::from_millis(50);
 pub struct Progress {
     doing: &'static str,
     bar: Option<ProgressBar>,
+    unit: &'static str,
     is_quiet: bool,
     total: u64,
     start: Instant,
@@ -39,6 +40,7 @@ impl Progress {
         Progress {
             doing,
             bar,
+            unit: "keys",
             is_quiet: json && !is_terminal,
             total,
             start: clock::now(),
@@ -46,15 +48,22 @@ impl Progress {
         }
     }
 
+    /// Counts something other than keys.
+    pub fn counting(mut self, unit: &'static str) -> Progress {
+        self.unit = unit;
+        self
+    }
+
     /// Sets the number of keys processed.
     pub fn at(&mut self, keys: u64) {
+        let unit = self.unit;
         let text = |doing: &str, total: u64| match total {
-            0 => format!("{doing} {} keys", thousands(keys)),
+            0 => format!("{doing} {} {unit}", thousands(keys)),
             total => {
                 let left = self.start.elapsed().as_secs_f64() * total.saturating_sub(keys) as f64
                     / keys.max(1) as f64;
                 format!(
-                    "{doing} {} of {} keys, {left:.0} s left",
+                    "{doing} {} of {} {unit}, {left:.0} s left",
                     thousands(keys),
                     thousands(total)
                 )

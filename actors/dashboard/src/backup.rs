@@ -101,7 +101,7 @@ impl Backups {
     pub(crate) async fn open(
         &self,
         of: &BackupOf,
-        (group, snapshot_id): (u32, Option<u64>),
+        (group, snapshot_id, hides_users): (u32, Option<u64>, bool),
         version: &str,
         me: Name,
     ) -> Result<Body, Refusal> {
@@ -112,6 +112,7 @@ impl Backups {
         };
         let permit = self.enter().ok_or_else(full)?;
         let capture = match ask(of, group, snapshot_id, me).await? {
+            Captured::Done(capture) if hides_users => Arc::new(capture.without_users()),
             Captured::Done(capture) => capture,
             Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {

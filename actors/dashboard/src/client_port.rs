@@ -5,6 +5,7 @@ use std::{cell::RefCell, rc::Rc, sync::Mutex, time::Duration};
 use actix_http::HttpService;
 use actix_service::{Service, ServiceFactory, map_config};
 use actix_web::{
+    HttpMessage, HttpRequest,
     dev::{AppConfig, ServiceRequest},
     http::{Method, StatusCode},
 };
@@ -105,6 +106,8 @@ enum Right {
     Shards,
     Monitor,
     Dump,
+    /// Without it, a backup has no users.
+    Users,
     Configure,
 }
 
@@ -126,6 +129,7 @@ impl Right {
             Right::Shards => &["SHARDS", "STATUS"],
             Right::Monitor => &["MONITOR"],
             Right::Dump => &["DUMP"],
+            Right::Users => &["ACL", "LIST"],
             Right::Configure => &["CONFIG", "SET"],
         }
     }
@@ -136,6 +140,13 @@ impl Right {
             _ => user.check(command, &[], &[]).is_ok(),
         })
     }
+}
+
+/// Marks the request of a user who may not see the hashes of passwords.
+struct HidesUsers;
+
+pub(crate) fn hides_users(request: &HttpRequest) -> bool {
+    request.extensions().contains::<HidesUsers>()
 }
 
 /// Whether a request has come through the client port.
@@ -179,6 +190,9 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
     if !known.is_fresh && right != Right::Info {
         let text = "no majority confirms the users; the debug port of a node works without one";
         return Err(unavailable(text.into()));
+    }
+    if !Right::Users.is_granted(user) {
+        request.extensions_mut().insert(HidesUsers);
     }
     request.conn_data::<Login>().inspect(|login| _ = login.0.replace(Some(name)));
     Ok(())

@@ -4,7 +4,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, Resource, Responder, http::St
 
 use crate::answer::{Answer, Refusal};
 
-const ENDPOINTS: [&str; 17] = [
+const ENDPOINTS: [&str; 18] = [
     "GET /",
     "GET /debug/cluster",
     "GET /debug/actors",
@@ -16,6 +16,7 @@ const ENDPOINTS: [&str; 17] = [
     "POST /debug/placement?paused=true|false",
     "POST /debug/checkpoint",
     "GET /debug/backup?group=1",
+    "GET /debug/archive",
     "GET /debug/faults",
     "POST /debug/faults",
     "POST /debug/disk?full=true|false",

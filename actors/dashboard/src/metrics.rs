@@ -3,6 +3,7 @@
 //! Each actor owns its counters. A scrape copies them into a fresh registry, so one process can
 //! host many nodes.
 
+mod archive;
 pub(crate) mod classic;
 mod families;
 mod groups;
@@ -63,6 +64,7 @@ pub(crate) struct Scrape {
     pub(crate) host: Option<Host>,
     /// None if the rsm did not answer.
     pub(crate) status: Option<NodeStatus>,
+    pub(crate) archive: quorate_archive::Status,
 }
 
 /// Encodes a scrape as OpenMetrics text.
@@ -89,6 +91,7 @@ impl Collector for Scrape {
         measured::write_gateway(&self.gateway, &mut page)?;
         measured::write_stages(&self.stages, &mut page)?;
         self.write_journal(&mut page)?;
+        archive::write(&self.archive, &mut page)?;
         self.write_rsm(&mut page)
     }
 }

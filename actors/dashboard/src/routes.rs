@@ -50,6 +50,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(get_resource("/debug/placement", placement).route(web::post().to(pause)))
         .service(get_resource("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
         .service(get_resource("/debug/backup", backup))
+        .service(get_resource("/debug/archive", async |state: SharedState| json(state.archive())))
         .service(get_resource("/debug/faults", faults).route(web::post().to(set_faults)))
         .service(get_resource("/debug/disk", disk).route(web::post().to(fill_disk)))
         .service(get_resource("/metrics", metrics))
@@ -192,13 +193,12 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     let source = query.get("node").map(|node| node.trim_start_matches('n').parse()).transpose();
     let source = source.map_err(|_| bad("the node must be a number; write &node=4".into()))?;
     let me = Name::of_node(state.sources.node.id(), Role::Outside);
+    let wanted = (group, snapshot_id, client_port::hides_users(&request));
     if let Some(source) = source.map(NodeId).filter(|source| *source != me.node) {
-        return inspect::relay(&state, inspect::member(source, &state)?, group, snapshot_id).await;
+        return inspect::relay(&state, inspect::member(source, &state)?, wanted).await;
     }
-    let body = state
-        .backups
-        .open(&state.sources.backup, (group, snapshot_id), &state.sources.version, me)
-        .await?;
+    let body =
+        state.backups.open(&state.sources.backup, wanted, &state.sources.version, me).await?;
     Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(body))
 }
 
@@ -337,6 +337,7 @@ async fn metrics(state: SharedState, request: HttpRequest) -> Answer {
         stages: sources.measured.stages.clone(),
         host: host.ok().and_then(Result::ok),
         status: status.ok(),
+        archive: state.archive(),
     };
     let text = metrics::render(scrape).map_err(|_| {
         let text = "a value cannot be encoded as a metric; see /debug/actors and /debug/status";

@@ -111,4 +111,6 @@ pub struct Extras {
     pub zone: Option<String>,
     /// Serves the endpoints on the client port too.
     pub client_port: Option<ClientPort>,
+    /// Describes the store's archive.
+    pub archive: Option<Arc<dyn Fn() -> quorate_archive::Status + Send + Sync>>,
 }

@@ -66,6 +66,10 @@ impl AppState {
         self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
+    pub(crate) fn archive(&self) -> quorate_archive::Status {
+        self.extras.archive.as_ref().map(|status| status()).unwrap_or_default()
+    }
+
     pub(crate) async fn status(&self) -> Result<NodeStatus, Refusal> {
         self.asker.ask().await.map_err(|why| self.no_status(why))
     }

@@ -75,7 +75,7 @@ pub use actor::reports::ANSWER_KINDS;
 pub use actor::{Config, Counts, Gateway, Timer, Totals};
 pub use channels::Channels;
 pub use cmd::{
-    Connections, Counted, GatewayCall, GroupMembers, Manage, Managed, MemberView,
+    ArchiveCall, Connections, Counted, GatewayCall, GroupMembers, Manage, Managed, MemberView,
     MembershipOutcome, Part, Pause, Selection, Tracking, TrackingMode, Transaction, WatchList,
     Watching,
 };

@@ -80,7 +80,8 @@ impl CommandStart {
                 "hello" => 2,
                 "acl|setuser" | "config|set" => 3,
                 "acl|dryrun" => 4,
-                NO_COMMAND | "members|enroll" | "members|join" | "members|url" => 2,
+                NO_COMMAND | "archive|start" | "members|enroll" | "members|join"
+                | "members|url" => 2,
                 _ => usize::MAX,
             };
             let shown = |(at, arg): (usize, &Bytes)| match arg.split_at_checked(ARGUMENT_BYTES_MAX)

@@ -17,9 +17,10 @@ use std::time::Duration;
 use quorate_persistence::{FileEvent, FilesMessage};
 use quorate_protocol::{
     Core, Name, NodeId, Out,
-    log::{Event, Index, Request as ToEngine},
+    log::{Chosen, Event, Index, Request as ToEngine},
+    planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Driver};
+use quorate_runtime::{Actor, Context, Driver, Sender};
 use quorate_snapshots::Event as SnapshotsEvent;
 
 use self::{
@@ -29,11 +30,12 @@ use self::{
     config::{Config, Empty, Wiring},
     idle::IdleWatch,
     loader::Loader,
-    mailbox::{Message, Submit},
+    mailbox::{Base, Message, Submit},
     ports::Ports,
     shell::{Client, Shell},
 };
 use crate::{
+    checkpoint,
     core::{Inbound, RsmCore, Timer},
     machine::ReplicatedMachine,
     messages::{Outcome, Status},
@@ -53,6 +55,8 @@ pub struct RsmActor<M: ReplicatedMachine> {
     idle: IdleWatch,
     /// Present until the replica has read its checkpoint.
     backlog: Option<Backlog<M>>,
+    /// Receives all applied entries.
+    follower: Option<Sender<Vec<Chosen>>>,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -77,6 +81,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             loader: Loader::new(mailbox.sender()),
             idle: IdleWatch::new(config.log_bytes_max),
             backlog: Some(Backlog::new(config.waiting_max)),
+            follower: None,
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports { me, config, files, snapshots, log, reply: mailbox.sender() },
@@ -97,6 +102,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         ctx: &mut Context<Self>,
         step: impl FnOnce(&mut Rules<M>, &mut Out<Rules<M>>),
     ) {
+        let node = ctx.node();
+        let is_blind = is_planted(Bug::StampIgnoresCauses);
+        let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
+        self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
         self.driver.step_plain(ctx, &mut self.shell, step);
         if std::mem::take(&mut self.shell.has_notified) {
             ctx.observe(self.driver.core().machine());
@@ -130,9 +139,17 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     fn on_chosen(&mut self, event: Event, ctx: &mut Context<Self>) {
         let (next, level) = (self.driver.core().next(), self.driver.core().level());
+        let mut followed = match (&self.follower, &event) {
+            (Some(_), Event::Chosen { entries, .. }) => entries.clone(),
+            _ => vec![],
+        };
         self.deliver(Inbound::Engine(event), ctx);
         let (core, ports) = (self.driver.core(), &self.shell.ports);
         if core.next() > next {
+            if let Some(follower) = &self.follower {
+                followed.retain(|entry| (next..core.next()).contains(&entry.index));
+                follower.send(ports.me, followed);
+            }
             ports.config.stages.applied.observe(ctx.node().uptime().saturating_sub(ctx.uptime()));
         }
         if core.level() > level {
@@ -365,6 +382,12 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
                 }
             }
             Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
+            Message::Follow(follower) => self.follower = follower,
+            Message::Stamp => self.deliver(Inbound::Stamp, ctx),
+            Message::AskBase(reply) => {
+                let (index, writer) = checkpoint::base(core.replica());
+                reply.send(me, Base { index, stamp_ms: ctx.node().stamp_ms(), writer });
+            }
             Message::Stop => self.deliver(Inbound::Stop, ctx),
             Message::AskStatus(reply) => reply.send(me, self.status()),
         }

@@ -11,10 +11,12 @@ pub(crate) struct Agenda {
     pub(crate) tick: bool,
     /// Have all replicas compute a checksum.
     pub(crate) checksum: bool,
+    /// Show an archive that nothing has happened up to now.
+    pub(crate) stamp: bool,
 }
 
 impl Agenda {
     pub(crate) fn needs_batch(&self, level: FeatureLevel) -> bool {
-        self.level > level || self.tick || self.checksum
+        self.level > level || self.tick || self.checksum || self.stamp
     }
 }

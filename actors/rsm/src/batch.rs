@@ -35,13 +35,18 @@ pub struct Batch<C> {
     /// log time advances to `time_ms` (RSM-9). Requires feature level 5.
     #[serde(default)]
     pub(crate) sets_time_at: Option<Index>,
+    /// The proposer's hybrid clock when it made the batch; 0 for none. Only an archive reads it. Requires feature level 5.
+    #[serde(default)]
+    pub(crate) stamp_ms: u64,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl<C: Serialize> Serialize for Batch<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Batch { time_ms, once, requests, level, checksum, sets_time_at } = self;
-        if sets_time_at.is_some() {
+        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms } = self;
+        if *stamp_ms > 0 {
+            (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms).serialize(serializer)
+        } else if sets_time_at.is_some() {
             (time_ms, once, requests, level, checksum, sets_time_at).serialize(serializer)
         } else if *checksum {
             (time_ms, once, requests, level, checksum).serialize(serializer)
@@ -57,7 +62,25 @@ impl<C> Batch<C> {
     /// Creates a batch of `requests` at log time 0, with no flags set.
     pub fn of(requests: Vec<Request<C>>) -> Self {
         let level = FeatureLevel::FIRST;
-        Batch { time_ms: 0, once: false, requests, level, checksum: false, sets_time_at: None }
+        Batch {
+            time_ms: 0,
+            once: false,
+            requests,
+            level,
+            checksum: false,
+            sets_time_at: None,
+            stamp_ms: 0,
+        }
+    }
+
+    /// The time at which the batch was made, by its node's hybrid clock. It may be 0 below feature level 5.
+    pub fn stamp_ms(&self) -> u64 {
+        self.stamp_ms
+    }
+
+    /// Its commands, including those that a replica skips as duplicates.
+    pub fn commands(&self) -> impl Iterator<Item = &C> {
+        self.requests.iter().map(|request| &request.command)
     }
 }
 

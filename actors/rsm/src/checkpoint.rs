@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     batch_sources::Origins,
     machine::{self, Decoder, ReplicatedMachine, RestoreError},
-    replica::Restored,
+    replica::{Replica, Restored},
     sessions::{Scopes, Session, Sessions},
 };
 
@@ -59,13 +59,30 @@ impl<M: ReplicatedMachine> Restored<M> {
     pub fn writer(&self) -> Writer {
         let Restored { machine, scopes, origins, time_ms, position, level, .. } = self;
         let (origins, scopes) = (origins.clone(), scopes.clone());
-        // The marks do not depend on the size of the parts.
-        let (position, marks) = (position.clone(), machine.layout(u32::MAX.into()).marks);
-        let (time_ms, level) = (*time_ms, *level);
-        let metadata = Metadata { position, time_ms, origins, scopes, marks, level };
-        let head = std::iter::once(manifest_head(&[]));
-        Writer::new(head.chain(writer(metadata, machine.snapshot(machine::Section::Whole))))
+        let (position, time_ms, level) = (position.clone(), *time_ms, *level);
+        one_file(Metadata { position, time_ms, origins, scopes, marks: vec![], level }, machine)
     }
+}
+
+/// Returns a replica's last index, and a writer of its state as a single-file checkpoint. No engine can resume from it.
+pub(crate) fn base<M: ReplicatedMachine>(replica: &Replica<M>) -> (Index, Writer) {
+    let index = Index(replica.next().0 - 1);
+    let metadata = Metadata {
+        position: Position { index, ..Position::default() },
+        time_ms: replica.time_ms(),
+        origins: replica.origins().clone(),
+        scopes: replica.scopes().clone(),
+        marks: vec![],
+        level: replica.level(),
+    };
+    (index, one_file(metadata, replica.machine()))
+}
+
+fn one_file<M: ReplicatedMachine>(metadata: Metadata<M::Reply>, machine: &M) -> Writer {
+    // The marks do not depend on the size of the parts.
+    let metadata = Metadata { marks: machine.layout(u32::MAX.into()).marks, ..metadata };
+    let head = std::iter::once(manifest_head(&[]));
+    Writer::new(head.chain(writer(metadata, machine.snapshot(machine::Section::Whole))))
 }
 
 #[derive(Serialize, Deserialize)]

@@ -74,6 +74,9 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     position: Position,
     leader: Option<NodeId>,
     time: LogTime,
+    /// The stamp of new batches.
+    stamp_ms: u64,
+    is_archived: bool,
     /// Requests that are retried until applied.
     own: OwnBatches<M, A>,
     /// The last request that the machine made on its own initiative.
@@ -105,6 +108,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             position: Position::default(),
             leader: None,
             time: LogTime::new(now),
+            stamp_ms: 0,
+            is_archived: false,
             own: OwnBatches::new(node, epochs[0]),
             own_request: None,
             offers: Offers::new(node, epochs[1]),
@@ -143,6 +148,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// The last known position. It lags behind the state until the engine reports a newer one.
     pub fn position(&self) -> &Position {
         &self.position
+    }
+
+    /// Sets the stamp of the batches that the next step makes. All nodes of a store that `is_archived` can read stamps.
+    pub fn set_stamp(&mut self, stamp_ms: u64, is_archived: bool) {
+        (self.stamp_ms, self.is_archived) = (stamp_ms, is_archived);
     }
 
     /// The group's feature level, as far as the log is applied.
@@ -310,7 +320,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
         }
         let ids = requests.iter().map(Request::id).collect();
-        let Agenda { level, checksum, tick } = std::mem::take(&mut self.agenda);
+        let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
         let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
         let batch = Batch { level, checksum, sets_time_at, ..Batch::of(requests) };
         let command = self.encode(batch, out.now);
@@ -326,6 +336,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {
         batch.time_ms = self.time.now_ms(now);
+        // A replica that lags may not know yet that its group has the level.
+        if self.is_archived || self.level().max(batch.level) >= FeatureLevel::ONE_STORE {
+            batch.stamp_ms = self.stamp_ms;
+        }
         for request in &mut batch.requests {
             M::Policy::enter_log(&mut request.command, self.level());
         }
@@ -716,6 +730,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
             }
             Inbound::RequestChecksum => {
                 self.agenda.checksum = true;
+                out.want_drained();
+            }
+            Inbound::Stamp => {
+                self.agenda.stamp = !self.is_full;
                 out.want_drained();
             }
             Inbound::TrackChanges(is_wanted) => self.track_changes(is_wanted, out),

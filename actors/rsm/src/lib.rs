@@ -95,7 +95,7 @@ pub use crate::core::{AWAITED_FOR, Timer};
 pub use actor::{
     RsmActor,
     config::{Config, Empty, Wiring},
-    mailbox::{Message, Submit},
+    mailbox::{Base, Message, Submit},
     stages::Stages,
 };
 // The trait is not exported here: next to `StateMachine`, a glob import would make calls ambiguous.

@@ -6,7 +6,7 @@ use quorate_protocol::{
 };
 
 use crate::{
-    machine::{Effects, ReplicatedMachine},
+    machine::{Effects, Input, ReplicatedMachine},
     replica::{ApplyError, Ownership, Replica, Restored},
 };
 
@@ -48,6 +48,19 @@ impl<M: ReplicatedMachine> Replay<M> {
         self.replica.machine()
     }
 
+    /// Ends the replay, and returns the state.
+    pub fn into_machine(self) -> M {
+        self.replica.into_machine()
+    }
+
+    /// Returns what has changed since the last call. The first call only begins the record.
+    pub fn take_changes(&mut self) -> Option<M::Changes> {
+        let effects = &mut Effects::default();
+        self.replica.notify(Input::Listener(true), effects);
+        self.replica.notify(Input::Report, effects);
+        effects.changes.take()
+    }
+
     /// Applies the next entry that was found, as [`Replica::apply`] does. It ignores entries below [`Replay::next`].
     ///
     /// # Errors
@@ -62,6 +75,8 @@ impl<M: ReplicatedMachine> Replay<M> {
             None => self.replica.pass(index),
             Some(proposal) => {
                 let result = self.replica.apply(index, proposal, Ownership::Foreign)?;
+                // Nobody sends the messages for other groups, so they must not pile up.
+                self.replica.notify(Input::Flush, &mut Effects::default());
                 self.commands += result.map_or(0, |result| result.writes);
             }
         }

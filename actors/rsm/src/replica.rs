@@ -176,6 +176,10 @@ impl<M: ReplicatedMachine> Replica<M> {
         &self.machine
     }
 
+    pub(crate) fn into_machine(self) -> M {
+        self.machine
+    }
+
     /// Gives the machine an input that does not come from the log, and so leaves its state alone.
     pub(crate) fn notify(&mut self, input: Input, effects: &mut Effects<M>) {
         self.machine.on_input(input, effects);

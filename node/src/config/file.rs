@@ -2,9 +2,11 @@
 
 use std::{
     fs, io,
+    num::NonZeroU16,
     path::{Path, PathBuf},
 };
 
+use quorate_archive::{ArchiveError, Key, Location, Setting};
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
@@ -41,6 +43,43 @@ pub struct Extras {
     /// Lets the node issue and renew its own certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<AuthorityConfig>,
+    /// Makes the node start the store's archive, as `quorate archive start` does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveConfig>,
+}
+
+/// The store's archive. The credentials for S3 come from the node's environment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ArchiveConfig {
+    /// A directory, or `s3://BUCKET/PREFIX`.
+    pub place: PathBuf,
+    /// For how many days moments are kept.
+    #[serde(default = "keep_days")]
+    pub keep_days: NonZeroU16,
+    /// The URL of the S3 service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// The region of the bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub region: Option<String>,
+    /// The file with the key that encrypts the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption_key: Option<PathBuf>,
+}
+
+fn keep_days() -> NonZeroU16 {
+    NonZeroU16::new(7).expect("it is not 0")
+}
+
+impl ArchiveConfig {
+    /// Reads the key and the credentials.
+    pub(crate) fn setting(&self) -> Result<Setting, ArchiveError> {
+        let location = Location::of(&self.place, self.endpoint.clone(), self.region.clone())?;
+        let key = self.encryption_key.as_deref().map(Key::read).transpose()?;
+        Ok(Setting::new(location, key, u64::from(self.keep_days.get()) * DAY_S * 1000))
+    }
 }
 
 /// How a node issues its certificate.
@@ -162,7 +201,7 @@ impl NodeFile {
     /// Returns the first invalid value and how to fix it.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.config.check()?;
-        let Extras { zone, memory_bytes, authority } = &self.extras;
+        let Extras { zone, memory_bytes, authority, archive: _ } = &self.extras;
         zone.as_deref().map_or(Ok(()), Extras::check_zone)?;
         if *memory_bytes == Some(0) {
             return Err(invalid("`memory_bytes` = 0; remove it, or write the node's memory"));
@@ -191,7 +230,7 @@ impl NodeFile {
 
 impl Extras {
     /// The keys at the top of the file.
-    pub const KEYS: &[&str] = &["zone", "memory_bytes", "authority"];
+    pub const KEYS: &[&str] = &["zone", "memory_bytes", "authority", "archive"];
 
     /// Validates the name of a zone.
     ///

@@ -11,7 +11,7 @@
 use std::{rc::Rc, time::Duration};
 
 use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
-use quorate_gateway::{GroupMembers, Manage, Managed, MemberView};
+use quorate_gateway::{ArchiveCall, GroupMembers, Manage, Managed, MemberView};
 use quorate_kvserver::Op;
 use quorate_membership::{ChangeOutcome, Message as ToMembership};
 use quorate_placement::{Message as ToPlacement, Placer, Progress};
@@ -32,6 +32,7 @@ use tokio::{
 use crate::{
     ask::ask,
     config::NodeFile,
+    frontend::archive::ArchiveService,
     group::settings::{GROUP, MASTERS, first_stage},
     host::{encryption::enrollment, links::Links},
     members::{reachable::Reachable, tracker::Members},
@@ -61,6 +62,7 @@ pub(crate) struct AdminService {
     pub(crate) memberships: Directory<ToMembership>,
     pub(crate) replicas: Replicas,
     pub(crate) placement: Mailbox<ToPlacement>,
+    pub(crate) archive: ArchiveService,
     pub(crate) links: Links,
     pub(crate) reachable: Reachable,
     pub(crate) members: Members,
@@ -101,6 +103,11 @@ impl AdminService {
     async fn answer(&self, call: Manage) -> Managed {
         match call {
             Manage::Url => Managed::Done(self.url()),
+            Manage::Archive(ArchiveCall::Status) => self.archive.describe(),
+            Manage::Archive(call) => match self.catch_up().await {
+                true => self.archive.change(&call, &self.replicas, self.me).await,
+                false => Managed::NoQuorum,
+            },
             Manage::Enroll(ticket, address) => match self.execute(Manage::Join(ticket, address)).await {
                 Managed::Joined(number, _) => self.enrolled(number),
                 other => other,
@@ -479,6 +486,7 @@ impl AdminService {
             | Manage::Family(..)
             | Manage::Enroll(..)
             | Manage::Url
+            | Manage::Archive(_)
             | Manage::Keep(_) => refused("this changes no members".into()),
             Manage::Remove(node) => Ok(now.removal(*node)),
             Manage::Join(ticket, address) => {

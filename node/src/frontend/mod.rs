@@ -1,6 +1,7 @@
 //! Serves clients and operators from the state of the replicas and the membership.
 
 pub(crate) mod admin;
+pub(crate) mod archive;
 pub(crate) mod clients;
 pub(crate) mod gateway_threads;
 pub(crate) mod log_windows;

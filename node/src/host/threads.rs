@@ -135,7 +135,7 @@ fn journal(
 
 /// Lowers this thread's priority. Under CPU contention it gets a third of the share of the threads
 /// that serve clients.
-fn give_way() {
+pub(crate) fn give_way() {
     // On other systems the call would affect the whole process.
     #[cfg(target_os = "linux")]
     {

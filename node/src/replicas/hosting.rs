@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
+use quorate_archiver::Message as ToArchiver;
 use quorate_persistence::{
     Disk, FileEvent, FilesMessage, JournalMessage, Writer, layout::REPLICAS_FILE,
 };
@@ -95,6 +96,7 @@ pub(crate) struct NodeState {
     pub(crate) reachable: Reachable,
     pub(crate) listener: Listener,
     pub(crate) site: Site,
+    pub(crate) archiver: Option<Mailbox<ToArchiver>>,
 }
 
 enum Event {
@@ -134,8 +136,21 @@ pub fn spawn_at(
     services: Services,
     config: HostingConfig,
 ) -> Result<Hosted, HostingError> {
+    spawn_followed(site, None, services, config)
+}
+
+/// Like [`spawn_at`]. Each replica gives its entries to `archiver`.
+///
+/// # Errors
+/// As for [`spawn`].
+pub fn spawn_followed(
+    site: Site,
+    archiver: Option<Mailbox<ToArchiver>>,
+    services: Services,
+    config: HostingConfig,
+) -> Result<Hosted, HostingError> {
     let list = ReplicaList::load(config.disk.as_ref(), &config.dir)?;
-    spawn_in_node(services, config, list, NodeState { site, ..NodeState::default() })
+    spawn_in_node(services, config, list, NodeState { site, archiver, ..NodeState::default() })
 }
 
 /// Like [`spawn`], with the list that the caller has read from the data directory.
@@ -143,7 +158,7 @@ pub(crate) fn spawn_in_node(
     services: Services,
     settings: HostingConfig,
     list: Option<ReplicaList>,
-    NodeState { members, reachable, listener, site }: NodeState,
+    NodeState { members, reachable, listener, site, archiver }: NodeState,
 ) -> Result<Hosted, HostingError> {
     let me = services.node.id();
     let sharding = ShardingStage::of_settings(settings.groups.contains_key(&MASTERS));
@@ -155,7 +170,8 @@ pub(crate) fn spawn_in_node(
     });
     let ((events, pending), (admissions, admitted)) = (unbounded_channel(), unbounded_channel());
     let division = list.division.clone();
-    let runner = Runner::new(settings.threads, sharding, division, reachable, listener.clone());
+    let runner =
+        Runner::new(settings.threads, sharding, division, reachable, listener.clone(), archiver);
     let routing = Publisher::default();
     let mut replicas = Replicas::new(runner.reader(), routing.reader(), listener);
     let mut groups = settings.groups.clone();

@@ -7,9 +7,11 @@ use std::{
 };
 
 use actix_rt::Arbiter;
+use quorate_archiver::Message as ToArchiver;
 use quorate_membership::Replica;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, ShardingStage};
 use quorate_rsm::Message as ToRsm;
+use quorate_runtime::Mailbox;
 use tokio::task::AbortHandle;
 
 use crate::{
@@ -38,6 +40,7 @@ pub(super) struct Runner {
     threads: Vec<(OwnedThread, BTreeSet<GroupId>)>,
     reachable: Reachable,
     listener: Listener,
+    archiver: Option<Mailbox<ToArchiver>>,
 }
 
 impl Runner {
@@ -48,12 +51,13 @@ impl Runner {
         division: Option<Division>,
         reachable: Reachable,
         listener: Listener,
+        archiver: Option<Mailbox<ToArchiver>>,
     ) -> Runner {
         let sharding = sharding.max(ShardingStage::of_division(division.as_ref()));
         let set = Publisher::new(ReplicaSet { division, sharding, ..ReplicaSet::default() });
         let threads =
             (0..threads).map(|_| (OwnedThread(Some(Arbiter::new())), BTreeSet::new())).collect();
-        Runner { set, threads, reachable, listener }
+        Runner { set, threads, reachable, listener, archiver }
     }
 
     pub(super) fn reader(&self) -> Published<ReplicaSet> {
@@ -103,7 +107,15 @@ impl Runner {
             return Ok(started);
         }
         let services = services.clone();
-        let start = move || kv_group(&services, &config);
+        let follow = self.archiver.as_ref().map(quorate_archiver::follow);
+        let start = move || {
+            let store = kv_group(&services, &config);
+            // This comes before the replica's first step, so the archiver misses no entry.
+            follow
+                .into_iter()
+                .for_each(|follow| store.group.rsm.send(store.group.rsm.name(), follow));
+            store
+        };
         let threads = self.threads.iter_mut().map(|(_, groups)| groups);
         if let Some(groups) = threads.min_by_key(|groups| (!groups.contains(&group), groups.len()))
         {

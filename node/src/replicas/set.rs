@@ -9,13 +9,14 @@ use std::{
 };
 
 use quorate_dashboard::{AskCapture, Captured};
+use quorate_kvserver::Machine;
 use quorate_protocol::{
     Configuration, Division, FeatureLevel, GroupId, Name, NodeId, ShardingStage,
     families::Families,
     log::{Index, Request},
 };
 use quorate_rsm::{Changed, Checksum, Message as ToRsm};
-use quorate_runtime::Sender;
+use quorate_runtime::{Mailbox, Sender};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
@@ -125,6 +126,11 @@ impl Replicas {
     /// The replicas of the store that have started.
     pub fn stores(&self) -> BTreeMap<GroupId, Arc<KvGroup>> {
         self.set().stores.clone()
+    }
+
+    /// The mailboxes of those replicas' rsms.
+    pub fn rsms(&self) -> BTreeMap<GroupId, Mailbox<ToRsm<Machine>>> {
+        self.set().stores.iter().map(|(group, store)| (*group, store.group.rsm.clone())).collect()
     }
 
     /// The replica of the shardmaster, if it has started.

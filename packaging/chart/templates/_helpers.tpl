@@ -7,3 +7,24 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- define "quorate.secret" -}}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
+
+{{/* The keys of node.toml. */}}
+{{- define "quorate.settings" -}}
+{{ .Values.settings }}
+{{- with .Values.archive }}
+{{- if .place }}
+[archive]
+place = {{ quote .place }}
+keep_days = {{ int .keepDays }}
+{{- with .endpoint }}
+endpoint = {{ quote . }}
+{{- end }}
+{{- with .region }}
+region = {{ quote . }}
+{{- end }}
+{{- if .encrypted }}
+encryption_key = "/etc/quorate/archive/key"
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

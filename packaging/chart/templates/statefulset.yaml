@@ -70,8 +70,14 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: password } }
             - name: QUORATE_METRICS_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: metrics-password, optional: true } }
+            {{- if .Values.archive.place }}
+            {{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+            - name: {{ . }}
+              valueFrom: { secretKeyRef: { name: {{ required "archive.existingSecret is needed" $.Values.archive.existingSecret | quote }}, key: {{ . }} } }
+            {{- end }}
+            {{- end }}
             - name: QUORATE_SETTINGS
-              value: {{ .Values.settings | quote }}
+              value: {{ include "quorate.settings" . | quote }}
           ports:
             - { name: clients, containerPort: 7001 }
             - { name: nodes, containerPort: 7201 }
@@ -87,7 +93,18 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
             - { name: certs, mountPath: /etc/quorate/certs, readOnly: true }
+            {{- if and .Values.archive.place .Values.archive.encrypted }}
+            - { name: archive, mountPath: /etc/quorate/archive, readOnly: true }
+            {{- end }}
       volumes:
+        {{- if and .Values.archive.place .Values.archive.encrypted }}
+        - name: archive
+          secret:
+            secretName: {{ .Values.archive.existingSecret | quote }}
+            defaultMode: 288
+            items:
+              - { key: encryption-key, path: key }
+        {{- end }}
         - name: certs
           secret:
             secretName: {{ $secret }}

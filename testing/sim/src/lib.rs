@@ -27,6 +27,7 @@
 //! The network of the Raft labs is *lossy* as a whole: requests take 0 to 26 ms longer, and one in
 //! ten of them is lost, as is one in ten answers.
 
+pub mod archive;
 pub mod chaos;
 mod checkers;
 mod clients;

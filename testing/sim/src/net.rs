@@ -8,7 +8,7 @@ use std::{
 };
 
 use quorate_protocol::{GroupId, Name, NodeId, Protocol};
-use quorate_runtime::{Class, Envelope, Inbox, Rng, Transport};
+use quorate_runtime::{Class, Envelope, HybridClock, Inbox, Rng, Transport};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
@@ -39,6 +39,8 @@ pub type Partition = Vec<Vec<NodeId>>;
 struct InFlight {
     at: Instant,
     seq: u64,
+    /// The sender's hybrid clock, which a real link carries too.
+    stamp_ms: u64,
     envelope: Envelope,
 }
 
@@ -101,6 +103,7 @@ struct State {
     bytes: u64,
     by_kind: BTreeMap<&'static str, u64>,
     tamper: Option<Tamper>,
+    clocks: BTreeMap<NodeId, Arc<HybridClock>>,
 }
 
 /// The network of one world. Cheap to clone.
@@ -140,6 +143,7 @@ impl Net {
             bytes: 0,
             by_kind: BTreeMap::new(),
             tamper: None,
+            clocks: BTreeMap::new(),
         };
         Net { state: Arc::new(Mutex::new(state)), wake: Arc::new(Notify::new()), trace }
     }
@@ -169,7 +173,8 @@ impl Net {
         let mut state = self.state();
         let now = Instant::now();
         while state.heap.peek().is_some_and(|Reverse(first)| first.at <= now) {
-            let Reverse(InFlight { envelope, .. }) = state.heap.pop()?;
+            let Reverse(InFlight { envelope, stamp_ms, .. }) = state.heap.pop()?;
+            state.clocks.get(&envelope.to.node.machine()).inspect(|clock| clock.observe(stamp_ms));
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
                 let server = |name: Name| state.servers.contains(&name.node.machine());
                 if envelope.class == Class::Request && server(envelope.from) && server(envelope.to)
@@ -189,6 +194,11 @@ impl Net {
         let mut state = self.state();
         state.servers.extend(server);
         state.inboxes.extend(inboxes);
+    }
+
+    /// Carries this clock with a node's messages.
+    pub(crate) fn carry(&self, node: NodeId, clock: Arc<HybridClock>) {
+        self.state().clocks.insert(node, clock);
     }
 
     pub(crate) fn unplug(&self, node: NodeId) {
@@ -439,13 +449,15 @@ impl Transport for Net {
         let duplicates = state.duplicate_permille;
         let copies = if duplicates > 0 && state.rng.permille(duplicates) { 2 } else { 1 };
         let earliest = state.heap.peek().map(|Reverse(first)| first.at);
+        let stamp_ms =
+            state.clocks.get(&envelope.from.node.machine()).map_or(0, |clock| clock.latest_ms());
         let mut wake = earliest.is_none();
         for _ in 0..copies {
             let at = Instant::now() + state.delay(&envelope);
             state.seq += 1;
             let seq = state.seq;
             wake |= earliest.is_some_and(|earliest| at < earliest);
-            state.heap.push(Reverse(InFlight { at, seq, envelope: envelope.clone() }));
+            state.heap.push(Reverse(InFlight { at, seq, stamp_ms, envelope: envelope.clone() }));
         }
         drop(state);
         if wake {

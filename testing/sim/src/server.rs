@@ -257,14 +257,14 @@ impl World {
                 Some(Services { node: ctx, transport, journal, files, clerk: None, directories });
         }
         self.net.plug_in(Some(node), inboxes);
-        let hosted = services.and_then(|services| self.host(services));
+        let hosted = services.and_then(|services| self.host(services, &mut aborts));
         self.nodes
             .borrow_mut()
             .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, aborts }));
     }
 
     /// Starts a server's replicas, each as soon as it is admitted. A failure is fatal to the server.
-    fn host(&self, services: Services) -> Option<Hosted> {
+    fn host(&self, services: Services, aborts: &mut Vec<AbortHandle>) -> Option<Hosted> {
         let node = services.node.id();
         let (world, net, closing, trace) =
             (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
@@ -289,7 +289,16 @@ impl World {
         let fail =
             |why: HostingError| ctx.fatal(Name::of_node(node, Role::Membership), why.to_string());
         let site = self.sites.borrow().get(node.0 as usize - 1).cloned().unwrap_or_default();
-        hosting::spawn_at(site, services, config).map_err(fail).ok()
+        let archiving = self.archiving.borrow().clone();
+        let archiver =
+            archiving.map(|it| (it, PendingActor::new(&ctx, Name::of_node(node, Role::Archiver))));
+        let follower = archiver.as_ref().map(|(_, actor)| actor.mailbox());
+        let hosted =
+            hosting::spawn_followed(site, follower, services, config).map_err(fail).ok()?;
+        if let Some((archiving, actor)) = archiver {
+            aborts.extend(archiving.spawn(self, actor, &hosted.replicas));
+        }
+        Some(hosted)
     }
 
     /// Starts every server.

@@ -23,6 +23,7 @@ use tokio::{
 };
 
 use crate::{
+    archive::Archiving,
     checkers::Violation,
     layout::{GROUP, checkpoints, members},
     net::{Net, Partition},
@@ -63,6 +64,8 @@ pub struct World {
     striking: Arc<Notify>,
     /// Servers that have learned of their removal and still have the same data directory.
     pub(crate) left: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// Set if the servers run archivers.
+    pub(crate) archiving: Rc<RefCell<Option<Archiving>>>,
     clients: Rc<RefCell<u32>>,
     epoch: tokio::time::Instant,
     members: Rc<BTreeMap<GroupId, Vec<NodeId>>>,
@@ -181,6 +184,7 @@ impl World {
             striking: Arc::default(),
             left: Arc::default(),
             sites: Rc::default(),
+            archiving: Rc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),
             members: Rc::new(members),
@@ -430,6 +434,9 @@ impl World {
         let ctx = Node::new(node, wall_ms, seed, Limits::default(), on_fatal, observer);
         // This is the only place that sets the gate.
         let _ = gate.set(ctx.gate().clone());
+        if let Some(archiving) = self.archiving.borrow().as_ref() {
+            archiving.set_clock(self, &ctx);
+        }
         ctx
     }
 

@@ -1,4 +1,4 @@
-//! Today's versions of Redis and Valkey, from conda-forge.
+//! Today's versions of Redis and Valkey, and a service that speaks S3, from conda-forge.
 
 use std::{
     fs::File,
@@ -37,18 +37,30 @@ impl Version {
     /// If the installation fails.
     pub fn program(self, cache: &str) -> Option<PathBuf> {
         let Version { name, number } = self;
-        let prefix = Path::new(cache).join(format!("{name}-{number}"));
-        let (program, done) = (prefix.join(format!("bin/{name}-server")), prefix.join("done"));
-        let turn = File::create(Path::new(cache).join("servers.lock")).expect("a lock file");
-        turn.lock().expect("a lock");
-        if !done.exists() {
-            installed("micromamba").then_some(())?;
-            let mut create = Command::new("micromamba");
-            create.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
-            let output = create.arg(&prefix).arg(format!("{name}-server={number}")).output();
-            assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{create:?}: {output:?}");
-            File::create(done).expect("a mark");
-        }
-        Some(program)
+        let prefix =
+            install(cache, &format!("{name}-{number}"), &format!("{name}-server={number}"))?;
+        Some(prefix.join(format!("bin/{name}-server")))
     }
+}
+
+/// Returns the program of SeaweedFS, a service that speaks S3. See [`Version::program`].
+pub fn seaweedfs(cache: &str) -> Option<PathBuf> {
+    Some(install(cache, "seaweedfs-4", "seaweedfs=4")?.join("bin/weed"))
+}
+
+/// Installs a package into the directory `name`, and returns that.
+fn install(cache: &str, name: &str, package: &str) -> Option<PathBuf> {
+    let prefix = Path::new(cache).join(name);
+    let done = prefix.join("done");
+    let turn = File::create(Path::new(cache).join("servers.lock")).expect("a lock file");
+    turn.lock().expect("a lock");
+    if !done.exists() {
+        installed("micromamba").then_some(())?;
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--quiet", "--yes", "--channel", "conda-forge", "--prefix"]);
+        let output = create.arg(&prefix).arg(package).output();
+        assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{create:?}: {output:?}");
+        File::create(done).expect("a mark");
+    }
+    Some(prefix)
 }

@@ -51,6 +51,8 @@ pub(super) enum Step {
         group: u32,
         #[serde(rename = "cut")]
         snapshot_id: Option<u64>,
+        #[serde(default)]
+        hides_users: bool,
     },
     /// Return the [`Part`] with this number. The first has number 1.
     Read(u64),
@@ -73,9 +75,12 @@ pub(super) enum Part {
 pub(super) async fn answer(state: &SharedState, id: Id, step: Step) -> Result<Part, QueryError> {
     let sources = &state.inspector.relayed;
     match step {
-        Step::Open { group, snapshot_id } => {
+        Step::Open { group, snapshot_id, hides_users } => {
             let (of, me) = (&state.sources, Name::of_node(state.sources.node.id(), Role::Outside));
-            let body = state.backups.open(&of.backup, (group, snapshot_id), &of.version, me).await;
+            let body = state
+                .backups
+                .open(&of.backup, (group, snapshot_id, hides_users), &of.version, me)
+                .await;
             let body = body.map_err(QueryError::Backup)?;
             let source = Source {
                 body,
@@ -105,14 +110,16 @@ struct Relay {
 pub(crate) async fn relay(
     state: &SharedState,
     source: NodeId,
-    group: u32,
-    snapshot_id: Option<u64>,
+    (group, snapshot_id, hides_users): (u32, Option<u64>, bool),
 ) -> Answer {
     let id = (state.sources.node.id(), state.sources.exchange.next_id());
     let relay = Relay { state: state.clone(), source, id };
-    relay.ask(Step::Open { group, snapshot_id }, CAPTURE_TIMEOUT + PART_TIMEOUT).await.map_err(
-        |failure| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{source} {failure}")),
-    )?;
+    relay
+        .ask(Step::Open { group, snapshot_id, hides_users }, CAPTURE_TIMEOUT + PART_TIMEOUT)
+        .await
+        .map_err(|failure| {
+            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{source} {failure}"))
+        })?;
     let (parts, body) = mpsc::channel(1);
     actix_web::rt::spawn(async move {
         for number in 1.. {

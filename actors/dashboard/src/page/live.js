@@ -1,5 +1,6 @@
 // Switches between the views, and polls for the one that is open. A hidden page asks nothing.
 
+import * as archive from "./archive.js";
 import { ask, byId, setText } from "./dom.js";
 import * as faults from "./faults.js";
 import * as logs from "./logs.js";
@@ -36,6 +37,7 @@ async function showCluster() {
   past.remember(cluster.nodes, now);
   overview.show(cluster.nodes, now);
   nodes.show(cluster.nodes);
+  archive.show(await ask("/debug/archive"));
 }
 
 /** What stands still. If this node does, it cannot hear the others, and says nothing about them. */

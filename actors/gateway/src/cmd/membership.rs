@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use quorate_protocol::{
     Address, GroupId, Incarnation, NodeId,
     families::{Choice, Pattern},
@@ -36,6 +37,31 @@ pub enum Manage {
     Enroll(Incarnation, Address),
     /// Give this node's URL.
     Url,
+    /// Start, stop or describe the archive.
+    Archive(ArchiveCall),
+}
+
+/// A request about the store's archive.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ArchiveCall {
+    /// Start it with this setting, as JSON.
+    Start(Bytes),
+    /// Stop it.
+    Stop,
+    /// Describe it.
+    Status,
+}
+
+/// Leaves out the setting, which has secrets.
+impl fmt::Debug for ArchiveCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            ArchiveCall::Start(_) => "Start",
+            ArchiveCall::Stop => "Stop",
+            ArchiveCall::Status => "Status",
+        })
+    }
 }
 
 /// The outcome of a membership request.

@@ -8,6 +8,7 @@
 mod absent;
 mod action;
 mod answers;
+mod archive;
 mod args;
 mod channels;
 mod client;
@@ -44,7 +45,7 @@ pub use answers::{Part, Shape};
 pub(crate) use channels::push_message;
 pub use gateway_call::{Connections, GatewayCall, Selection, Tracking, TrackingMode};
 pub(crate) use members::managed;
-pub use membership::{GroupMembers, Manage, MemberView, MembershipOutcome};
+pub use membership::{ArchiveCall, GroupMembers, Manage, MemberView, MembershipOutcome};
 pub(crate) use sentinel::NAME as MASTER;
 pub(crate) use shards::administered;
 pub use transaction_state::{Transaction, WatchList};

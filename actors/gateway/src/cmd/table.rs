@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use super::spec::{Spec, Table};
 use super::{
-    channels, client, cluster, command, config, connection, info, members, monitor, once, scripts,
-    sentinel, server, shards, slow_log, store, transactions, users,
+    archive, channels, client, cluster, command, config, connection, info, members, monitor, once,
+    scripts, sentinel, server, shards, slow_log, store, transactions, users,
 };
 
 /// Every command, by name.
@@ -23,6 +23,7 @@ pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
         cluster::COMMANDS,
         shards::COMMANDS,
         members::COMMANDS,
+        archive::COMMANDS,
         monitor::COMMANDS,
         server::COMMANDS,
         sentinel::COMMANDS,

@@ -7,7 +7,7 @@ use quorate_protocol::{families::Families, log::Index};
 use quorate_redis::{Entries, Entry, Snapshot, Store, is_plain};
 use quorate_shardmaster::ShardId;
 
-use super::{Encoder, Heading, Held, Point, format::PAIRS_BYTES};
+use super::{Encoder, Heading, Held, Point, Settings, format::PAIRS_BYTES};
 use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras};
 
 /// A group's state at one log index. Later writes copy the data first, so a capture never changes.
@@ -25,6 +25,7 @@ pub struct Capture {
     pub(crate) snapshot: Snapshot,
     pub(crate) functions: Arc<FunctionLibraries>,
     pub(crate) families: Arc<Families>,
+    pub(crate) settings: Settings,
     /// Log time of the capture.
     pub(crate) time_ms: u64,
 }
@@ -35,7 +36,24 @@ impl Capture {
         let (configuration, owners, places) = (0, vec![], vec![]);
         let (snapshot, time_ms) = (store.snapshot(), store.time_ms());
         let (functions, families) = (store.functions().clone(), store.families().clone());
-        Capture { index, configuration, owners, places, snapshot, functions, families, time_ms }
+        let settings = Settings { users: store.users().clone(), limit: store.limit() };
+        Capture {
+            index,
+            configuration,
+            owners,
+            places,
+            snapshot,
+            functions,
+            families,
+            settings,
+            time_ms,
+        }
+    }
+
+    /// Returns a copy without the users, for a reader who may not see them.
+    pub fn without_users(&self) -> Capture {
+        let settings = Settings { users: Arc::default(), ..self.settings.clone() };
+        Capture { settings, ..self.clone() }
     }
 
     /// Returns the backup metadata of this capture, labelled with `group`.
@@ -59,6 +77,7 @@ impl Capture {
             false if slots.any(|slot| slot.has_calendar()) => 3,
             false => 2,
         });
+        encoder.settings = self.settings.clone();
         let (shards, owners) = (self.owners.len() as u16, self.owners.clone());
         let libraries = self.functions.texts().map(|(_, text)| text.clone()).collect();
         let groups = vec![self.point(group)];

@@ -2,15 +2,16 @@
 
 use std::{
     fmt,
-    io::{self, Read},
+    io::{self, Read, Write},
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 
 use quorate_protocol::families::Families;
+use serde::{Deserialize, Serialize};
 
-use super::{Heading, plan::Plan};
+use super::{Heading, Settings, plan::Plan};
 use crate::{
     CollectionPart, Database, Deadline, HashSlot, KEY_BYTES_MAX, Pair, PairExtras, VALUE_BYTES_MAX,
     Version,
@@ -49,6 +50,30 @@ const FULL_PAIRS: u8 = 4;
 const HAS_DEADLINE: u8 = 0x10;
 /// Flag of a full pair: its value is part of a collection.
 const IS_PART: u8 = 0x20;
+
+/// A heading as it is written.
+#[derive(Serialize)]
+struct WholeHeading<'a> {
+    #[serde(flatten)]
+    heading: &'a Heading,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settings: Option<&'a Settings>,
+}
+
+/// The fields of a heading that [`Heading`] lacks.
+#[derive(Deserialize)]
+struct FurtherFields {
+    #[serde(default)]
+    settings: Settings,
+}
+
+/// Decodes a heading block, which may be paired with families.
+fn paired<'a, T: Deserialize<'a>>(payload: &'a [u8], format: u32) -> Option<(T, Families)> {
+    match format & HAS_FAMILIES {
+        0 => rmp_serde::from_slice(payload).ok().map(|heading| (heading, Families::default())),
+        _ => rmp_serde::from_slice(payload).ok(),
+    }
+}
 
 fn header(format: u32) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
@@ -113,6 +138,7 @@ impl Tally {
 pub struct Encoder {
     tally: Tally,
     format: u32,
+    pub(super) settings: Settings,
 }
 
 impl Encoder {
@@ -123,7 +149,12 @@ impl Encoder {
 
     /// Creates an encoder for a backup that merges `parts`.
     pub fn joining<'a, R: 'a>(parts: impl IntoIterator<Item = &'a Decoder<R>>) -> Encoder {
-        Encoder::of_format(parts.into_iter().map(|part| part.format).max().unwrap_or(1))
+        let parts = Vec::from_iter(parts);
+        let format = parts.iter().map(|part| part.format).max().unwrap_or(1);
+        let has_any = |part: &Decoder<R>| part.settings != Settings::default();
+        let current = parts.iter().max_by_key(|part| (part.serves, has_any(part)));
+        let settings = current.map(|part| part.settings.clone()).unwrap_or_default();
+        Encoder { settings, ..Encoder::of_format(format) }
     }
 
     /// Encodes the file header and the heading block.
@@ -133,6 +164,8 @@ impl Encoder {
 
     /// Like [`Encoder::begin`], for a group whose keys these families have placed.
     pub(super) fn begin_among(&mut self, families: &Families, heading: &Heading) -> Bytes {
+        let settings = Some(&self.settings).filter(|settings| **settings != Settings::default());
+        let heading = &WholeHeading { heading, settings };
         let (flag, payload) = match families.rules() {
             [] => (0, rmp_serde::to_vec_named(heading)),
             _ => (HAS_FAMILIES, rmp_serde::to_vec_named(&(heading, families))),
@@ -153,6 +186,18 @@ impl Encoder {
         bytes.put_bytes(0, FRAME_BYTES);
         bytes.put_u32_le(group);
         PairsBlock { encoder: self, bytes, keys: 0, weight: 0 }
+    }
+
+    /// Writes a block of another backup, unless it is empty.
+    ///
+    /// # Errors
+    /// Writing fails.
+    pub fn write(&mut self, block: &Block, out: &mut impl Write) -> io::Result<()> {
+        let mut pairs = self.pairs(block.group);
+        for pair in &block.pairs {
+            pairs.push_full(&pair.key, &pair.value, pair.version, pair.extras);
+        }
+        if pairs.is_empty() { Ok(()) } else { out.write_all(&pairs.finish()) }
     }
 
     /// Encodes the end block.
@@ -301,6 +346,8 @@ pub struct Decoder<R> {
     tally: Tally,
     ended: bool,
     families: Families,
+    settings: Settings,
+    serves: bool,
 }
 
 /// An unparsed block.
@@ -323,6 +370,8 @@ impl<R: Read> Decoder<R> {
             tally: Tally::default(),
             ended: false,
             families: Families::default(),
+            settings: Settings::default(),
+            serves: false,
         };
         let found = decoder.take(HEADER_BYTES)?;
         if found.len() < 4 || found[..4] != MAGIC {
@@ -345,13 +394,11 @@ impl<R: Read> Decoder<R> {
         if raw.kind != HEADING {
             return Err(decoder.damaged("the heading is missing"));
         }
-        let read = match format & HAS_FAMILIES {
-            0 => rmp_serde::from_slice(&raw.payload).map(|heading| (heading, Families::default())),
-            _ => rmp_serde::from_slice(&raw.payload),
-        };
-        let heading: Heading;
-        (heading, decoder.families) =
-            read.map_err(|_| decoder.damaged("the heading cannot be read"))?;
+        let read = paired::<Heading>(&raw.payload, format).zip(paired(&raw.payload, format));
+        let ((heading, families), (FurtherFields { settings }, _)) =
+            read.ok_or_else(|| decoder.damaged("the heading cannot be read"))?;
+        (decoder.families, decoder.settings, decoder.serves) =
+            (families, settings, heading.serves());
         let owners = heading.owners.len();
         if owners != 0 && owners != usize::from(heading.shards) {
             return Err(decoder.damaged("the heading is inconsistent"));
@@ -372,6 +419,11 @@ impl<R: Read> Decoder<R> {
             });
         }
         Ok(block)
+    }
+
+    /// The users and settings. A backup of an older version has the defaults.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
     }
 
     /// Whether deadlines may be Unix times.

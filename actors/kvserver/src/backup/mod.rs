@@ -1,4 +1,4 @@
-//! Backups of a store's keys, values and versions. They exclude sessions, logs and membership.
+//! Backups of a store's keys, versions, functions, users and settings. They exclude sessions, logs and membership.
 //!
 //! A node streams one group's data ([`Capture::stream`]). `quorate backup` merges the streams of
 //! all groups into one file of the same format ([`mod@format`]), taking each shard from one group
@@ -19,13 +19,29 @@
 mod capture;
 pub mod format;
 pub mod plan;
+mod rescue;
 
 pub use capture::{Capture, Stream};
 pub use format::{BACKUP_FORMAT, BackupError, Block, Decoder, Encoder, End};
+pub use rescue::Rescue;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
+
+use crate::{MemoryLimit, users::Users};
+
+/// The users and settings of a store. They are further fields of the heading, which older versions ignore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The users, with the hashes of their passwords.
+    pub users: Arc<Users>,
+    /// `maxmemory` and its policy.
+    pub limit: MemoryLimit,
+}
 
 /// The metadata at the start of a backup. Readers ignore unknown fields, so new ones may be added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +69,16 @@ pub struct Heading {
     /// Source code of the loaded function libraries (FUNCTION LOAD).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub libraries: Vec<Bytes>,
+}
+
+impl Heading {
+    /// Whether its groups serve keys. Any other group may have outdated settings.
+    fn serves(&self) -> bool {
+        let serves = |held: &Held| matches!(held.state, HeldAs::Served | HeldAs::Leaving);
+        self.groups
+            .iter()
+            .any(|point| point.held.iter().any(serves) || self.shards == 0 && point.keys > 0)
+    }
 }
 
 /// Metadata of one group in a backup.

@@ -91,6 +91,10 @@ impl Lender {
         self.loans.len()
     }
 
+    pub(super) fn coordinators(&self) -> impl Iterator<Item = GroupId> {
+        self.loans.keys().map(|(group, _)| *group)
+    }
+
     pub(super) fn frozen_mut(&mut self) -> impl Iterator<Item = &mut Frozen> {
         self.loans.values_mut().map(|loan| &mut loan.frozen)
     }

@@ -220,6 +220,11 @@ impl Loans {
         self.coordinator.partners().chain(is_busy.then_some(own)).collect()
     }
 
+    /// The groups that borrow from this group, or lend to it.
+    pub(crate) fn counterparts(&self) -> impl Iterator<Item = GroupId> {
+        self.coordinator.partners().chain(self.lender.coordinators())
+    }
+
     /// Whether a loan holds this key.
     pub(crate) fn is_lent(&self, key: &Key) -> bool {
         self.lender.locks().holds(self.sharing.families(), key, None)

@@ -122,6 +122,9 @@ pub enum Command {
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     Holdings,
+    /// Asks the local replica for [`Machine::partners`](crate::Machine::partners). Returns a [`Reply::Each`] of counts.
+    #[serde(skip)]
+    Partners,
 }
 
 impl From<Op> for Command {
@@ -320,6 +323,7 @@ impl fmt::Display for Command {
             Command::Regroup { families, .. } => write!(f, "families {}", families.epoch()),
             Command::Wish(_) => f.write_str("wish"),
             Command::Holdings => f.write_str("holdings"),
+            Command::Partners => f.write_str("partners"),
             Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
             Command::Unsettled => f.write_str("unsettled"),
             Command::Cut(id) => write!(f, "cut {id}"),

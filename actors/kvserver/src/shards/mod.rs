@@ -179,7 +179,9 @@ impl StateMachine for Machine {
         match command {
             Command::Op(op) => op.is_read(),
             Command::View | Command::Piece { .. } | Command::Capture => true,
-            Command::Unsettled | Command::CaptureOf(_) | Command::Holdings => true,
+            Command::Unsettled | Command::CaptureOf(_) | Command::Holdings | Command::Partners => {
+                true
+            }
             _ => false,
         }
     }
@@ -402,6 +404,9 @@ impl StateMachine for Machine {
             Command::Piece { .. } | Command::Capture => self.query_at(Index(0), command),
             Command::View => Reply::View(self.view()),
             Command::Holdings => Reply::Holdings(self.holdings()),
+            Command::Partners => Reply::Each(
+                self.partners().iter().map(|group| Reply::Count(group.0.into())).collect(),
+            ),
             Command::CaptureOf(id) => self
                 .loans
                 .consistent_snapshots

@@ -26,6 +26,8 @@ impl<M: ReplicatedMachine> Backlog<M> {
                 | Message::Engine(_)
                 | Message::Snapshots(_)
                 | Message::Listen(_)
+                | Message::Stamp
+                | Message::AskBase(_)
                 | Message::Raise { .. }
         )
     }

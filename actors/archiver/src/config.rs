@@ -1,0 +1,106 @@
+//! What an archiver needs from its node.
+
+use std::{cell::Cell, collections::BTreeMap, path::PathBuf, rc::Rc, sync::Arc};
+
+use quorate_archive::Status;
+use quorate_kvserver::Machine;
+use quorate_persistence::Disk;
+use quorate_protocol::{GroupId, NodeId};
+use quorate_rsm::Message as ToRsm;
+use quorate_runtime::{Mailbox, Sender, Transport};
+
+use crate::tail::Tail;
+
+/// Work that blocks. The node runs each on a thread of its own.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// The sizes of files and buffers. The simulator lowers them.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// The size at which a segment, or a part of a base, is full.
+    pub file_bytes: usize,
+    /// A group gets a new base after this much log, or after as much as its state if that is more.
+    pub log_bytes_per_base: u64,
+    /// Waiting entries move to the spool above this size. Above four times as much, the oldest are dropped.
+    pub memory_bytes: u64,
+    /// The maximum size of the spool. It also takes at most a fifth of the free space.
+    pub spool_bytes: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            file_bytes: 4 << 20,
+            log_bytes_per_base: 64 << 20,
+            memory_bytes: 64 << 20,
+            spool_bytes: 1 << 30,
+        }
+    }
+}
+
+/// The settings of an archiver.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Config {
+    /// The cluster's id. A fork has another one, and so ignores the archive of its original.
+    pub cluster: String,
+    /// Its engine.
+    pub engine: String,
+    /// The disk of the data directory.
+    pub disk: Arc<dyn Disk>,
+    /// The data directory.
+    pub dir: PathBuf,
+    /// The disk of an archive in a directory.
+    pub shared_disk: Arc<dyn Disk>,
+    /// The sizes.
+    pub limits: Limits,
+}
+
+impl Config {
+    /// The usual settings of a node of this cluster and engine.
+    pub fn new(cluster: &str, engine: &str, disk: Arc<dyn Disk>, dir: PathBuf) -> Config {
+        let (cluster, engine, shared_disk) = (cluster.into(), engine.into(), disk.clone());
+        Config { cluster, engine, disk, dir, shared_disk, limits: Limits::default() }
+    }
+}
+
+pub(crate) type Rsms = BTreeMap<GroupId, Mailbox<ToRsm<Machine>>>;
+
+/// The archiver's connections.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Wiring {
+    /// Reaches the other nodes.
+    pub transport: Arc<dyn Transport>,
+    /// Lists the cluster's nodes.
+    pub nodes: Arc<dyn Fn() -> Vec<NodeId>>,
+    /// Lists the node's replicas of the store.
+    pub rsms: Arc<dyn Fn() -> Rsms>,
+    /// Runs jobs.
+    pub jobs: Sender<Job>,
+    /// Receives the status whenever it may have changed.
+    pub status: Sender<Status>,
+    /// Hands the waiting entries from an archiver that has crashed to the next. They may be the last copies.
+    pub(crate) tails: Rc<Cell<BTreeMap<GroupId, Tail>>>,
+}
+
+impl Wiring {
+    /// Creates a wiring from its fields.
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        nodes: impl Fn() -> Vec<NodeId> + 'static,
+        rsms: impl Fn() -> Rsms + 'static,
+        jobs: Sender<Job>,
+        status: Sender<Status>,
+    ) -> Wiring {
+        Wiring {
+            transport,
+            nodes: Arc::new(nodes),
+            rsms: Arc::new(rsms),
+            jobs,
+            status,
+            tails: Rc::default(),
+        }
+    }
+}

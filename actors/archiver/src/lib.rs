@@ -1,0 +1,39 @@
+//! The archiver: copies each group's log, and from time to time its state, to the store's archive.
+//!
+//! ```text
+//!   rsm             archiver                  other archivers      a thread for each job
+//!    | -- entries ---> | keeps them               |                       |
+//!    | <- Stamp ------ | if the group is idle     |                       |
+//!    |                 | <------- Report -------> | twice a second        |
+//!    |                 | -- a segment or a part ------------------------> | blocks on the archive
+//!    |                 | <- Done ---------------------------------------- |
+//! ```
+//!
+//! Every node has an archiver, and every replica gives it its entries. A group's leader writes them. If it does not, another
+//! replica takes over. Entries that wait for long move to a bounded *spool* on the node's disk. If no node has a group's next
+//! entry any more, the store begins a new timeline, and the archive has a gap.
+//!
+//! The operator's latest [`Decision`] spreads from node to node, and each keeps it in a file. It is in no group's log,
+//! because its credentials and its key would then be in every snapshot, and in the archive itself.
+//!
+//! # Invariants
+//! ARCHIVER-1. No replica ever waits for the archiver, and the archiver never waits for a disk or a service while it runs.
+//! ARCHIVER-2. A group's progress counts only files that are durable in the archive, with no hole between them.
+//! ARCHIVER-3. A timeline gets files only once a majority of the nodes has saved its name. So after a restart, a timeline that
+//!     no node knows is that of a copy.
+//! ARCHIVER-4. A node continues a timeline only if it has begun it, or has heard of it from a running node.
+
+mod actor;
+mod config;
+mod copying;
+mod jobs;
+mod messages;
+mod saved;
+mod status;
+mod tail;
+mod timelines;
+
+pub use actor::Archiver;
+pub use config::{Config, Job, Limits, Wiring};
+pub use messages::{Decided, Local, Message, Report, follow};
+pub use saved::Decision;

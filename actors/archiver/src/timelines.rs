@@ -1,0 +1,200 @@
+//! Begins timelines, joins those of other nodes, and lets old moments expire.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use quorate_archive::{ArchiveError, Timeline};
+use quorate_protocol::GroupId;
+use quorate_runtime::Context;
+
+use crate::{
+    Archiver, Report,
+    jobs::{Look, Outcome, Task},
+    messages::Run,
+};
+
+/// How long a node listens for a running timeline, and for the groups of other nodes, before it begins one.
+const LISTENING: Duration = Duration::from_millis(900);
+/// How long no running node may have a group's next entry before the store gives up its timeline. A node may be restarting.
+const LACKING_MAX: Duration = Duration::from_secs(15);
+/// A timeline that a store still writes grows within this time.
+const GROWS_WITHIN: Duration = Duration::from_secs(4);
+/// A timeline whose latest stamp is older than this is not watched for growth.
+const RECENT_MS: u64 = 15_000;
+/// The longest interval at which old moments expire.
+const EXPIRY_MS_MAX: u64 = 600_000;
+
+/// A node's attempt to begin a timeline. Durations are uptimes.
+pub(crate) struct Opening {
+    since: Duration,
+    /// Since when some group cannot be continued.
+    lacking_since: Option<Duration>,
+    /// When the node first looked at the archive, and the latest stamp that it knew then.
+    first_look: Option<(Duration, u64)>,
+    /// Whether another store was seen writing.
+    has_seen_copy: bool,
+}
+
+impl Opening {
+    pub(crate) fn since(now: Duration) -> Opening {
+        Opening { since: now, lacking_since: None, first_look: None, has_seen_copy: false }
+    }
+}
+
+impl Archiver {
+    pub(crate) fn leave_run(&mut self, ctx: &Context<Self>) {
+        (self.run, self.opening) = (None, Opening::since(ctx.uptime()));
+        self.abandon_base(ctx);
+        self.jobs.abandon(|task| matches!(task, Task::Look | Task::Log(_)));
+    }
+
+    /// Learns from another node's timeline, unless this node has a newer one.
+    pub(crate) fn join(&mut self, other: &Run, ctx: &mut Context<Self>) {
+        if self.run.as_ref().is_none_or(|own| own.timeline < other.timeline) {
+            self.leave_run(ctx);
+            self.run = Some(other.clone());
+            self.saved.remember([other.timeline]);
+            self.save(ctx);
+        }
+        if let Some(own) = self.run.as_mut().filter(|own| own.timeline == other.timeline) {
+            own.is_confirmed |= other.is_confirmed;
+            for (group, (first, last)) in &other.seen_ms {
+                [*first, *last].into_iter().for_each(|stamp_ms| own.see(*group, stamp_ms));
+            }
+            other
+                .progress
+                .iter()
+                .for_each(|(group, progress)| self.note(*group, *progress, ctx.uptime()));
+        }
+    }
+
+    /// Confirms the timeline, or prepares a new one if the store needs that and this node is the one to begin it.
+    pub(crate) fn watch_timeline(&mut self, ctx: &mut Context<Self>) {
+        let (now, own) = (ctx.uptime(), self.report(ctx));
+        if let Some(timeline) =
+            self.run.as_ref().filter(|run| !run.is_confirmed).map(|run| run.timeline)
+        {
+            let is_confirmed =
+                self.has_majority(ctx, |report| report.timelines.contains(&timeline));
+            self.run.iter_mut().for_each(|run| run.is_confirmed = is_confirmed);
+        }
+        let all = Vec::from_iter(self.others(now).chain([(self.me, &own)]));
+        let groups = || all.iter().flat_map(|(_, report)| &report.groups);
+        let named = BTreeSet::from_iter(groups().flat_map(|(_, it)| it.partners.iter().copied()));
+        let is_lacking = |group: &GroupId| {
+            let of_it = || groups().filter(|(other, _)| *other == group).map(|(_, it)| it);
+            of_it().any(|it| it.is_leader && it.lacks_next) && !of_it().any(|it| it.has_next)
+        };
+        let is_lacking = named.iter().any(is_lacking);
+        let leads =
+            |report: &Report| report.is_open && report.groups.values().any(|it| it.is_leader);
+        let leaders = all.iter().filter(|(_, report)| leads(report));
+        let opener = leaders.map(|(node, report)| (report.problem.is_some(), *node)).min();
+        if !named.is_empty() {
+            self.groups = named;
+        }
+        let present = own
+            .groups
+            .iter()
+            .filter(|(_, it)| it.has_replica || it.has_next)
+            .map(|(group, _)| group);
+        for group in present.chain(&self.groups) {
+            self.run.iter_mut().for_each(|run| run.see(*group, ctx.node().stamp_ms()));
+        }
+        self.opening.lacking_since = is_lacking.then(|| self.opening.lacking_since.unwrap_or(now));
+        let is_needed = self.run.is_none()
+            || self.opening.lacking_since.is_some_and(|since| now >= since + LACKING_MAX);
+        if is_needed
+            && opener.is_some_and(|(_, node)| node == self.me)
+            && now >= self.opening.since + LISTENING
+            && self.jobs.may_start(Task::Look, now)
+            && self.has_majority(ctx, |_| true)
+            && let Some(archive) = self.archive.clone()
+        {
+            let id = ctx.rng().number().to_string();
+            self.jobs.start(Task::Look, ctx, move || {
+                archive.check()?;
+                archive.probe(&id)?;
+                let look = |timeline| {
+                    archive.heads(timeline).map(|(heads, stamp_ms)| (timeline, heads, stamp_ms))
+                };
+                archive.timelines()?.pop().map(look).transpose().map(Outcome::Looked)
+            });
+        }
+    }
+
+    /// Begins a timeline, unless the archive's newest one shows the work of a copy.
+    pub(crate) fn on_looked(&mut self, look: Option<Look>, ctx: &mut Context<Self>) {
+        let (now, stamp_ms) = (ctx.uptime(), ctx.node().stamp_ms());
+        let newest = look.as_ref().map(|(timeline, ..)| *timeline);
+        let mut is_foreign = newest.is_some_and(|newest| !self.saved.timelines.contains(&newest));
+        if let Some((_, heads, latest_ms)) = look.as_ref().filter(|_| self.run.is_none()) {
+            let mut led = self.replicas.iter().filter(|(_, replica)| replica.is_leader);
+            // A replica may still be replaying its log, so the next look checks this anew.
+            is_foreign |= led.any(|(group, replica)| heads.get(group) > Some(&replica.applied));
+            let (since, first) =
+                self.opening.first_look.get_or_insert((now, stamp_ms.max(*latest_ms)));
+            // The store's own last uploads may arrive late, but they have no entries from after the first look.
+            self.opening.has_seen_copy |= *latest_ms > *first;
+            if !is_foreign && latest_ms + RECENT_MS > stamp_ms && now < *since + GROWS_WITHIN {
+                return self.jobs.succeed(Task::Look);
+            }
+        }
+        if is_foreign || self.opening.has_seen_copy {
+            return self.jobs.fail(Task::Look, ArchiveError::Copy, now);
+        }
+        let former = newest.max(self.run.as_ref().map(|run| run.timeline));
+        let timeline = Timeline::new(
+            stamp_ms.max(former.map_or(0, |it| it.since_ms + 1)),
+            ctx.rng().number() as u32,
+        );
+        match self.run {
+            Some(_) => {
+                tracing::warn!(%timeline, "no node has the entries that the archive lacks, so it has a gap")
+            }
+            None => tracing::info!(%timeline, "the archive has a new timeline"),
+        }
+        let elsewhere = self
+            .others(now)
+            .flat_map(|(_, report)| &report.groups)
+            .filter(|(_, it)| it.has_replica);
+        let founders = elsewhere
+            .map(|(group, _)| group)
+            .chain(self.replicas.keys())
+            .chain(&self.groups)
+            .copied()
+            .collect();
+        let (progress, seen_ms) = Default::default();
+        self.join(&Run { timeline, founders, is_confirmed: false, progress, seen_ms }, ctx);
+    }
+
+    /// Lets old moments expire, and lists the others. The lowest node that has opened the archive does that.
+    pub(crate) fn expire(&mut self, ctx: &mut Context<Self>) {
+        let now = ctx.uptime();
+        let (Some(archive), Some(setting)) = (self.archive.clone(), self.setting()) else { return };
+        let (listed_ms, every_ms) = (self.listing.0, EXPIRY_MS_MAX.min(setting.keep_ms / 4));
+        let is_unlisted = self.run.as_ref().is_some_and(|run| listed_ms < run.timeline.since_ms);
+        if (is_unlisted || ctx.node().stamp_ms() >= listed_ms + every_ms)
+            && self.jobs.may_start(Task::Expire, now)
+            && now >= self.opening.since + LISTENING
+            && !self
+                .others(now)
+                .any(|(node, report)| node < self.me && report.is_open && report.problem.is_none())
+        {
+            // One clock that is far ahead must not remove anything. Nor may a copy of the store.
+            let wall_ms = self
+                .others(now)
+                .map(|(_, report)| report.wall_ms)
+                .fold(ctx.node().wall_ms(), u64::min);
+            let run = self.run.clone().filter(|_| self.has_majority(ctx, |_| true));
+            let horizon_ms = wall_ms.saturating_sub(setting.keep_ms);
+            self.jobs.start(Task::Expire, ctx, move || {
+                let expire = |Run { timeline, seen_ms, .. }| {
+                    let last_ms =
+                        seen_ms.into_iter().map(|(group, (_, last))| (group, last)).collect();
+                    archive.expire(horizon_ms, (timeline, &last_ms))
+                };
+                run.map_or_else(|| archive.spans(), expire).map(Outcome::Expired)
+            });
+        }
+    }
+}

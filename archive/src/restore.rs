@@ -1,0 +1,140 @@
+//! Rebuilds the store as it was at one moment.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use quorate_kvserver::{
+    Machine,
+    backup::{Heading, Rescue},
+};
+use quorate_protocol::{
+    GroupId,
+    log::Index,
+    planted_bugs::{Bug, is_planted},
+};
+
+use crate::{Archive, ArchiveError, Span, Timeline};
+
+/// The state of a store at one moment.
+pub struct Moment {
+    at_ms: u64,
+    heading: Heading,
+    machines: BTreeMap<GroupId, Machine>,
+    /// Each group's last entry, and its stamp.
+    last: BTreeMap<GroupId, (Index, u64)>,
+}
+
+impl Moment {
+    /// The moment, in Unix milliseconds.
+    pub fn at_ms(&self) -> u64 {
+        self.at_ms
+    }
+
+    /// Turns the state into a backup that was taken at the moment.
+    ///
+    /// # Errors
+    /// The state cannot be encoded.
+    pub fn into_backup(self) -> io::Result<Rescue> {
+        let capture = |(group, machine): (&GroupId, &Machine)| {
+            let (index, stamp_ms) = self.last[group];
+            (group.0, machine.capture_later(index, self.at_ms.saturating_sub(stamp_ms)))
+        };
+        Rescue::of(self.machines.iter().map(capture), &self.heading)
+    }
+}
+
+impl Archive {
+    /// Replays the archive up to a moment, or else up to its newest one. `timeline` chooses if several have the moment.
+    /// `on_bytes` gets the size of each piece that is replayed. The whole store is then in memory.
+    ///
+    /// # Errors
+    /// The archive lacks the moment, or a file that it needs is missing or damaged.
+    pub fn restore(
+        &self,
+        at_ms: Option<u64>,
+        timeline: Option<Timeline>,
+        on_bytes: &mut dyn FnMut(u64),
+    ) -> Result<Moment, ArchiveError> {
+        let spans = self.spans()?;
+        let is_chosen = |span: &&Span| timeline.is_none_or(|timeline| timeline == span.timeline);
+        let newest = spans.iter().filter(is_chosen).map(|span| span.newest_ms).max();
+        let moment_ms = at_ms.or(newest).unwrap_or(0);
+        let has_it = |span: &&Span| (span.oldest_ms..=span.newest_ms).contains(&moment_ms);
+        let span = match Vec::from_iter(spans.iter().filter(is_chosen).filter(has_it))[..] {
+            [] => return Err(ArchiveError::NoMoment(spans)),
+            [span] => *span,
+            ref several => {
+                return Err(ArchiveError::Ambiguous(
+                    several.iter().map(|span| span.timeline).collect(),
+                ));
+            }
+        };
+        // A group that began or ended in the last seconds may have keys that the names do not show.
+        let earlier = [1, 2, 4, 8, 16].map(|seconds| moment_ms.saturating_sub(seconds * 1000));
+        let mut earlier = earlier.into_iter().filter(|ms| at_ms.is_none() && *ms >= span.oldest_ms);
+        let mut result = self.replay(span.timeline, moment_ms, on_bytes);
+        while let Err(ArchiveError::Incomplete(_)) = result
+            && let Some(moment_ms) = earlier.next()
+        {
+            result = self.replay(span.timeline, moment_ms, on_bytes);
+        }
+        result
+    }
+
+    /// Like [`Archive::restore`], for a moment that need not lie in the timeline's span.
+    ///
+    /// # Errors
+    /// See there.
+    pub fn replay(
+        &self,
+        timeline: Timeline,
+        at_ms: u64,
+        on_bytes: &mut dyn FnMut(u64),
+    ) -> Result<Moment, ArchiveError> {
+        let catalog = self.catalog(timeline)?;
+        let (mut machines, mut last, mut vacant) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        for (group, chain) in &catalog.chains {
+            let Some(base) = chain.bases.iter().rfind(|base| base.stamp_ms <= at_ms) else {
+                continue;
+            };
+            let (place, mut stamp_ms) = ((timeline, *group), base.stamp_ms);
+            let mut replay = self.load(place, *base, on_bytes)?;
+            let is_current = self.advance(place, &mut replay, at_ms, |_, entry| {
+                stamp_ms = stamp_ms.max(entry.stamp_ms);
+                on_bytes(entry.proposal.as_ref().map_or(0, |it| it.command.len() as u64));
+            })?;
+            let index = Index(replay.next().0 - 1);
+            // Without a stamp, nothing shows that the group existed at the moment.
+            let is_unborn = stamp_ms == 0;
+            if !is_unborn && (is_current || is_planted(Bug::LaggingGroupRestored)) {
+                last.insert(*group, (index, stamp_ms));
+                machines.insert(*group, replay.into_machine());
+            } else if is_unborn || replay.machine().is_vacant() {
+                vacant.insert(*group);
+            }
+        }
+        if !Machine::are_whole(&machines, &vacant) {
+            let known =
+                machines.values().flat_map(Machine::partners).chain(catalog.chains.into_keys());
+            let lacking = BTreeSet::from_iter(
+                known.filter(|it| !machines.contains_key(it) && !vacant.contains(it)),
+            );
+            return Err(ArchiveError::Incomplete(lacking.into_iter().collect()));
+        }
+        if !is_planted(Bug::LoansLeftOpen) {
+            Machine::finish_loans(&mut Vec::from_iter(machines.values_mut()));
+        }
+        let (cluster_id, engine) = self.cluster();
+        let heading = Heading {
+            cluster_id: cluster_id.into(),
+            engine: engine.into(),
+            program: env!("CARGO_PKG_VERSION").into(),
+            taken_ms: at_ms,
+            ..Heading::default()
+        };
+        Ok(Moment { at_ms, heading, machines, last })
+    }
+}

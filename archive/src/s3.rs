@@ -1,0 +1,241 @@
+//! A place in a service that speaks S3. It asks only its endpoint, and only with the credentials that it was given.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use rusty_s3::{Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
+use serde::{Deserialize, Serialize};
+use ureq::{
+    Agent, Body,
+    http::Response,
+    tls::{Certificate, RootCerts, TlsConfig},
+};
+use url::Url;
+
+use crate::{ArchiveError, Place, place::is_between, seal::FILE_BYTES_MAX};
+
+/// How long a signed request is valid.
+const SIGNED_FOR: Duration = Duration::from_secs(900);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection may make no progress.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause before the second attempt. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// A prefix in a bucket, and the credentials for it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Bucket {
+    /// The bucket's name.
+    pub name: String,
+    /// The prefix, without a slash at either end.
+    pub prefix: String,
+    /// The URL of the service; `None` for Amazon's.
+    pub endpoint: Option<String>,
+    /// The region.
+    pub region: String,
+    /// The id of the access key.
+    pub key_id: String,
+    /// The secret of the access key.
+    pub secret: String,
+    /// The token of temporary credentials.
+    pub token: Option<String>,
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.prefix.is_empty() { "" } else { "/" };
+        write!(f, "s3://{}{slash}{}", self.name, self.prefix)
+    }
+}
+
+/// Leaves out the credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// A connection pool to a bucket.
+pub struct S3 {
+    agent: Agent,
+    bucket: rusty_s3::Bucket,
+    credentials: Credentials,
+    prefix: String,
+    attempts: u32,
+}
+
+impl S3 {
+    /// Prepares the requests, each of which is tried `attempts` times. It sends none yet.
+    ///
+    /// # Errors
+    /// The endpoint, the region or the bucket's name is invalid.
+    pub fn new(address: &Bucket, attempts: u32) -> Result<S3, ArchiveError> {
+        let Bucket { name, prefix, endpoint, region, key_id, secret, token } = address.clone();
+        let is_word = |text: &str, signs: &str| {
+            !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || signs.contains(c))
+        };
+        if !is_word(&name, "-._") || !is_word(&region, "-_") {
+            return Err(ArchiveError::Location(
+                "the name of the bucket or of the region is invalid",
+            ));
+        }
+        if !prefix.is_empty() && prefix.split('/').any(|part| ["", ".", ".."].contains(&part)) {
+            return Err(ArchiveError::Location("the prefix has an empty part, `.` or `..`"));
+        }
+        // Amazon's certificates do not cover a bucket with a dot in a host name.
+        let in_host = endpoint.is_none() && !name.contains('.');
+        let style = if in_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let invalid =
+            || ArchiveError::Location("the endpoint must be a URL with http:// or https://");
+        let endpoint = Url::parse(&endpoint).map_err(|_| invalid())?;
+        let agent = agent(endpoint.scheme() == "https");
+        let bucket = rusty_s3::Bucket::new(endpoint, style, name, region).map_err(|_| invalid())?;
+        let credentials = match token {
+            Some(token) => Credentials::new_with_token(key_id, secret, token),
+            None => Credentials::new(key_id, secret),
+        };
+        let prefix = if prefix.is_empty() { prefix } else { prefix + "/" };
+        Ok(S3 { agent, bucket, credentials, prefix, attempts })
+    }
+
+    fn object(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Returns the body of the answer, or `None` if the object does not exist.
+    fn request(
+        &self,
+        (doing, name): (&'static str, &str),
+        send: impl Fn() -> Result<Response<Body>, ureq::Error>,
+    ) -> Result<Option<Vec<u8>>, ArchiveError> {
+        let mut attempt = 0;
+        loop {
+            let answer = send().and_then(|mut answer| {
+                let body = answer.body_mut().with_config().limit(FILE_BYTES_MAX).read_to_vec()?;
+                Ok((answer.status().as_u16(), body))
+            });
+            let (is_passing, why) = match answer {
+                Ok((200..300, body)) => return Ok(Some(body)),
+                Ok((404, body)) if doing != "write" && element(&body, "Code") == "NoSuchKey" => {
+                    return Ok(None);
+                }
+                Ok((status, body)) => {
+                    let (code, message) = (element(&body, "Code"), element(&body, "Message"));
+                    let why = format!("status {status} {code} {message}").trim_end().to_string();
+                    (status >= 500 || [408, 429].contains(&status), why)
+                }
+                Err(error) => (true, error.to_string()),
+            };
+            attempt += 1;
+            if !is_passing || attempt >= self.attempts {
+                return Err(ArchiveError::Service { doing, name: self.object(name), why });
+            }
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "requests block, so no actor makes them"
+            )]
+            std::thread::sleep(FIRST_PAUSE * (1 << (attempt - 1).min(6)));
+        }
+    }
+}
+
+fn agent(is_encrypted: bool) -> Agent {
+    let trusted = is_encrypted.then(|| rustls_native_certs::load_native_certs().certs);
+    let trusted = trusted.iter().flatten().map(|one| Certificate::from_der(one).to_owned());
+    let roots = match Vec::from_iter(trusted) {
+        // A small container has no CAs.
+        none if none.is_empty() => RootCerts::WebPki,
+        trusted => RootCerts::new_with_certs(&trusted),
+    };
+    let tls = TlsConfig::builder()
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .root_certs(roots);
+    let config = Agent::config_builder()
+        .tls_config(tls.build())
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .max_idle_connections(32)
+        .max_idle_connections_per_host(32)
+        .timeout_resolve(Some(CONNECT_TIMEOUT))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_per_read(Some(SILENCE_MAX))
+        .timeout_per_write(Some(SILENCE_MAX))
+        .timeout_global(Some(REQUEST_TIMEOUT));
+    config.build().new_agent()
+}
+
+/// The start of an element's text in an error's body; empty if there is none.
+fn element(body: &[u8], name: &str) -> String {
+    let body = String::from_utf8_lossy(&body[..body.len().min(4096)]);
+    let rest = body.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
+    rest.chars().take_while(|c| *c != '<').filter(|c| !c.is_control()).take(200).collect()
+}
+
+impl Place for S3 {
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<(), ArchiveError> {
+        let object = self.object(name);
+        let url = self.bucket.put_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
+        self.request(("write", name), || self.agent.put(url.as_str()).send(bytes)).map(drop)
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
+        let object = self.object(name);
+        let url = self.bucket.get_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
+        self.request(("read", name), || self.agent.get(url.as_str()).call())
+    }
+
+    fn list(
+        &self,
+        dir: &str,
+        after: &str,
+        before: Option<&str>,
+    ) -> Result<Vec<String>, ArchiveError> {
+        let prefix = if dir.is_empty() { self.prefix.clone() } else { self.object(dir) + "/" };
+        let (mut names, mut token) = (vec![], None::<String>);
+        loop {
+            let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
+            list.with_prefix(prefix.as_str());
+            list.with_delimiter("/");
+            match token.take() {
+                Some(token) => list.with_continuation_token(token),
+                None if !after.is_empty() => list.with_start_after(format!("{prefix}{after}")),
+                None => {}
+            }
+            let url = list.sign(SIGNED_FOR);
+            let body = self.request(("list", dir), || self.agent.get(url.as_str()).call())?;
+            let page =
+                ListObjectsV2::parse_response(&String::from_utf8_lossy(&body.unwrap_or_default()));
+            let page = page.map_err(|error| ArchiveError::Service {
+                doing: "list",
+                name: prefix.clone(),
+                why: format!("the answer is no list: {error}"),
+            })?;
+            let objects = page.contents.into_iter().map(|object| object.key);
+            let all = objects.chain(page.common_prefixes.into_iter().map(|dir| dir.prefix));
+            let mut has_passed = false;
+            for whole in all {
+                let name = whole.strip_prefix(&prefix).unwrap_or_default().trim_end_matches('/');
+                has_passed |= before.is_some_and(|before| name >= before);
+                names.extend(is_between(name, after, before).then(|| name.to_string()));
+            }
+            token = page.next_continuation_token.filter(|token| !token.is_empty() && !has_passed);
+            if token.is_none() {
+                names.sort();
+                names.dedup();
+                return Ok(names);
+            }
+        }
+    }
+
+    fn remove(&self, name: &str) -> Result<(), ArchiveError> {
+        let object = self.object(name);
+        let url = self.bucket.delete_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
+        self.request(("remove", name), || self.agent.delete(url.as_str()).call()).map(drop)
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,226 @@
+//! `quorate archive`: starts and stops a store's archive, and reads it.
+
+pub(crate) mod report;
+pub(crate) mod source;
+pub(crate) mod time;
+
+use std::{
+    io::{self, IsTerminal, Write},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::{Args as ClapArgs, Subcommand};
+use quorate_archive::{KEEP_MS_MIN, Setting, State, Status};
+use quorate_client::{ErrorCode, Value};
+use serde_json::{Value as Json, json};
+
+use self::source::{Access, When};
+use crate::{
+    backup::described,
+    clock,
+    exit::{Done, Failure, Kind},
+    new_file::NewFile,
+    node_url,
+    output::{say, thousands},
+    remote::Client,
+};
+
+/// The timeout of a request. A node may have to wait for a service that does not answer.
+const TIMEOUT: Duration = Duration::from_secs(70);
+/// How long a start waits for the first moment, and a stop for the last one.
+const PATIENCE: Duration = Duration::from_secs(20);
+const LOOK: Duration = Duration::from_millis(100);
+
+/// The exit codes, for --help.
+pub(crate) const HELP: &str = "Exit codes: 0 done; 1 refused, or the archive is off, behind or has a problem; \
+    2 usage; 3 outcome unknown; 4 could not reach the node";
+
+/// `quorate archive`.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+    /// Client address of any node
+    #[arg(long, value_name = "HOST:PORT", global = true)]
+    #[arg(default_value = node_url::default_address(), value_parser = node_url::address)]
+    node: String,
+    /// Print the result as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Make the store copy its changes to a place from now on, or change the archive's settings
+    Start {
+        /// A directory that all nodes have mounted, or s3://BUCKET/PREFIX
+        place: PathBuf,
+        /// For how many days moments are kept
+        #[arg(long, value_name = "N", default_value = "7", value_parser = days)]
+        keep_days: u64,
+        #[command(flatten)]
+        access: Access,
+    },
+    /// Stop copying; the files stay, and no longer expire
+    Stop,
+    /// Show the oldest and the newest moment that can be restored
+    #[command(after_help = HELP)]
+    Status {
+        /// Read this archive's files instead of asking a node
+        place: Option<PathBuf>,
+        #[command(flatten)]
+        access: Access,
+    },
+    /// Find when a flush ran, or when a key changed
+    Log(report::Log),
+    /// Write a backup of one moment
+    Extract {
+        /// The archive: a directory, or s3://BUCKET/PREFIX
+        place: PathBuf,
+        /// The file to create, which must not exist; - is standard output
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+        #[command(flatten)]
+        when: When,
+        #[command(flatten)]
+        access: Access,
+    },
+}
+
+/// Reads a number of days as milliseconds.
+fn days(text: &str) -> Result<u64, String> {
+    let ms = text
+        .parse::<f64>()
+        .ok()
+        .filter(|days| *days <= 36_500.0)
+        .map(|days| (days * 86_400_000.0) as u64);
+    ms.filter(|ms| *ms >= KEEP_MS_MIN)
+        .ok_or_else(|| "a number of days up to 36500, such as 30 or 0.5".into())
+}
+
+/// Runs `quorate archive`.
+pub(crate) fn run(Args { action, node, json }: Args) -> Done {
+    let done = match action {
+        Action::Start { place, keep_days, access } => {
+            start(&node, (&place, keep_days, &access), json)
+        }
+        Action::Stop => stop(&node, json),
+        Action::Status { place: Some(place), access } => {
+            report::status_of_files(&place, &access, json)
+        }
+        Action::Status { place: None, .. } => {
+            status(&node).and_then(|status| judge(&status, json, State::Running))
+        }
+        Action::Log(log) => report::log(log, json),
+        Action::Extract { place, out, when, access } => {
+            extract((&place, &access, &when), &out, json)
+        }
+    };
+    done.map_err(|failure| failure.in_json(json))
+}
+
+fn print(json: bool, answer: &Json, text: &str) -> Done {
+    say(&if json { answer.to_string() } else { text.into() }).map_err(|error| {
+        Failure::refused(format!("done, but the result cannot be printed: {error}"))
+    })
+}
+
+/// Sends a subcommand of ARCHIVE. Returns the word and the text of its reply.
+fn ask(node: &str, args: &[&[u8]]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+    const ADVICE: &str = "`quorate archive status` shows the present state";
+    let reply = Client::connect(node, TIMEOUT)
+        .and_then(|mut client| client.ask(&[&[&b"ARCHIVE"[..]], args].concat()));
+    match reply.map_err(|error| Failure::of_request(error, ADVICE))? {
+        Value::Array(both) => match <[Value; 2]>::try_from(both) {
+            Ok([Value::Bytes(word), Value::Bytes(text)]) => Ok((word, text)),
+            reply => Err(Failure::refused(format!(
+                "{node} may not be a Quorate node: it replied {reply:?}"
+            ))),
+        },
+        Value::Error(text) if ErrorCode::of(&text) == ErrorCode::Indeterminate => {
+            Err(Failure::new(Kind::Unknown, format!("the outcome is unknown; {ADVICE}")))
+        }
+        // The reply repeats the arguments, and with them the secrets.
+        Value::Error(text) if text.starts_with("ERR unknown command") => {
+            Err(Failure::refused(format!("{node} has no archives: upgrade all nodes")))
+        }
+        Value::Error(text) => Err(Failure::refused(text.strip_prefix("ERR ").unwrap_or(&text))),
+        reply => {
+            Err(Failure::refused(format!("{node} may not be a Quorate node: it replied {reply:?}")))
+        }
+    }
+}
+
+fn status(node: &str) -> Result<Status, Failure> {
+    serde_json::from_slice(&ask(node, &[b"STATUS"])?.1).map_err(Failure::refused)
+}
+
+/// Prints the status, and fails unless it is running or `tolerated`, without problems.
+fn judge(status: &Status, json: bool, tolerated: State) -> Done {
+    print(json, &report::status_json(status), &report::status_text(status))?;
+    let is_well = [State::Running, tolerated].contains(&status.state) && status.problems.is_empty();
+    if is_well { Ok(()) } else { Err(Failure::refused("").silent()) }
+}
+
+/// Waits until the archive has the present moment, or has a problem. Returns its last status.
+fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
+    let (begun, mut now) = (clock::now(), status(node)?);
+    let wanted_ms = now.now_ms;
+    if now.state != State::Off && (!json || io::stderr().is_terminal()) {
+        let _ = writeln!(io::stderr(), "{doing}");
+    }
+    while now.state != State::Off
+        && now.newest_ms < Some(wanted_ms)
+        && now.problems.is_empty()
+        && begun.elapsed() < PATIENCE
+    {
+        clock::pause(LOOK);
+        now = status(node)?;
+    }
+    Ok(now)
+}
+
+fn start(node: &str, (place, keep_ms, access): (&Path, u64, &Access), json: bool) -> Done {
+    let setting = Setting::new(access.location(place)?, access.key()?, keep_ms);
+    let setting = serde_json::to_vec(&setting)
+        .map_err(|_| Failure::usage("the place must be valid UTF-8"))?;
+    ask(node, &[b"START", &setting])?;
+    let status = await_now(node, "the archive is started; waiting for its first copy", json)?;
+    judge(&status, json, State::Starting)
+}
+
+fn stop(node: &str, json: bool) -> Done {
+    let last = await_now(node, "waiting for the last writes to be archived", json)?;
+    let was_on = ask(node, &[b"STOP"])?.0 == b"done";
+    let text = match (last.place.as_ref().filter(|_| was_on), last.newest_ms) {
+        (Some(place), Some(ms)) => {
+            format!("stopped: {place} has the moments up to {}", time::show(ms))
+        }
+        (Some(place), None) => format!("stopped: {place} has no complete copy"),
+        (None, _) => "the store has no archive".into(),
+    };
+    print(
+        json,
+        &json!({ "stopped": was_on, "place": last.place, "newest_ms": last.newest_ms }),
+        &text,
+    )
+}
+
+fn extract(moment: (&Path, &Access, &When), out: &Path, json: bool) -> Done {
+    let ((heading, end), bytes) =
+        NewFile::at(out)?.write(|file| source::extract(moment, file, json))?;
+    let (mut answer, at) = (described(&heading, &end), time::show(heading.taken_ms));
+    (answer["file"], answer["file_bytes"], answer["at"]) =
+        (json!(out.display().to_string()), json!(bytes), json!(at));
+    print(
+        json,
+        &answer,
+        &format!(
+            "{}: {} keys as of {at}, {} bytes",
+            out.display(),
+            thousands(end.keys),
+            thousands(bytes)
+        ),
+    )
+}

@@ -1,0 +1,96 @@
+//! Restores a backup's users and settings. What the new cluster has set for itself stays.
+
+use std::io::{self, Write};
+
+use quorate_client::Value;
+use quorate_gateway::cmd::token;
+use quorate_kvserver::{
+    EvictionPolicy,
+    backup::Settings,
+    users::{CLUSTER_COMMANDS, DEFAULT, Users},
+};
+
+use super::Sender;
+use crate::{exit::Failure, output::bytes as shown};
+
+fn warn(text: &str) {
+    // The keys are restored, whether or not this can be printed.
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
+impl Sender {
+    /// Sends a command. A refusal is only a warning, since a user who may restore keys may lack the right to it.
+    fn try_to(&mut self, what: &str, command: &[&[u8]]) -> Result<Option<Value>, Failure> {
+        match self.ask(command)? {
+            Value::Error(text) => warn(&format!("{what} cannot be restored: {text}")),
+            reply => return Ok(Some(reply)),
+        }
+        Ok(None)
+    }
+
+    /// Restores `maxmemory`, its policy and `cluster-commands`.
+    pub(super) fn restore_settings(
+        &mut self,
+        Settings { users, limit, .. }: &Settings,
+    ) -> Result<(), Failure> {
+        let (bytes, policy) = (limit.bytes.to_string(), limit.policy.name());
+        let all = [
+            ("maxmemory-policy", policy, EvictionPolicy::default().name()),
+            ("maxmemory", &bytes, "0"),
+            (CLUSTER_COMMANDS, if users.hides_cluster() { "no" } else { "yes" }, "yes"),
+        ];
+        for (name, saved, default) in all.into_iter().filter(|(_, saved, default)| saved != default)
+        {
+            let Some(Value::Array(pair)) =
+                self.try_to(name, &[b"CONFIG", b"GET", name.as_bytes()])?
+            else {
+                continue;
+            };
+            match pair.last() {
+                Some(Value::Bytes(own)) if own == saved.as_bytes() => {}
+                Some(Value::Bytes(own)) if own != default.as_bytes() => {
+                    warn(&format!("this cluster keeps its own {name}; the backup has {saved}"));
+                }
+                _ => {
+                    _ =
+                        self.try_to(name, &[b"CONFIG", b"SET", name.as_bytes(), saved.as_bytes()])?
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores the users that the cluster lacks, and returns their names. `default` counts as lacking until it is changed.
+    pub(super) fn restore_users(&mut self, saved: &Users) -> Result<Vec<Vec<u8>>, Failure> {
+        let unchanged = Users::default();
+        let mut all = Vec::from_iter(saved.names().zip(saved.lines()));
+        // A join token is for the lost cluster.
+        all.retain(|(name, _)| {
+            saved.get(name) != unchanged.get(name) && token::expiry(name).is_none()
+        });
+        // The rules of `default` may lock this connection out.
+        all.sort_by_key(|(name, _)| *name == DEFAULT);
+        if all.is_empty() {
+            return Ok(vec![]);
+        }
+        let Some(Value::Array(lines)) = self.try_to("the users", &[b"ACL", b"LIST"])? else {
+            return Ok(vec![]);
+        };
+        let text = |line| if let Value::Bytes(text) = line { Some(text.into()) } else { None };
+        let own =
+            Users::from_lines(lines.into_iter().filter_map(text)).map_err(Failure::refused)?;
+        let mut restored = vec![];
+        for (name, line) in all {
+            let what = format!("user {}", shown(name));
+            let rules = line.split(|byte| *byte == b' ').skip(2);
+            let command =
+                Vec::from_iter([&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter().chain(rules));
+            if own.get(name) == unchanged.get(name) {
+                restored.extend(self.try_to(&what, &command)?.map(|_| name.to_vec()));
+            } else if own.get(name) != saved.get(name) {
+                warn(&format!("this cluster keeps its own {what}, who differs in the backup"));
+            }
+        }
+        Ok(restored)
+    }
+}

@@ -1,0 +1,212 @@
+//! Runs the node's archiver, and handles operators' requests about the archive.
+
+use std::{sync::Arc, thread, time::Duration};
+
+use quorate_archive::{KEEP_MS_MIN, Setting, Status};
+use quorate_archiver::{Archiver, Config, Decided, Job, Message, Wiring};
+use quorate_dashboard::GroupStatus;
+use quorate_gateway::{ArchiveCall, Managed};
+use quorate_persistence::RealDisk;
+use quorate_protocol::{FeatureLevel, Name, NodeId, Protocol, Role};
+use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    ask::ask,
+    config::ArchiveConfig,
+    group::settings::{GROUP, MASTERS},
+    host::{links::Links, resources::Resources, threads::give_way},
+    members::tracker::Members,
+    published::{Published, Publisher},
+    replicas::{set::Replicas, status},
+};
+
+/// After this time, the outcome of a start or a stop is unknown. A service that does not answer takes three timeouts.
+const DECISION: Duration = Duration::from_secs(55);
+/// How long a start waits for the feature level, which a new store or group reaches by itself.
+const LEVEL: Duration = Duration::from_secs(8);
+const LOOK: Duration = Duration::from_millis(50);
+/// The pause between the attempts to start a configured archive.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// An archiver that has an address, and does not run yet.
+pub(crate) struct PendingArchiver {
+    actor: PendingActor<Archiver>,
+    status: Publisher<Status>,
+}
+
+impl PendingArchiver {
+    pub(crate) fn new(node: &Node) -> PendingArchiver {
+        let actor = PendingActor::new(node, Name::of_node(node.id(), Role::Archiver));
+        PendingArchiver { actor, status: Publisher::default() }
+    }
+
+    pub(crate) fn service(&self, links: &Links, members: &Members) -> ArchiveService {
+        ArchiveService {
+            mailbox: self.actor.mailbox(),
+            status: self.status.reader(),
+            links: links.clone(),
+            members: members.clone(),
+        }
+    }
+
+    pub(crate) fn spawn(
+        self,
+        resources: &Resources,
+        links: &Links,
+        members: &Members,
+        replicas: &Replicas,
+    ) {
+        let (settings, members, replicas) = (&resources.config, members.clone(), replicas.clone());
+        let engine = settings.engine.to_string();
+        let mut config = Config::new(
+            &settings.cluster_id,
+            &engine,
+            resources.disk.clone(),
+            settings.dir.clone(),
+        );
+        // A disk that is full on purpose is only the node's own.
+        config.shared_disk = Arc::new(RealDisk);
+        let PendingArchiver { actor, status } = self;
+        let wiring = Wiring::new(
+            Arc::new(links.clone()),
+            move || members.peer_directory().machines(),
+            move || replicas.rsms(),
+            Sender::from_fn(|_, job| run(job)),
+            Sender::from_fn(move |_, now| status.set(now)),
+        );
+        actor.spawn(move |ctx| Archiver::new(config.clone(), wiring.clone(), ctx));
+    }
+}
+
+/// A job may block for ever, as on a mount whose server is gone. With a thread of its own it holds up no other.
+fn run(job: Job) {
+    let started = thread::Builder::new().name("archive".into()).spawn(|| {
+        give_way();
+        job();
+    });
+    if let Err(error) = started {
+        tracing::warn!(%error, "a job of the archive gets no thread");
+    }
+}
+
+/// The way to a node's archiver.
+#[derive(Clone)]
+pub(crate) struct ArchiveService {
+    pub(crate) mailbox: Mailbox<Message>,
+    status: Published<Status>,
+    links: Links,
+    members: Members,
+}
+
+impl ArchiveService {
+    pub(crate) fn status(&self) -> Status {
+        Status::clone(&self.status.get())
+    }
+
+    pub(crate) fn describe(&self) -> Managed {
+        Managed::Done(serde_json::to_string(&self.status()).unwrap_or_default())
+    }
+
+    /// Starts or stops the archive.
+    pub(crate) async fn change(
+        &self,
+        call: &ArchiveCall,
+        replicas: &Replicas,
+        me: Name,
+    ) -> Managed {
+        let setting = match call {
+            ArchiveCall::Start(json) => match serde_json::from_slice::<Setting>(json) {
+                Ok(setting) if setting.keep_ms >= KEEP_MS_MIN => Some(Box::new(setting)),
+                _ => {
+                    return Managed::Refused(
+                        "the setting is invalid: use `quorate archive start`".into(),
+                    );
+                }
+            },
+            _ => None,
+        };
+        self.decide(setting, replicas, me).await
+    }
+
+    /// Whether all nodes can read the stamps in the logs.
+    async fn has_level(&self, replicas: &Replicas, me: Name) -> bool {
+        let is_new = |node: &NodeId| {
+            let protocol = self.links.get().and_then(|links| links.counters().of(*node).protocol());
+            *node == me.node || protocol >= Some(Protocol::ARCHIVE)
+        };
+        let has_level = |group: &GroupStatus| group.status.feature_level >= FeatureLevel::ONE_STORE;
+        // Some nodes of a sharded store may share no group with this one.
+        (!replicas.sharding().is_sharded()
+            || self.members.peer_directory().machines().iter().all(is_new))
+            && status::collect(replicas, me)
+                .await
+                .is_some_and(|all| !all.is_empty() && all.iter().all(has_level))
+    }
+
+    async fn decide(
+        &self,
+        setting: Option<Box<Setting>>,
+        replicas: &Replicas,
+        me: Name,
+    ) -> Managed {
+        let has_level = async {
+            while !self.has_level(replicas, me).await {
+                sleep(LOOK).await;
+            }
+        };
+        // A running archive has passed this check, and must take new credentials while a node is down.
+        if setting.is_some()
+            && self.status().place.is_none()
+            && timeout(LEVEL, has_level).await.is_err()
+        {
+            return Managed::Refused(format!(
+                "an archive needs feature level {}: upgrade and start all nodes, and see `quorate status`",
+                FeatureLevel::ONE_STORE
+            ));
+        }
+        match timeout(DECISION, ask(|reply| self.mailbox.send(me, Message::Decide(setting, reply))))
+            .await
+        {
+            Ok(Some(Decided::Done)) => Managed::Done(String::new()),
+            Ok(Some(Decided::AlreadySo)) => Managed::AlreadySo(String::new()),
+            Ok(Some(Decided::Refused(error))) => Managed::Refused(error.to_string()),
+            Ok(Some(Decided::Busy)) => {
+                Managed::Refused("another start of the archive is under way".into())
+            }
+            _ => Managed::Unknown,
+        }
+    }
+
+    /// Starts the archive of the node's configuration, once this node leads the cluster. So two nodes never do it at once.
+    pub(crate) async fn follow(self, config: ArchiveConfig, replicas: Replicas, me: Name) {
+        let mut last = None;
+        loop {
+            sleep(RETRY).await;
+            let first = if replicas.sharding().is_sharded() { MASTERS } else { GROUP };
+            let leads = |group: &GroupStatus| {
+                group.group == first.0
+                    && group.status.leader.is_some_and(|it| NodeId(it).machine() == me.node)
+            };
+            let outcome = match config.setting() {
+                Err(error) => Managed::Refused(error.to_string()),
+                Ok(_)
+                    if !status::collect(&replicas, me)
+                        .await
+                        .is_some_and(|all| all.iter().any(leads)) =>
+                {
+                    continue;
+                }
+                Ok(setting) => self.decide(Some(Box::new(setting)), &replicas, me).await,
+            };
+            match &outcome {
+                Managed::Done(_) | Managed::AlreadySo(_) => return,
+                Managed::Refused(why) if last.as_ref() != Some(&outcome) => {
+                    tracing::warn!("the [archive] of the configuration cannot start yet: {why}");
+                }
+                _ => {}
+            }
+            last = Some(outcome);
+        }
+    }
+}

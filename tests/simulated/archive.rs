@@ -1,0 +1,36 @@
+//! A growing store archives itself under faults, and its moments are restored.
+
+use quorate_sim::{ENGINES, archive::play, seeds};
+
+#[test]
+fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
+    for seed in seeds(4) {
+        let engine = ENGINES[(seed / 4 + seed) as usize % 2];
+        let summary = play(engine, seed)
+            .unwrap_or_else(|violation| panic!("{engine}, seed {seed}: {violation}"));
+        assert!(
+            summary.transfers > 100 && summary.moments > 10,
+            "{engine}, seed {seed}: {summary:?}"
+        );
+    }
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn simulator_finds_the_planted_bugs_of_the_archive() {
+    use quorate_protocol::planted_bugs::{Bug, plant};
+
+    // The seed's remainder by 4 says what the run does, and 1 lets moments expire.
+    for (bug, remainder, rule) in [
+        (Bug::StampIgnoresCauses, 0, "moments-are-real"),
+        (Bug::LoansLeftOpen, 0, "moments-are-real"),
+        (Bug::LaggingGroupRestored, 0, "moments-are-real"),
+        (Bug::FailedUploadCounted, 0, "archive-is-whole"),
+        (Bug::NeededBaseExpired, 1, "archive-keeps-its-moments"),
+    ] {
+        plant(Some(bug));
+        let found = (0..12).find_map(|run| play(ENGINES[1], 4 * run + remainder).err());
+        plant(None);
+        assert!(found.as_ref().is_some_and(|found| found.rule == rule), "{bug}: {found:?}");
+    }
+}
