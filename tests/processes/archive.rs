@@ -330,6 +330,17 @@ fn nodes_start_the_archive_of_their_configuration() {
     assert_eq!(place.status(cluster.resp(0))["keep_ms"], 3 * 86_400_000);
 }
 
+/// One key is in the base of that archive, and the other in its log.
+#[test]
+fn encrypted_archive_of_format_1_is_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/archive/format-1");
+    let place = Place::at(&files).encrypted(dir.path());
+    place.done("verify PLACE");
+    let out = dir.path().join("out");
+    assert_eq!(place.done(&format!("archive extract PLACE --out {}", out.display()))["keys"], 2);
+}
+
 #[test]
 fn old_files_expire_and_the_kept_moments_stay() {
     const KEEP_MS: u64 = 4000;

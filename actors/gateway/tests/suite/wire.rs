@@ -563,7 +563,7 @@ fn command_introspection_reflects_the_command_table() {
         $5\nindex\n$4\nspec\n*2\n$5\nindex\n:1\n$9\nfind_keys\n*4\n$4\ntype\n$5\nrange\n$4\nspec\n\
         *6\n$7\nlastkey\n:0\n$7\nkeystep\n:1\n$5\nlimit\n:0\n*0\n";
     server.transcript(&[
-        ("COMMAND COUNT", ":254\n"),
+        ("COMMAND COUNT", ":255\n"),
         ("COMMAND INFO get none", &format!("*2\n{GET}$-1\n")),
         ("COMMAND FOO", "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\n"),
         ("COMMAND COUNT x", "-ERR wrong number of arguments for 'command|count' command\n"),
