@@ -166,7 +166,8 @@ fn judge(status: &Status, json: bool, tolerated: State) -> Done {
 /// Waits until the archive has the present moment, or has a problem. Returns its last status.
 fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
     let (begun, mut now) = (clock::now(), status(node)?);
-    let wanted_ms = now.now_ms;
+    // A node renews its status twice a second, so only the next one has a time after this call.
+    let (stale_ms, mut wanted_ms) = (now.now_ms, u64::MAX);
     if now.state != State::Off && (!json || io::stderr().is_terminal()) {
         let _ = writeln!(io::stderr(), "{doing}");
     }
@@ -177,6 +178,9 @@ fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
     {
         clock::pause(LOOK);
         now = status(node)?;
+        if now.now_ms != stale_ms {
+            wanted_ms = wanted_ms.min(now.now_ms);
+        }
     }
     Ok(now)
 }

@@ -181,7 +181,11 @@ fn wrong_flush_is_found_in_the_log_and_undone() {
         metric(&metrics, "quorate_archive_newest_timestamp_seconds", "") * 1000.0
             >= first_ms as f64
     );
-    assert_eq!(place.done(&format!("archive stop --node {node}"))["stopped"], true);
+    let stopped_ms = wall_ms();
+    assert!(
+        place.done(&format!("archive stop --node {node}"))["newest_ms"].as_u64()
+            >= Some(stopped_ms)
+    );
     wait_until("all nodes have stopped", || {
         (place.status(cluster.resp(2))["state"] == "off").then_some(())
     });

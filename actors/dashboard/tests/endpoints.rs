@@ -407,7 +407,7 @@ fn the_metrics_have_names_and_types() {
     ] {
         assert_eq!(shown.types[&format!("quorate_{family}")], kind, "{family}");
     }
-    assert_eq!(shown.types.len(), 32 + 31);
+    assert_eq!(shown.types.len(), 32 + 31 + 7);
     let labels = "{node=\"n1\",actor=\"n1/g1/acceptor\",kind=\"Ping\"}";
     let ping = |what| format!("quorate_actor_messages_{what}_total{labels}");
     assert_eq!(shown.samples[&ping("enqueued")], 1.0);

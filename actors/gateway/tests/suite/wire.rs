@@ -588,10 +588,10 @@ fn command_introspection_reflects_the_command_table() {
              $3\nkey\n$4\ntype\n$3\nkey\n$14\nkey_spec_index\n:0\n",
         ),
     ]);
-    assert!(server.command("COMMAND").starts_with("*254\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND").starts_with("*255\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
     assert_eq!(server.command("COMMAND"), server.command("COMMAND INFO"));
-    assert!(server.command("COMMAND LIST").starts_with("*390\\r\\n$3\\r\\nacl\\r\\n"));
-    assert!(server.command("COMMAND DOCS").starts_with("*508\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND LIST").starts_with("*395\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND DOCS").starts_with("*510\\r\\n$3\\r\\nacl\\r\\n"));
     server.command("HELLO 3");
     let get = server.command("COMMAND INFO get");
     assert!(get.contains("~2\\r\\n+readonly") && get.ends_with(":0\\r\\n~0\\r\\n"), "{get}");
