@@ -87,14 +87,16 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
     next.call(request).await
 }
 
-/// The state of all nodes, and the node that reports it.
+/// The state of all nodes and of the archive, and the node that reports it.
 async fn cluster(state: SharedState) -> Answer {
     let nodes = state.looker.ask().await.map_err(|why| {
         let text = format!("the monitor {why}; /debug/actors shows which actor is stuck");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
     let (node, cluster) = (state.sources.node.id(), &state.sources.backup.cluster_id);
-    Ok(json(json!({ "node": node, "cluster": cluster, "nodes": nodes })))
+    Ok(json(
+        json!({ "node": node, "cluster": cluster, "nodes": nodes, "archive": state.archive() }),
+    ))
 }
 
 /// Reports each node's share of a sharded store, and the moves under way.

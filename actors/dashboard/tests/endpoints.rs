@@ -474,7 +474,9 @@ fn checkpoint_endpoint_triggers_a_checkpoint_only_on_post() {
 fn cluster_endpoint_lists_the_nodes() {
     let scene = scene(false);
     let node = json!({ "node": 1, "reachable": true, "older": false, "behind": null });
-    let expected = json!({ "node": 1, "cluster": "test", "nodes": [node] });
+    let archive = scene.get("/debug/archive").json();
+    assert_eq!(archive["state"], "off");
+    let expected = json!({ "node": 1, "cluster": "test", "nodes": [node], "archive": archive });
     assert_eq!(scene.get("/debug/cluster").json(), expected);
 }
 

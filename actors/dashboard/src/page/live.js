@@ -37,7 +37,7 @@ async function showCluster() {
   past.remember(cluster.nodes, now);
   overview.show(cluster.nodes, now);
   nodes.show(cluster.nodes);
-  archive.show(await ask("/debug/archive"));
+  archive.show(cluster.archive);
 }
 
 /** What stands still. If this node does, it cannot hear the others, and says nothing about them. */
