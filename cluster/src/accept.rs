@@ -241,7 +241,9 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                         );
                         return hub.alarm(peer, text);
                     }
-                    if !hub.receive(peer, from, to, class, body) && !unreadable_logged {
+                    if let Some(stamp_ms) = frame::clock_in(to, body) {
+                        hub.clock.observe(stamp_ms);
+                    } else if !hub.receive(peer, from, to, class, body) && !unreadable_logged {
                         unreadable_logged = true;
                         let text =
                             format!("{peer} sent a message that {to} cannot read; dropping it");
@@ -251,7 +253,6 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                 Ok(Some(Frame::Commits(commits))) => {
                     hub.retained.copies.on_commits(guest.member, commits)
                 }
-                Ok(Some(Frame::Clock(stamp_ms))) => hub.clock.observe(stamp_ms),
                 Ok(Some(other)) => {
                     let kind = other.kind();
                     let text =

@@ -8,7 +8,6 @@
 //!   Envelope   4  class: u8  from: role u8, group u32, node u32  to: the same  message: the rest
 //!   Outdated 5  magic: 4 bytes  version: u16  rmp-serde of `Outdated`, by names
 //!   Commits  6  count: u64
-//!   Clock    7  stamp: u64
 //! ```
 //!
 //! The version in the header is the oldest protocol that the sender supports. The newest is a field
@@ -52,7 +51,6 @@ const REFUSE: u8 = 3;
 const ENVELOPE: u8 = 4;
 const OUTDATED: u8 = 5;
 const COMMITS: u8 = 6;
-const CLOCK: u8 = 7;
 
 /// The first frame of a connection, from the node that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,8 +120,6 @@ pub enum Frame<'a> {
     /// The number of durable commits in the sender's journals. It precedes the envelopes that
     /// depend on those commits.
     Commits(u64),
-    /// The latest stamp of the sender's hybrid clock. It precedes the envelopes that depend on what has that stamp.
-    Clock(u64),
     /// A message for an actor.
     Envelope {
         /// The sender.
@@ -146,7 +142,6 @@ impl Frame<'_> {
             Frame::Refuse { .. } => "Refuse",
             Frame::Outdated(_) => "Outdated",
             Frame::Commits(_) => "Commits",
-            Frame::Clock(_) => "Clock",
             Frame::Envelope { .. } => "Envelope",
         }
     }
@@ -212,18 +207,21 @@ pub fn encode_outdated(outdated: &Outdated, out: &mut Vec<u8>) {
 
 /// Appends a [`Frame::Commits`].
 pub fn encode_commits(commits: u64, out: &mut Vec<u8>) {
-    encode_number(COMMITS, commits, out);
-}
-
-/// Appends a [`Frame::Clock`].
-pub fn encode_clock(stamp_ms: u64, out: &mut Vec<u8>) {
-    encode_number(CLOCK, stamp_ms, out);
-}
-
-fn encode_number(kind: u8, number: u64, out: &mut Vec<u8>) {
     out.put_u32_le(1 + 8);
-    out.put_u8(kind);
-    out.put_u64_le(number);
+    out.put_u8(COMMITS);
+    out.put_u64_le(commits);
+}
+
+/// Appends the latest stamp of the hybrid clock of `me`, as an envelope for the peer's cluster actor. It precedes the envelopes
+/// that depend on what has that stamp.
+pub(crate) fn encode_clock(me: NodeId, stamp_ms: u64, out: &mut Vec<u8>) {
+    let name = Name::of_node(me, Role::Cluster);
+    encode_parts((name, name), Class::Request, &stamp_ms.to_le_bytes(), out);
+}
+
+/// The stamp in an envelope that [`encode_clock`] has made.
+pub(crate) fn clock_in(to: Name, body: &[u8]) -> Option<u64> {
+    body.try_into().ok().filter(|_| to.role == Role::Cluster).map(u64::from_le_bytes)
 }
 
 /// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
@@ -254,19 +252,23 @@ pub fn envelope_length(envelope: &Envelope) -> usize {
 /// Appends the frame of an envelope, whose [`envelope_length`] the caller has checked against its
 /// bound.
 pub fn encode_envelope(envelope: &Envelope, out: &mut Vec<u8>) {
+    encode_parts((envelope.from, envelope.to), envelope.class, &envelope.body, out);
+}
+
+fn encode_parts((from, to): (Name, Name), class: Class, body: &[u8], out: &mut Vec<u8>) {
     let mut header = [0; ENVELOPE_OVERHEAD];
     let mut rest = &mut header[..];
-    rest.put_u32_le(envelope_length(envelope) as u32);
+    rest.put_u32_le((ENVELOPE_HEADER_BYTES + body.len()) as u32);
     rest.put_u8(ENVELOPE);
-    rest.put_u8(match envelope.class {
+    rest.put_u8(match class {
         Class::Request => 0,
         Class::Answer => 1,
     });
-    put_name(envelope.from, &mut rest);
-    put_name(envelope.to, &mut rest);
-    out.reserve(header.len() + envelope.body.len());
+    put_name(from, &mut rest);
+    put_name(to, &mut rest);
+    out.reserve(header.len() + body.len());
     out.extend_from_slice(&header);
-    out.extend_from_slice(&envelope.body);
+    out.extend_from_slice(body);
 }
 
 fn put_name(name: Name, out: &mut &mut [u8]) {
@@ -296,7 +298,6 @@ fn role_number(role: Role) -> u8 {
         Role::Membership => 16,
         Role::Monitor => 17,
         Role::Placement => 18,
-        Role::Archiver => 19,
     }
 }
 
@@ -320,7 +321,6 @@ fn role_of(number: u8) -> Result<Role, FrameError> {
         16 => Role::Membership,
         17 => Role::Monitor,
         18 => Role::Placement,
-        19 => Role::Archiver,
         _ => return Err(FrameError::UnknownRole(number)),
     })
 }
@@ -338,7 +338,6 @@ fn announced(bytes: &[u8], max: usize) -> Result<Option<usize>, FrameError> {
 
 /// Decodes a frame body.
 pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
-    let number = || body[1..].try_into().map(u64::from_le_bytes).map_err(|_| FrameError::Truncated);
     match body.first() {
         None => Err(FrameError::Truncated),
         Some(&HELLO) => Ok(Frame::Hello(decode_opening(body, true)?)),
@@ -346,8 +345,10 @@ pub fn decode_body(body: &[u8]) -> Result<Frame<'_>, FrameError> {
         Some(&REFUSE) => Ok(Frame::Refuse { reason: decode_opening(body, false)? }),
         Some(&ENVELOPE) => decode_envelope(body),
         Some(&OUTDATED) => Ok(Frame::Outdated(decode_opening(body, true)?)),
-        Some(&COMMITS) => number().map(Frame::Commits),
-        Some(&CLOCK) => number().map(Frame::Clock),
+        Some(&COMMITS) => {
+            let count = body[1..].try_into().map_err(|_| FrameError::Truncated)?;
+            Ok(Frame::Commits(u64::from_le_bytes(count)))
+        }
         Some(&other) => Err(FrameError::UnknownKind(other)),
     }
 }

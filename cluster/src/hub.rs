@@ -118,7 +118,7 @@ impl Hub {
         }
     }
 
-    fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.identity.me.node
     }
 

@@ -254,7 +254,7 @@ pub(crate) async fn read_opening(
             Some(Frame::Welcome(welcome)) => return Ok(Opening::Welcome(welcome)),
             Some(Frame::Refuse { reason }) => return Ok(Opening::Refuse(reason)),
             Some(Frame::Outdated(outdated)) => return Ok(Opening::Outdated(outdated)),
-            Some(Frame::Envelope { .. } | Frame::Commits(_) | Frame::Clock(_)) => {
+            Some(Frame::Envelope { .. } | Frame::Commits(_)) => {
                 return Err(OpeningError::NoOpening);
             }
             None => {}
@@ -287,7 +287,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
         }
         let (latest_ms, start) = (hub.clock.latest_ms(), out.len());
         if latest_ms != stamp_ms && protocol >= Protocol::ARCHIVE {
-            frame::encode_clock(latest_ms, &mut out);
+            frame::encode_clock(hub.me(), latest_ms, &mut out);
         }
         let before = out.len();
         queue.drain(&mut out);

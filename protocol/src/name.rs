@@ -48,15 +48,13 @@ pub enum Role {
     Placement,
     /// A sender that is not an actor, such as a test or a debug endpoint.
     Outside,
-    /// Copies the groups' logs and states to the archive.
-    Archiver,
 }
 
 /// The names that releases have used for three roles. Metrics and `/debug/actors` keep them.
 const RELEASED: [(Role, &str); 3] =
     [(Role::Migrator, "mover"), (Role::Snapshots, "courier"), (Role::Membership, "steward")];
 
-const ROLES: [(Role, &str); 19] = [
+const ROLES: [(Role, &str); 18] = [
     (Role::Acceptor, "acceptor"),
     (Role::Proposer, "proposer"),
     (Role::Learner, "learner"),
@@ -75,7 +73,6 @@ const ROLES: [(Role, &str); 19] = [
     (Role::Monitor, "monitor"),
     (Role::Placement, "placement"),
     (Role::Outside, "outside"),
-    (Role::Archiver, "archiver"),
 ];
 
 impl Role {
@@ -97,6 +94,8 @@ impl fmt::Display for Role {
         f.write_str(text)
     }
 }
+
+const ARCHIVER: &str = "archiver";
 
 /// An actor's name, such as `n2/g1/acceptor`, or `n2/gateway` for an actor without a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -120,6 +119,11 @@ impl Name {
         Name { node, group: GroupId(0), role }
     }
 
+    /// The name of a node's archiver. Programs match on all of [`Role`], so it is a monitor in a group that never exists.
+    pub fn archiver(node: NodeId) -> Self {
+        Name { node, group: GroupId(u32::MAX), role: Role::Monitor }
+    }
+
     /// The same role in the same group, on another node.
     pub fn on(self, node: NodeId) -> Self {
         Name { node, ..self }
@@ -138,7 +142,9 @@ impl Name {
 
 impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.group == GroupId(0) {
+        if *self == Name::archiver(self.node) {
+            write!(f, "{}/{ARCHIVER}", self.node)
+        } else if self.group == GroupId(0) {
             write!(f, "{}/{}", self.node, self.role)
         } else {
             write!(f, "{}/{}/{}", self.node, self.group, self.role)
@@ -166,6 +172,7 @@ impl FromStr for Name {
         };
         let parts: Vec<&str> = text.split('/').collect();
         let (node, group, role_text) = match parts[..] {
+            [node, ARCHIVER] => return node_of(node).map(Name::archiver).ok_or_else(bad),
             [node, role] => (node, "g0", role),
             [node, group, role] => (node, group, role),
             _ => return Err(bad()),
@@ -191,6 +198,8 @@ mod tests {
                 assert_eq!(name.released().parse(), Ok(name));
             }
         }
+        let archiver = Name::archiver(NodeId(3));
+        assert_eq!(("n3/archiver".parse(), &*archiver.to_string()), (Ok(archiver), "n3/archiver"));
         for bad in [
             "",
             "n1",

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// | 13 | 44caa65 | `Report` between placement actors; `Listening` and `Relayed` between gateways; the plan; copies of served shards |
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
 /// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports; `Leading` and `Relaying` between gateways |
-/// | 16 | d25a698 | the frame `Clock`; stamps in batches; `Report` and `Decision` between archivers |
+/// | 16 | d25a698 | the stamps of hybrid clocks between cluster actors; stamps in batches; `Report` and `Decision` between archivers |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);

@@ -30,6 +30,8 @@ pub trait Actor: Sized + Unpin + 'static {
     fn started(&mut self, _ctx: &mut Context<Self>) {}
     /// Handles a message.
     fn receive(&mut self, from: Name, message: Self::Message, ctx: &mut Context<Self>);
+    /// Handles a message whose type is [`AsideTo`](crate::AsideTo) this actor.
+    fn receive_aside(&mut self, _message: Box<dyn Any + Send>, _ctx: &mut Context<Self>) {}
     /// Handles an expired timer.
     fn on_timer(&mut self, _timer: Self::Timer, _ctx: &mut Context<Self>) {}
     /// Called after handling all messages that were queued at the call of

@@ -44,7 +44,7 @@ pub use context::{Actor, Context, InjectedCrash};
 pub use driver::{Driver, Effects, Ledger};
 pub use durable_actor::{DurableActor, JournalLink};
 pub use gate::Gate;
-pub use mailbox::{Delivery, Inspection, Mailbox, Sender};
+pub use mailbox::{AsideTo, Delivery, Inspection, Mailbox, Sender};
 pub use plain_actor::{PlainActor, PlainCore};
 pub use quorate_protocol::{Class, Durability, DurableCore, Message, WireMessage, kinds};
 pub use registry::{CrashError, CrashMode, Fatal, Limits, Node, Observer};

@@ -51,10 +51,25 @@ impl actix::Message for Inspection {
     type Result = ();
 }
 
+/// A message of another type than the actor's own. See [`Mailbox::send_aside`].
+pub(crate) struct Aside {
+    pub(crate) cause: Cause,
+    pub(crate) message: Box<dyn Any + Send>,
+}
+
+impl actix::Message for Aside {
+    type Result = ();
+}
+
+/// Says that the actors with the message type `M` also take messages of this type. That extends an actor whose message type is a
+/// released enum, which must not gain variants.
+pub trait AsideTo<M>: Send + 'static {}
+
 /// An actor's address. It stays valid across restarts.
 pub struct Mailbox<M: Message> {
     pub(crate) recipient: Recipient<Delivery<M>>,
     pub(crate) inspections: Recipient<Inspection>,
+    pub(crate) asides: Recipient<Aside>,
     pub(crate) stats: Arc<Stats>,
 }
 
@@ -63,6 +78,7 @@ impl<M: Message> Clone for Mailbox<M> {
         Mailbox {
             recipient: self.recipient.clone(),
             inspections: self.inspections.clone(),
+            asides: self.asides.clone(),
             stats: self.stats.clone(),
         }
     }
@@ -79,6 +95,12 @@ impl<M: Message> Mailbox<M> {
         let enqueued_at = self.stats.enqueue(message.kind());
         #[expect(clippy::disallowed_methods, reason = "the one place that speaks to actix")]
         self.recipient.do_send(Delivery { from, enqueued_at, cause, message });
+    }
+
+    /// Enqueues a message for [`Actor::receive_aside`](crate::Actor::receive_aside), in order with the sender's other messages.
+    pub fn send_aside(&self, message: impl AsideTo<M>) {
+        #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
+        self.asides.do_send(Aside { cause: trace::cause(), message: Box::new(message) });
     }
 
     /// Reads from the actor's core after all earlier messages are handled. The query bypasses the

@@ -121,16 +121,17 @@ thread_local! {
     static BEGAN: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// A step that handles no message.
+/// A step that handles none of the actor's own messages.
 #[derive(Clone, Copy)]
 pub(crate) enum OwnStep {
     Flush,
     Timer,
     Stall,
+    Aside,
 }
 
 /// The names of the [`OwnStep`] variants. Their counters follow those of the message kinds.
-const OWN_STEPS: [&str; 3] = ["Flush", "Timer", "Stall"];
+const OWN_STEPS: [&str; 4] = ["Flush", "Timer", "Stall", "Aside"];
 
 impl OwnStep {
     pub(crate) fn name(self) -> &'static str {

@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{
     context::{Actor, Context, InjectedCrash},
-    mailbox::{Delivery, Inspection, Mailbox},
+    mailbox::{Aside, Delivery, Inspection, Mailbox},
     registry::{CrashMode, Fault, Node},
     stats::{OwnStep, Stats},
     trace::{Cause, Event},
@@ -107,7 +107,7 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
 }
 
 impl<A: Actor> Supervised<A> {
-    /// Runs a step that handles no message.
+    /// Runs a step that handles none of the actor's own messages.
     fn own_step(&mut self, own: OwnStep, cause: Cause, run: impl FnOnce(&mut A, &mut Context<A>)) {
         let Some(actor) = self.actor.as_mut().filter(|_| !self.is_aborted.get()) else { return };
         let (stats, now) = (self.ctx.mailbox().stats().clone(), self.ctx.begin());
@@ -157,6 +157,14 @@ impl<A: Actor> Handler<Inspection> for Supervised<A> {
     }
 }
 
+impl<A: Actor> Handler<Aside> for Supervised<A> {
+    type Result = ();
+
+    fn handle(&mut self, Aside { cause, message }: Aside, _: &mut Self::Context) {
+        self.own_step(OwnStep::Aside, cause, |actor, ctx| actor.receive_aside(message, ctx));
+    }
+}
+
 impl<A: Actor> Handler<Fault> for Supervised<A> {
     type Result = ();
 
@@ -194,6 +202,7 @@ impl<A: Actor> PendingActor<A> {
         let mailbox = Mailbox {
             recipient: context.address().recipient(),
             inspections: context.address().recipient(),
+            asides: context.address().recipient(),
             stats,
         };
         PendingActor { context, node: node.clone(), mailbox }

@@ -76,7 +76,6 @@ fn frame_encoded(frame: &Frame<'_>) -> Vec<u8> {
         Frame::Welcome(welcome) => frame::encode_welcome(welcome, &mut out),
         Frame::Refuse { reason } => frame::encode_refuse(reason, &mut out),
         Frame::Outdated(outdated) => frame::encode_outdated(outdated, &mut out),
-        Frame::Clock(stamp_ms) => frame::encode_clock(*stamp_ms, &mut out),
         Frame::Commits(commits) => frame::encode_commits(*commits, &mut out),
         Frame::Envelope { from, to, class, body } => {
             let body = Bytes::copy_from_slice(body);
@@ -109,18 +108,11 @@ pub(super) fn frames_and_handshakes() -> Target {
     let welcome = Welcome { cluster_id: cluster_id.into(), from, founder, protocol, history: None };
     let expel = Frame::Outdated(frame::Outdated { by: welcome.clone(), is_expelled: true });
     let refuse = Frame::Refuse { reason: "another cluster".into() };
-    let mut samples: Vec<Vec<u8>> = [
-        Frame::Hello(hello),
-        Frame::Welcome(welcome),
-        refuse,
-        expel,
-        Frame::Commits(9),
-        Frame::Clock(9),
-        envelope,
-    ]
-    .iter()
-    .map(frame_encoded)
-    .collect();
+    let mut samples: Vec<Vec<u8>> =
+        [Frame::Hello(hello), Frame::Welcome(welcome), refuse, expel, Frame::Commits(9), envelope]
+            .iter()
+            .map(frame_encoded)
+            .collect();
     samples.push(samples.concat());
     Target::new(samples, &[b"QRT1"], Bound { base: 1 << 20, per_byte: 100 }, |input, rng| {
         let (found, again, error) = frames(&[input]);

@@ -14,7 +14,6 @@ use std::marker::PhantomData;
 macro_rules! exhaustive {
     (acceptor, Answer, $check:expr) => {};
     (acceptor, Message, $check:expr) => {};
-    (cluster, Frame, $check:expr) => {};
     (gateway, GroupSummary, $check:expr) => {};
     (gateway, Manage, $check:expr) => {};
     (gateway, Message, $check:expr) => {};
@@ -28,9 +27,6 @@ macro_rules! exhaustive {
     (placement, ShardsReport, $check:expr) => {};
     (protocol, Bug, $check:expr) => {};
     (protocol, Change, $check:expr) => {};
-    (protocol, Role, $check:expr) => {};
-    (rsm, Inbound, $check:expr) => {};
-    (rsm, Message, $check:expr) => {};
     (shardmaster, Plan, $check:expr) => {};
     (sim, Schedule, $check:expr) => {};
     ($library:ident, $($name:ident)::+, $check:expr) => {

@@ -9,7 +9,7 @@ use quorate_archive::{Archive, ArchiveError, SegmentName, Setting, Span};
 use quorate_kvserver::{Command, Reply};
 use quorate_persistence::{layout::ARCHIVE_FILE, write_atomic};
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, log::Index};
-use quorate_rsm::{Answers, Message as ToRsm, Outcome as Answered};
+use quorate_rsm::{Answers, Archiving, Message as ToRsm, Outcome as Answered};
 use quorate_runtime::{Actor, Context, Peers, Sender};
 
 use crate::{
@@ -292,7 +292,7 @@ impl Archiver {
         self.replicas.retain(|group, _| rsms.contains_key(group));
         for (group, rsm) in rsms {
             self.replicas.entry(group).or_default();
-            rsm.send(me, follow(ctx.mailbox()));
+            rsm.send_aside(follow(ctx.mailbox()));
             rsm.send(
                 me,
                 ToRsm::AskStatus(answering(ctx, |status| Answer::Status(Box::new(status)))),
@@ -425,7 +425,7 @@ impl Actor for Archiver {
             }
             Message::Entries(_) => {
                 let rsms = (self.wiring.rsms)();
-                rsms.get(&from.group).inspect(|rsm| rsm.send(ctx.name(), ToRsm::Follow(None)));
+                rsms.get(&from.group).inspect(|rsm| rsm.send_aside(Archiving::Follow(None)));
             }
             Message::Answer(Local(answer)) => self.on_answer(from.group, answer, ctx),
         }

@@ -13,7 +13,7 @@ use quorate_protocol::{
     log::{Chosen, Index},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Base, Message as ToRsm};
+use quorate_rsm::{Archiving, Base};
 use quorate_runtime::Context;
 
 use crate::{
@@ -128,7 +128,7 @@ impl Archiver {
         }
         for (group, _) in self.replicas.iter().filter(|(_, replica)| replica.is_leader) {
             if self.tails.get(group).is_none_or(|tail| now >= tail.grown_at + IDLE_MAX) {
-                rsms.get(group).inspect(|rsm| rsm.send(ctx.name(), ToRsm::Stamp));
+                rsms.get(group).inspect(|rsm| rsm.send_aside(Archiving::Stamp));
             }
         }
         let left = self.tails.keys().copied().filter(|group| !self.replicas.contains_key(group));
@@ -143,10 +143,8 @@ impl Archiver {
             && let Some((rsm, run)) = rsms.get(&group).zip(self.run.as_ref())
         {
             let timeline = run.timeline;
-            rsm.send(
-                ctx.name(),
-                ToRsm::AskBase(answering(ctx, move |base| Answer::Base(timeline, base))),
-            );
+            let reply = answering(ctx, move |base| Answer::Base(timeline, base));
+            rsm.send_aside(Archiving::AskBase(reply));
             self.base = Some(BaseUpload { group, advanced_at: now, writer: None });
         }
         self.copy_base(ctx);

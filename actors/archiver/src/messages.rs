@@ -6,12 +6,11 @@ use std::{
 };
 
 use quorate_archive::{ArchiveError, BaseName, Setting, Span, Timeline};
-use quorate_kvserver::Machine;
 use quorate_protocol::{
     Class, GroupId, Protocol, WireMessage, kinds,
     log::{Chosen, Index},
 };
-use quorate_rsm::{Base, Message as ToRsm, Status as ReplicaStatus};
+use quorate_rsm::{Archiving, Base, Status as ReplicaStatus};
 use quorate_runtime::{Mailbox, Sender};
 use serde::{Deserialize, Serialize};
 
@@ -71,9 +70,9 @@ pub(crate) enum Answer {
 }
 
 /// Returns the message that makes a replica give its entries to this archiver.
-pub fn follow(archiver: &Mailbox<Message>) -> ToRsm<Machine> {
+pub fn follow(archiver: &Mailbox<Message>) -> Archiving {
     let archiver = archiver.clone();
-    ToRsm::Follow(Some(Sender::from_fn(move |from, entries| {
+    Archiving::Follow(Some(Sender::from_fn(move |from, entries| {
         archiver.send(from, Message::Entries(entries))
     })))
 }

@@ -1,5 +1,6 @@
 //! The rsm's actor. It drives the core, and moves the core's state to and from checkpoints.
 
+pub(crate) mod archiving;
 mod backlog;
 mod checkpoints;
 mod checksums;
@@ -12,7 +13,7 @@ mod retention;
 mod shell;
 pub(crate) mod stages;
 
-use std::time::Duration;
+use std::{any::Any, time::Duration};
 
 use quorate_persistence::{FileEvent, FilesMessage};
 use quorate_protocol::{
@@ -30,12 +31,11 @@ use self::{
     config::{Config, Empty, Wiring},
     idle::IdleWatch,
     loader::Loader,
-    mailbox::{Base, Message, Submit},
+    mailbox::{Message, Submit},
     ports::Ports,
     shell::{Client, Shell},
 };
 use crate::{
-    checkpoint,
     core::{Inbound, RsmCore, Timer},
     machine::ReplicatedMachine,
     messages::{Outcome, Status},
@@ -281,9 +281,9 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     /// Resumes applying the log after a checkpoint was loaded.
     fn resume(&mut self, ctx: &mut Context<Self>) {
         self.subscribe();
-        for (from, message) in self.backlog.take().into_iter().flat_map(Backlog::into_messages) {
-            self.receive(from, message, ctx);
-        }
+        let Some(Backlog { messages, archiving, .. }) = self.backlog.take() else { return };
+        messages.into_iter().for_each(|(from, message)| self.receive(from, message, ctx));
+        archiving.into_iter().for_each(|message| self.on_archiving(message, ctx));
     }
 
     fn subscribe(&self) {
@@ -382,16 +382,16 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
                 }
             }
             Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
-            Message::Follow(follower) => self.follower = follower,
-            Message::Stamp => self.deliver(Inbound::Stamp, ctx),
-            Message::AskBase(reply) => {
-                let (index, writer) = checkpoint::base(core.replica());
-                reply.send(me, Base { index, stamp_ms: ctx.node().stamp_ms(), writer });
-            }
             Message::Stop => self.deliver(Inbound::Stop, ctx),
             Message::AskStatus(reply) => reply.send(me, self.status()),
         }
         self.watch_files(ctx);
+    }
+
+    fn receive_aside(&mut self, message: Box<dyn Any + Send>, ctx: &mut Context<Self>) {
+        if let Ok(message) = message.downcast() {
+            self.on_archiving(*message, ctx);
+        }
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {

@@ -155,6 +155,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         (self.stamp_ms, self.is_archived) = (stamp_ms, is_archived);
     }
 
+    /// Proposes a batch for its stamp.
+    pub fn request_stamp(&mut self, out: &mut Out<Self>) {
+        self.agenda.stamp = !self.is_full;
+        out.want_drained();
+    }
+
     /// The group's feature level, as far as the log is applied.
     pub fn level(&self) -> FeatureLevel {
         self.replica.level()
@@ -730,10 +736,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
             }
             Inbound::RequestChecksum => {
                 self.agenda.checksum = true;
-                out.want_drained();
-            }
-            Inbound::Stamp => {
-                self.agenda.stamp = !self.is_full;
                 out.want_drained();
             }
             Inbound::TrackChanges(is_wanted) => self.track_changes(is_wanted, out),

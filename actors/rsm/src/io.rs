@@ -36,8 +36,6 @@ pub enum Inbound<M: ReplicatedMachine, A> {
     Raise(FeatureLevel),
     /// Propose that all replicas compute a checksum.
     RequestChecksum,
-    /// Propose a batch for its stamp.
-    Stamp,
     /// Start or stop reporting each change of the state.
     TrackChanges(bool),
     /// The node is stopping.

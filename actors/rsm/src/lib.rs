@@ -94,8 +94,9 @@ pub use crate::core::{AWAITED_FOR, Timer};
 #[cfg(feature = "actor")]
 pub use actor::{
     RsmActor,
+    archiving::{Archiving, Base},
     config::{Config, Empty, Wiring},
-    mailbox::{Base, Message, Submit},
+    mailbox::{Message, Submit},
     stages::Stages,
 };
 // The trait is not exported here: next to `StateMachine`, a glob import would make calls ambiguous.

@@ -7,7 +7,7 @@ use quorate_archiver::{Archiver, Config, Decided, Job, Message, Wiring};
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{ArchiveCall, Managed};
 use quorate_persistence::RealDisk;
-use quorate_protocol::{FeatureLevel, Name, NodeId, Protocol, Role};
+use quorate_protocol::{FeatureLevel, Name, NodeId, Protocol};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::time::{sleep, timeout};
 
@@ -37,7 +37,7 @@ pub(crate) struct PendingArchiver {
 
 impl PendingArchiver {
     pub(crate) fn new(node: &Node) -> PendingArchiver {
-        let actor = PendingActor::new(node, Name::of_node(node.id(), Role::Archiver));
+        let actor = PendingActor::new(node, Name::archiver(node.id()));
         PendingArchiver { actor, status: Publisher::default() }
     }
 

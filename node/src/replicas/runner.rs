@@ -111,9 +111,7 @@ impl Runner {
         let start = move || {
             let store = kv_group(&services, &config);
             // This comes before the replica's first step, so the archiver misses no entry.
-            follow
-                .into_iter()
-                .for_each(|follow| store.group.rsm.send(store.group.rsm.name(), follow));
+            follow.into_iter().for_each(|follow| store.group.rsm.send_aside(follow));
             store
         };
         let threads = self.threads.iter_mut().map(|(_, groups)| groups);

@@ -290,8 +290,7 @@ impl World {
             |why: HostingError| ctx.fatal(Name::of_node(node, Role::Membership), why.to_string());
         let site = self.sites.borrow().get(node.0 as usize - 1).cloned().unwrap_or_default();
         let archiving = self.archiving.borrow().clone();
-        let archiver =
-            archiving.map(|it| (it, PendingActor::new(&ctx, Name::of_node(node, Role::Archiver))));
+        let archiver = archiving.map(|it| (it, PendingActor::new(&ctx, Name::archiver(node))));
         let follower = archiver.as_ref().map(|(_, actor)| actor.mailbox());
         let hosted =
             hosting::spawn_followed(site, follower, services, config).map_err(fail).ok()?;

@@ -2,19 +2,20 @@
 
 use quorate_protocol::Name;
 
-use super::mailbox::Message;
+use super::{archiving::Archiving, mailbox::Message};
 use crate::{machine::ReplicatedMachine, messages::Outcome};
 
 /// The messages that wait for the replica, with their senders.
 pub(crate) struct Backlog<M: ReplicatedMachine> {
-    messages: Vec<(Name, Message<M>)>,
+    pub(crate) messages: Vec<(Name, Message<M>)>,
+    pub(crate) archiving: Vec<Archiving>,
     requests: usize,
     requests_max: usize,
 }
 
 impl<M: ReplicatedMachine> Backlog<M> {
     pub(crate) fn new(requests_max: usize) -> Self {
-        Backlog { messages: vec![], requests: 0, requests_max }
+        Backlog { messages: vec![], archiving: vec![], requests: 0, requests_max }
     }
 
     /// Whether a message needs the replica.
@@ -26,8 +27,6 @@ impl<M: ReplicatedMachine> Backlog<M> {
                 | Message::Engine(_)
                 | Message::Snapshots(_)
                 | Message::Listen(_)
-                | Message::Stamp
-                | Message::AskBase(_)
                 | Message::Raise { .. }
         )
     }
@@ -42,9 +41,5 @@ impl<M: ReplicatedMachine> Backlog<M> {
             self.requests += submit.requests.len();
         }
         self.messages.push((from, message));
-    }
-
-    pub(crate) fn into_messages(self) -> Vec<(Name, Message<M>)> {
-        self.messages
     }
 }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use quorate_persistence::{FileEvent, Room, Writer};
+use quorate_persistence::{FileEvent, Room};
 use quorate_protocol::{
     FeatureLevel,
-    log::{Chosen, Event, Index},
+    log::{Event, Index},
 };
 use quorate_runtime::Sender;
 use quorate_snapshots::Event as SnapshotsEvent;
@@ -75,26 +75,9 @@ pub enum Message<M: ReplicatedMachine> {
     },
     /// From the files actor: the computed checksum.
     Checksum(Checksum),
-    /// From the archiver: sets or removes the receiver of all applied entries. A replica loses it on restart.
-    Follow(Option<Sender<Vec<Chosen>>>),
-    /// From the archiver: propose a batch for its stamp.
-    Stamp,
-    /// From the archiver: requests the whole state.
-    AskBase(Sender<Base>),
 }
 
-/// A replica's whole state, on which its later entries can be replayed.
-#[non_exhaustive]
-pub struct Base {
-    /// The last entry that the state includes.
-    pub index: Index,
-    /// No entry in it has a later stamp.
-    pub stamp_ms: u64,
-    /// Encodes the state as a checkpoint of one file.
-    pub writer: Writer,
-}
-
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 14] = [
     "Submit",
     "Peek",
     "Engine",
@@ -109,9 +92,6 @@ const KINDS: [&str; 17] = [
     "Listen",
     "AskChecksum",
     "Checksum",
-    "Follow",
-    "Stamp",
-    "AskBase",
 ];
 
 impl<M: ReplicatedMachine> quorate_runtime::Message for Message<M> {
@@ -138,9 +118,6 @@ impl<M: ReplicatedMachine> quorate_runtime::Message for Message<M> {
             Message::Listen(_) => 11,
             Message::AskChecksum { .. } => 12,
             Message::Checksum(_) => 13,
-            Message::Follow(_) => 14,
-            Message::Stamp => 15,
-            Message::AskBase(_) => 16,
         }
     }
 }
@@ -222,9 +199,6 @@ impl<M: ReplicatedMachine> fmt::Display for Message<M> {
             Message::TakeCheckpoint => f.write_str("TakeCheckpoint"),
             Message::Raise { to, .. } => write!(f, "Raise to={to}"),
             Message::Listen(listener) => write!(f, "Listen {}", listener.is_some()),
-            Message::Follow(follower) => write!(f, "Follow {}", follower.is_some()),
-            Message::Stamp => f.write_str("Stamp"),
-            Message::AskBase(_) => f.write_str("AskBase"),
             Message::Stop => f.write_str("Stop"),
             Message::AskStatus(_) => f.write_str("AskStatus"),
             Message::AskChecksum { .. } => f.write_str("AskChecksum"),
