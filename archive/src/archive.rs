@@ -307,7 +307,8 @@ impl BaseWriter {
         }
         if self.part.is_empty() {
             let name = format!("{}/{}", timeline.dir(group, BASES), self.name);
-            return Ok((archive.put(&name, &encode(&BaseHeading { parts: self.parts }))?, true));
+            let bytes = archive.put(&name, &encode(&BaseHeading { parts: self.parts }))?;
+            return archive.put(&timeline.witness(), &[]).map(|more| (bytes + more, true));
         }
         let name = format!("{}/{}", timeline.dir(group, PARTS), self.name.part(self.parts));
         let bytes = archive.put(&name, &self.part)?;

@@ -1,13 +1,14 @@
 //! What an archive has, as the names of its files tell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, log::Index};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Archive, ArchiveError, BaseName, Mention, SegmentName, Timeline,
-    names::{BASES, LOG, group_of, sortable},
+    names::{BASES, LOG, TIMELINES, group_of, sortable},
+    replay::stitch,
 };
 
 /// The moments that one timeline can restore.
@@ -36,8 +37,10 @@ pub(crate) struct Chain {
     pub(crate) bases: Vec<BaseName>,
     /// The segment that reaches furthest.
     pub(crate) head: Option<SegmentName>,
-    /// The group is archived for all moments before this one.
+    /// The latest stamp in the log.
     pub(crate) end_ms: u64,
+    /// The group is archived for all moments before this one. It is earlier than the end if a segment is lost.
+    whole_ms: u64,
 }
 
 /// The groups of one timeline.
@@ -61,7 +64,11 @@ impl Archive {
     /// # Errors
     /// The place cannot be read.
     pub fn timelines(&self) -> Result<Vec<Timeline>, ArchiveError> {
-        Ok(self.place.list("", "", None)?.iter().filter_map(|name| name.parse().ok()).collect())
+        let names =
+            [self.place.list("", "", None)?, self.place.list(TIMELINES, "", None)?].concat();
+        Ok(BTreeSet::from_iter(names.iter().filter_map(|name| name.parse().ok()))
+            .into_iter()
+            .collect())
     }
 
     /// Lists a group's segments that have entries after `index`, by their first entries.
@@ -87,17 +94,21 @@ impl Archive {
             let mut bases = Vec::from_iter(names.iter().filter_map(|name| BaseName::of(name)));
             bases.drain(..bases.iter().rposition(|base| base.is_first).unwrap_or(0));
             // A base may be ahead of the log.
-            let mut segments = vec![];
-            for index in bases.iter().rev().map(|base| base.index).chain([Index(0)]) {
-                segments = self.segments_after((timeline, group), index)?;
+            let (mut segments, mut start) = (vec![], (Index(0), 0));
+            for base in bases.iter().rev().map(|base| (base.index, base.stamp_ms)).chain([start]) {
+                (segments, start) = (self.segments_after((timeline, group), base.0)?, base);
                 if !segments.is_empty() {
                     break;
                 }
             }
             let head = segments.iter().copied().max_by_key(|segment| segment.last);
             let end_ms = segments.iter().map(|segment| segment.stamp_ms).max().unwrap_or(0);
+            let whole_ms = match stitch(&segments, start.0.next()) {
+                (_, None) => end_ms,
+                (whole, Some(_)) => whole.iter().map(|it| it.stamp_ms).fold(start.1, u64::max),
+            };
             if head.is_some() || !bases.is_empty() {
-                chains.insert(group, Chain { bases, head, end_ms });
+                chains.insert(group, Chain { bases, head, end_ms, whole_ms });
             }
         }
         Ok(Catalog { timeline, kept_ms, chains })
@@ -131,7 +142,7 @@ impl Archive {
             .fold(catalog.kept_ms.max(catalog.timeline.since_ms), u64::max);
         let end_of = |Mention { group, since_ms, .. }| {
             let chain = catalog.chains.get(&group).filter(|chain| !chain.bases.is_empty());
-            chain.map_or(since_ms, |chain| chain.end_ms.max(since_ms))
+            chain.map_or(since_ms, |chain| chain.whole_ms.max(since_ms))
         };
         let end_ms = self.last_groups(catalog)?.into_iter().map(end_of).min();
         Ok(end_ms

@@ -28,6 +28,12 @@ pub enum ArchiveError {
     /// The place is written wrongly.
     #[error("{0}")]
     Location(&'static str),
+    /// The directory shares a disk with a node's data, which needs the rest of the room.
+    #[error(
+        "the archive is on this node's own disk, and leaves it the last {0} MiB: make room, keep fewer days, or start \
+         the archive in another place"
+    )]
+    OwnDisk(u64),
     /// The place has no archive.
     #[error("there is no archive.json: the place is no archive, or is not mounted on this machine")]
     Absent,
@@ -43,6 +49,11 @@ pub enum ArchiveError {
          `quorate archive start` with an empty place gives it an archive of its own"
     )]
     Copy,
+    /// Wrong clocks have stamped the archive's latest entries.
+    #[error(
+        "the archive has moments of the future, because clocks were ahead: start it in a new place"
+    )]
+    Future,
     /// A newer version has written the archive.
     #[error(
         "it has archive format {0}, and this version knows formats up to {ARCHIVE_FORMAT}: use the newer version"
@@ -74,6 +85,11 @@ pub enum ArchiveError {
     /// The archive lacks the moment. It has these spans.
     #[error("the archive lacks that moment")]
     NoMoment(Vec<Span>),
+    /// The store went on after the last of these spans, in a timeline that has no moment.
+    #[error(
+        "the store went on after the archive's newest moment, but its fresh copy is not complete"
+    )]
+    Unfinished(Vec<Span>),
     /// Several timelines have the moment.
     #[error("several timelines have that moment")]
     Ambiguous(Vec<Timeline>),

@@ -79,6 +79,7 @@ impl Archive {
     }
 
     fn remove_timeline(&self, catalog: &Catalog) -> Result<(), ArchiveError> {
+        self.place.remove(&catalog.timeline.witness())?;
         if !catalog.chains.is_empty() {
             self.keep_from(catalog.timeline, NOTHING_KEPT)?;
         }

@@ -1,6 +1,6 @@
 //! Finds when keys changed, and when databases were emptied.
 
-use std::ops::RangeInclusive;
+use std::{cell::LazyCell, collections::BTreeSet, ops::RangeInclusive};
 
 use quorate_kvserver::{Changes, Command, Database, Key, KeyEvent, Op};
 use quorate_protocol::decode;
@@ -95,8 +95,18 @@ fn changes_of(
     changes: Changes,
     chosen: Option<KeyFilter<'_>>,
 ) -> Vec<Change> {
-    let is_chosen =
-        |event: &KeyEvent| chosen.is_some_and(|chosen| chosen(event.database, &event.key));
+    let batch = entry.proposal.as_ref().and_then(|it| decode::<Batch<Command>>(&it.command).ok());
+    let ops = batch.iter().flat_map(Batch::commands).filter_map(|command| match command {
+        Command::Op(op) => Some(op),
+        _ => None,
+    });
+    let calls = Vec::from_iter(ops.flat_map(Op::calls));
+    // A key that moves, or returns from another group, has an event without a name. No command of this entry has caused it.
+    let keys = LazyCell::new(|| BTreeSet::from_iter(calls.iter().flat_map(|call| call.keys())));
+    let is_chosen = |KeyEvent { database, key, name }: &KeyEvent| {
+        chosen.is_some_and(|chosen| chosen(*database, key))
+            && (!name.is_empty() || keys.contains(key))
+    };
     let of_key = |KeyEvent { database, key, name }| Change {
         stamp_ms,
         what: if name.is_empty() { "changed" } else { name },
@@ -104,13 +114,7 @@ fn changes_of(
         key: Some(key),
     };
     let mut all = Vec::from_iter(changes.events.into_iter().filter(is_chosen).map(of_key));
-    let batch = entry.proposal.as_ref().and_then(|it| decode::<Batch<Command>>(&it.command).ok());
-    let ops = batch.iter().flat_map(Batch::commands).filter_map(|command| match command {
-        Command::Op(op) => Some(op),
-        _ => None,
-    });
-    let named =
-        ops.flat_map(Op::calls).filter_map(|call| Some((call.command()?.name, call.database)));
+    let named = calls.iter().filter_map(|call| Some((call.command()?.name, call.database)));
     let named = Vec::from_iter(named);
     let mut flushes = Vec::from_iter(named.iter().filter(|(name, _)| FLUSHES.contains(name)));
     if flushes.is_empty() && changes.has_more {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! archive.json                             whose archive it is, and whether it is encrypted
+//! timelines/<timeline>                     says that the timeline has a base, so that its loss is noticed
 //! <timeline>/g1/log/<last>-<first>-<stamp> a segment: the entries first to last
 //! <timeline>/g1/bases/<index>-<stamp>-<id> a base: the group's state at an index; it is written after its parts
 //! <timeline>/g1/parts/<index>-<id>-<n>     the content of a base

@@ -25,6 +25,11 @@ impl Timeline {
         format!("{self}/{group}/{kind}")
     }
 
+    /// The file that says that it has a base.
+    pub(crate) fn witness(self) -> String {
+        format!("{TIMELINES}/{self}")
+    }
+
     pub(crate) fn kept_dir(self) -> String {
         format!("{self}/kept")
     }
@@ -45,6 +50,7 @@ impl FromStr for Timeline {
     }
 }
 
+pub(crate) const TIMELINES: &str = "timelines";
 pub(crate) const LOG: &str = "log";
 pub(crate) const BASES: &str = "bases";
 pub(crate) const PARTS: &str = "parts";

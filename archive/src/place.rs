@@ -3,7 +3,7 @@
 use std::{
     env, fmt,
     path::{self, Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, mpsc},
 };
 
 use quorate_persistence::{Disk, DiskError, disk::TEMP_PREFIX};
@@ -63,7 +63,9 @@ impl Location {
     ) -> Result<Location, ArchiveError> {
         let text = place.to_string_lossy();
         let Some(rest) = text.strip_prefix("s3://") else {
-            let whole = path::absolute(place).ok().filter(|_| !text.contains("://"));
+            let is_like_url =
+                text.contains("://") || text.split('/').next().is_some_and(|it| it.contains(':'));
+            let whole = path::absolute(place).ok().filter(|_| !is_like_url);
             let invalid = ArchiveError::Location("a place is a directory, or s3://BUCKET/PREFIX");
             return Ok(Location::Directory(whole.ok_or(invalid)?.components().collect()));
         };
@@ -177,8 +179,8 @@ const AT_ONCE: usize = 16;
 pub(crate) fn in_order<'a, T: Sync, R: Send + 'a>(
     place: &dyn Place,
     items: &'a [T],
-    work: impl Fn(&T) -> R + Sync + 'a,
-) -> impl Iterator<Item = R> + 'a {
+    work: impl Fn(&T) -> R + Send + Sync + 'a,
+) -> impl Iterator<Item = R> + Send + 'a {
     items.chunks(if place.is_remote() { AT_ONCE } else { 1 }).flat_map(move |chunk| match chunk {
         [only] => vec![work(only)],
         several => std::thread::scope(|scope| {
@@ -186,5 +188,17 @@ pub(crate) fn in_order<'a, T: Sync, R: Send + 'a>(
             let results = threads.into_iter().map(|thread| thread.join());
             results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
         }),
+    })
+}
+
+/// Hands `items` to `consume`, while another thread makes the next ones.
+pub(crate) fn ahead<T: Send, R>(
+    mut items: impl Iterator<Item = T> + Send,
+    consume: impl FnOnce(mpsc::IntoIter<T>) -> R,
+) -> R {
+    std::thread::scope(|scope| {
+        let (send, made) = mpsc::sync_channel(AT_ONCE);
+        scope.spawn(move || items.try_for_each(|item| send.send(item).ok()));
+        consume(made.into_iter())
     })
 }

@@ -10,7 +10,7 @@ use quorate_runtime::Sender;
 use crate::{
     Archive, ArchiveError, BaseName, Damage, Entry, SegmentName, Timeline,
     names::{BASES, LOG, sortable},
-    place::in_order,
+    place::{ahead, in_order},
 };
 
 /// A run of entries that no segment has, although a later one exists.
@@ -57,11 +57,13 @@ impl Archive {
         let (send, restored) = mpsc::channel();
         let mut reader =
             Restored::<Machine>::reader(Sender::from_fn(move |_, it| _ = send.send(it)));
-        for part in in_order(self.place.as_ref(), &parts, |name| self.get(name)) {
+        let feed = |part: Result<Vec<u8>, ArchiveError>| {
             let part = part?;
-            reader.feed(&part).map_err(invalid)?;
             on_bytes(part.len() as u64);
-        }
+            reader.feed(&part).map_err(invalid)
+        };
+        let parts = in_order(self.place.as_ref(), &parts, |name| self.get(name));
+        ahead(parts, |mut parts| parts.try_for_each(feed))?;
         reader.next_image().map_err(invalid)?;
         reader.finish(Name::of_node(NodeId(0), Role::Outside)).map_err(invalid)?;
         restored.try_recv().map(Replay::of).map_err(|error| invalid(error.to_string()))
@@ -95,15 +97,17 @@ impl Archive {
             on_applied(replay, entry);
             ControlFlow::Continue(())
         };
-        for segment in segments {
-            let segment = segment?;
-            if let ControlFlow::Break(end) =
-                (segment.first.0..).zip(&segment.entries).try_for_each(&mut apply)
-            {
-                return end;
+        ahead(segments, |segments| {
+            for segment in segments {
+                let segment = segment?;
+                if let ControlFlow::Break(end) =
+                    (segment.first.0..).zip(&segment.entries).try_for_each(&mut apply)
+                {
+                    return end;
+                }
             }
-        }
-        hole.map_or(Ok(false), |hole| Err(missing(place, hole)))
+            hole.map_or(Ok(false), |hole| Err(missing(place, hole)))
+        })
     }
 }
 

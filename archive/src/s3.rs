@@ -126,6 +126,9 @@ impl S3 {
                     let why = format!("status {status} {code} {message}").trim_end().to_string();
                     (status >= 500 || [408, 429].contains(&status), why)
                 }
+                Err(error) if error.to_string().contains("UnknownIssuer") => {
+                    (false, format!("{error}; name its CA in SSL_CERT_FILE, for the nodes too"))
+                }
                 Err(error) => (true, error.to_string()),
             };
             attempt += 1;

@@ -61,7 +61,7 @@ pub struct Status {
     pub newest_ms: Option<u64>,
     /// All moments that can be restored. Between two spans is a gap.
     pub spans: Vec<Span>,
-    /// The node's wall clock.
+    /// The node's wall clock, or the other nodes' time if that clock is wrong.
     pub now_ms: u64,
     /// What fails, on which node.
     pub problems: Vec<String>,

@@ -1,13 +1,13 @@
 //! Reads every file of an archive, and finds those that are missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, log::Index};
 
 use crate::{
     Archive, ArchiveError, BaseName, Damage, Span, Timeline,
     catalog::Catalog,
-    names::{BASES, LOG, sortable},
+    names::{BASES, LOG, PARTS, sortable},
     place::in_order,
     replay::{missing, stitch},
 };
@@ -40,6 +40,8 @@ struct Mentions {
 struct Pass<'a> {
     archive: &'a Archive,
     timeline: Timeline,
+    /// Whether it looks only at what the newest moments need, and takes a file's name for its content.
+    is_quick: bool,
     files: u64,
     damage: BTreeMap<String, Damage>,
     mentions: Mentions,
@@ -54,22 +56,51 @@ impl Archive {
     pub fn verify(&self, on_file: &mut dyn FnMut()) -> Result<Verdict, ArchiveError> {
         let mut verdict = Verdict::default();
         for timeline in self.timelines()? {
-            let (files, damage) = loop {
-                let catalog = self.catalog(timeline)?;
-                let (damage, mentions) = Default::default();
-                let mut pass =
-                    Pass { archive: self, timeline, files: 0, damage, mentions, on_file };
-                pass.run(&catalog)?;
-                // Files that have expired meanwhile only seem to be lost.
-                if pass.damage.is_empty() || self.catalog(timeline)?.kept_ms == catalog.kept_ms {
-                    break (pass.files, pass.damage);
-                }
-            };
+            let (files, damage) = self.pass(timeline, false, on_file)?;
             verdict.files += files;
             verdict.damage.extend(damage);
         }
         verdict.spans = self.spans()?;
         Ok(verdict)
+    }
+
+    /// Finds lost files that the newest moments of a timeline need. It reads little more than names.
+    ///
+    /// # Errors
+    /// The place cannot be read.
+    pub fn lost(&self, timeline: Timeline) -> Result<Vec<(String, Damage)>, ArchiveError> {
+        let (_, mut lost) = self.pass(timeline, true, &mut || {})?;
+        if !lost.is_empty() {
+            // A listing may pass over a file that is written meanwhile.
+            let (_, again) = self.pass(timeline, true, &mut || {})?;
+            lost.retain(|name, _| again.contains_key(name));
+        }
+        Ok(lost.into_iter().collect())
+    }
+
+    /// Returns the number of files that were read, and the damage.
+    fn pass(
+        &self,
+        timeline: Timeline,
+        is_quick: bool,
+        on_file: &mut dyn FnMut(),
+    ) -> Result<(u64, BTreeMap<String, Damage>), ArchiveError> {
+        // It is written after a base, and expires before the bases.
+        let is_witnessed = || self.place.get(&timeline.witness()).map(|file| file.is_some());
+        loop {
+            let (was_witnessed, catalog) = (is_witnessed()?, self.catalog(timeline)?);
+            let (damage, mentions) = Default::default();
+            let mut pass =
+                Pass { archive: self, timeline, is_quick, files: 0, damage, mentions, on_file };
+            pass.run(&catalog)?;
+            if was_witnessed && catalog.chains.is_empty() && is_witnessed()? {
+                pass.damage.insert(format!("{timeline}/*"), Damage::Missing);
+            }
+            // Files that have expired meanwhile only seem to be lost.
+            if pass.damage.is_empty() || self.catalog(timeline)?.kept_ms == catalog.kept_ms {
+                return Ok((pass.files, pass.damage));
+            }
+        }
     }
 }
 
@@ -97,7 +128,8 @@ impl Pass<'_> {
         }
         for (group, chain) in &catalog.chains {
             // Expiry may have been interrupted among the files of earlier moments.
-            let older = chain.bases.iter().filter(|base| base.stamp_ms <= catalog.kept_ms).count();
+            let from_ms = if self.is_quick { chain.end_ms } else { catalog.kept_ms };
+            let older = chain.bases.iter().filter(|base| base.stamp_ms <= from_ms).count();
             if chain.head.is_none() || chain.end_ms > catalog.kept_ms {
                 self.group(*group, &chain.bases[older.saturating_sub(1)..])?;
             }
@@ -134,18 +166,29 @@ impl Pass<'_> {
     fn group(&mut self, group: GroupId, bases: &[BaseName]) -> Result<(), ArchiveError> {
         let (archive, place) = (self.archive, (self.timeline, group));
         for base in bases {
-            let parts = self.count(archive.parts(place, *base))?.unwrap_or_default();
+            let mut parts = self.count(archive.parts(place, *base))?.unwrap_or_default();
+            if self.is_quick {
+                let dir = self.timeline.dir(group, PARTS);
+                let present = archive.place.list(&dir, &sortable(base.index), None)?;
+                let present =
+                    BTreeSet::from_iter(present.iter().map(|name| format!("{dir}/{name}")));
+                parts.retain(|name| !present.contains(name));
+                parts.truncate(1);
+            }
             for part in in_order(archive.place.as_ref(), &parts, |name| archive.get(name).map(drop))
             {
                 self.count(part)?;
             }
         }
         let start = bases.first().map(|base| base.index);
-        let names = archive.segments_after(place, start.unwrap_or_default())?;
+        let mut names = archive.segments_after(place, start.unwrap_or_default())?;
         let mut next = start.map(Index::next);
         while let Some(hole) = next.and_then(|next| stitch(&names, next).1) {
             self.note::<()>(Err(missing(place, hole)))?;
             next = Some(hole.1.next());
+        }
+        if self.is_quick {
+            names = names.into_iter().max_by_key(|name| name.last).into_iter().collect();
         }
         for segment in
             in_order(archive.place.as_ref(), &names, |name| archive.segment(place, *name))

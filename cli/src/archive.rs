@@ -30,6 +30,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(70);
 /// How long a start waits for the first moment, and a stop for the last one.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// For how long a new archive keeps its moments by default.
+const KEEP_MS: u64 = 7 * 86_400_000;
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The exit codes, for --help.
@@ -56,9 +58,9 @@ enum Action {
     Start {
         /// A directory that all nodes have mounted, or s3://BUCKET/PREFIX
         place: PathBuf,
-        /// For how many days moments are kept
-        #[arg(long, value_name = "N", default_value = "7", value_parser = days)]
-        keep_days: u64,
+        /// For how many days moments are kept [default: as before, or 7]
+        #[arg(long, value_name = "N", value_parser = days)]
+        keep_days: Option<u64>,
         #[command(flatten)]
         access: Access,
     },
@@ -185,8 +187,10 @@ fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
     Ok(now)
 }
 
-fn start(node: &str, (place, keep_ms, access): (&Path, u64, &Access), json: bool) -> Done {
-    let setting = Setting::new(access.location(place)?, access.key()?, keep_ms);
+fn start(node: &str, (place, keep_ms, access): (&Path, Option<u64>, &Access), json: bool) -> Done {
+    let (location, key, before) = (access.location(place)?, access.key()?, status(node)?);
+    let keep_ms = keep_ms.or(before.place.map(|_| before.keep_ms)).unwrap_or(KEEP_MS);
+    let setting = Setting::new(location, key, keep_ms);
     let setting = serde_json::to_vec(&setting)
         .map_err(|_| Failure::usage("the place must be valid UTF-8"))?;
     ask(node, &[b"START", &setting])?;

@@ -5,9 +5,8 @@
 //! longer than needed.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -379,13 +378,4 @@ fn read(open: GroupStream, plan: &Plan, send: &SyncSender<Result<Block, Failure>
             return;
         }
     }
-}
-
-/// Reads the heading of a backup, from the file's current position. `path` names it in errors.
-pub(crate) fn decode<'a>(
-    file: &'a File,
-    path: &Path,
-) -> Result<(Decoder<io::BufReader<&'a File>>, Heading), Failure> {
-    Decoder::begin(io::BufReader::with_capacity(1 << 20, file))
-        .map_err(|error| Failure::of_file(path, error))
 }

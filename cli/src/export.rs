@@ -20,7 +20,7 @@ use crate::{
     output::{self, say, thousands},
     pipe,
     progress::Progress,
-    records::each_record,
+    records::{Backup, each_record},
 };
 
 #[derive(Debug, ClapArgs)]
@@ -113,10 +113,10 @@ fn export(args: Args) -> Done {
     let Args { out, from, nodes, server, no_functions, json } = args;
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);
-    let backup = match &from {
+    let backup = Backup::File(match &from {
         Some(path) => pipe::open_seekable(path).map_err(|error| Failure::of_file(path, error))?,
         None => temporary_backup(nodes, &new_file, &out, json)?,
-    };
+    });
     // The version goes into the header, so find it first. The lowest possible version loads on the
     // most servers.
     let (mut survey, mut unusual) = (Survey::default(), None);

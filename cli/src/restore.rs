@@ -1,4 +1,4 @@
-//! `quorate restore`: loads a backup into a new cluster. A moment of an archive becomes a backup first.
+//! `quorate restore`: loads a backup, or a moment of an archive, into a new cluster.
 //! [`mend`] restores chosen keys into one that is in use.
 //!
 //! The whole file is verified first. Function libraries are loaded before the keys. A pair is
@@ -14,8 +14,7 @@ mod mend;
 mod settings;
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{BufWriter, Seek, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,14 +25,15 @@ use serde_json::json;
 
 use self::{choice::Choice, link::Link};
 use crate::archive::{
-    source::{Access, When, extract, is_archive},
+    source::{Access, When, is_archive, replay},
     time,
 };
-use crate::backup::{decode, described, groups_of};
+use crate::backup::{described, groups_of};
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url;
 use crate::output::{bytes as shown, say, thousands};
 use crate::progress::Progress;
+use crate::records::Backup;
 use crate::remote::{Client, RequestError};
 use crate::{clock, pipe, verify};
 
@@ -89,29 +89,27 @@ pub(crate) fn run(args: Args) -> Done {
     restore(args).map_err(|failure| failure.in_json(json))
 }
 
-/// Opens the backup. For an archive it makes one in a temporary file.
-fn open(source: (&Path, &Access, &When), node: &str, json: bool) -> Result<File, Failure> {
+/// Opens the backup, or replays the archive.
+fn open(source: (&Path, &Access, &When), node: &str, json: bool) -> Result<Backup, Failure> {
     let (path, _, when) = source;
     if !is_archive(path) && !path.is_dir() {
-        return match when.at.is_some() || when.timeline.is_some() {
+        return match when.at.is_some() || when.timeline.is_some() || when.salvage {
             true => Err(Failure::usage(format!(
                 "{} is no archive, so it has no moments to choose from",
                 path.display()
             ))),
-            false => pipe::open_seekable(path).map_err(|error| Failure::of_file(path, error)),
+            false => pipe::open_seekable(path)
+                .map(Backup::File)
+                .map_err(|error| Failure::of_file(path, error)),
         };
     }
     // A wrong address must not cost a replay.
     Client::connect(node, LIMIT).map_err(Failure::unreachable)?;
-    let unwritable = |error| {
-        Failure::refused(format!("a temporary file cannot be written: {error}; see TMPDIR"))
-    };
-    let mut file = tempfile::tempfile().map_err(unwritable)?;
-    let (heading, _) = extract(source, &mut BufWriter::new(&file), json)?;
+    let moment = replay(source, json)?;
     if !json {
-        let _ = writeln!(std::io::stderr(), "the moment is {}", time::show(heading.taken_ms));
+        let _ = writeln!(std::io::stderr(), "the moment is {}", time::show(moment.at_ms()));
     }
-    file.rewind().map(|()| file).map_err(unwritable)
+    Ok(Backup::Moment(Box::new(moment)))
 }
 
 fn restore(args: Args) -> Done {
@@ -122,16 +120,20 @@ fn restore(args: Args) -> Done {
             "--continue needs the exact moment of the first attempt in --at",
         ));
     }
-    let mut input = open((&file, &access, &when), &node, json)?;
+    let input = open((&file, &access, &when), &node, json)?;
     let patience = Duration::from_millis(wait_ms);
     if let Some(choice) = Choice::of(choice) {
         return mend::run((&input, &file), &choice, Link::open(node, patience)?, json);
     }
-    let mut progress = Progress::new("checked", 0, json);
-    let (heading, end) = verify::backup(&input, &file, &mut progress)?;
-    drop(progress);
-    input.rewind().map_err(|error| Failure::of_file(&file, error))?;
-    let (mut decoder, _) = decode(&input, &file)?;
+    let checked = match &input {
+        Backup::File(input) => {
+            Some(verify::backup(input, &file, &mut Progress::new("checked", 0, json))?.1)
+        }
+        // The replay has checked each of its files.
+        Backup::Moment(_) => None,
+    };
+    let (mut decoder, heading) = input.decode(&file)?;
+    let keys = checked.map_or(heading.groups.iter().map(|it| it.keys).sum(), |end| end.keys);
     let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
     let node_asked = node.clone();
     let mut sender = Sender {
@@ -166,7 +168,7 @@ fn restore(args: Args) -> Done {
     for library in &heading.libraries {
         sender.load(library)?;
     }
-    let mut progress = Progress::new("restored", end.keys, json);
+    let mut progress = Progress::new("restored", keys, json);
     let mut batch = Batch::default();
     let mut conflicts = Conflicts::default();
     loop {
@@ -207,7 +209,7 @@ fn restore(args: Args) -> Done {
     }
     let text = match json {
         true => {
-            let mut answer = described(&heading, &end);
+            let mut answer = described(&heading, &decoder.read());
             answer["file"] = json!(file.display().to_string());
             answer["restored"] = json!(restored);
             answer["users"] = users.iter().map(|name| shown(name)).collect();

@@ -2,12 +2,12 @@
 //! damage.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
-use quorate_kvserver::backup::{End, Heading};
+use quorate_kvserver::backup::{Decoder, End, Heading};
 use quorate_persistence::{
     Damage, DiskError, FileError, Inspection, LayoutError, RealDisk, inspect, peek,
 };
@@ -17,7 +17,7 @@ use crate::archive::{
     report,
     source::{Access, is_archive},
 };
-use crate::backup::{decode, described, groups_of};
+use crate::backup::{described, groups_of};
 use crate::exit::{Done, Failure};
 use crate::output::{say, thousands};
 use crate::pipe;
@@ -153,7 +153,7 @@ fn cannot_open(error: LayoutError, path: &Path) -> Failure {
         LayoutError::NoIdentity { path, .. } | LayoutError::NotADirectory { path } => {
             let text = format!(
                 "{} is not a node's data directory: it has no identity. With `quorate local --dir DIR`, \
-                 the first node uses DIR/n1/data",
+                 the first node uses DIR/n1/data. If it is an archive, check that it is mounted",
                 path.display()
             );
             Failure::usage(text)
@@ -251,7 +251,8 @@ pub(crate) fn backup(
     path: &Path,
     progress: &mut Progress,
 ) -> Result<(Heading, End), Failure> {
-    let (mut decoder, heading) = decode(file, path)?;
+    let begun = Decoder::begin(BufReader::with_capacity(1 << 20, file));
+    let (mut decoder, heading) = begun.map_err(|error| Failure::of_file(path, error))?;
     loop {
         match decoder.next_block() {
             Ok(Some(_)) => progress.at(decoder.read().keys),

@@ -579,6 +579,7 @@ impl LiveNode<'_> {
         let deadline = Duration::from_millis(resources.config.request_deadline_ms);
         // The commands that remain get an error.
         let _ = timeout(deadline + DRAIN_MARGIN, drained).await;
+        wiring.archiver.catch_up().await;
         clerk.send(*name, ToClerk::Stop);
         replicas.stop(*name);
         sleep(GOODBYE).await;

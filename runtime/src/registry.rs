@@ -203,7 +203,7 @@ impl Node {
 
     /// The present time by that clock.
     pub fn stamp_ms(&self) -> u64 {
-        self.0.hybrid_clock.stamp(self.wall_ms())
+        self.0.hybrid_clock.stamp(self.wall_ms(), || self.uptime().as_millis() as u64)
     }
 
     /// The gate that pauses all of the node's actors.

@@ -12,7 +12,9 @@ use std::{
 };
 
 use quorate_node::config::Engine;
+use quorate_test_support::tools::skip;
 use quorate_tools::clock::wall_ms;
+use rand::{RngCore, SeedableRng, rngs::StdRng};
 use serde_json::{Value as Json, json};
 
 use crate::{
@@ -21,6 +23,7 @@ use crate::{
     common::{
         Cluster, NodeProcess, connect, http_get, metric, pause, quorate, run_within, wait_until,
     },
+    doctor::{examine, wrong},
     growth::await_level,
 };
 
@@ -311,6 +314,23 @@ fn other_store_or_copy_cannot_write_to_the_archive() {
         "lacks that moment",
     );
     assert_eq!(place.done(&format!("archive extract PLACE --out {}", out.display()))["keys"], 1);
+
+    // The first timeline never stands in for a damaged second one.
+    original.kill(0);
+    let (dir, extract) =
+        (Path::new(&place.name), format!("archive extract PLACE --out {}-2", out.display()));
+    let timeline = dir.join(
+        dir.join("timelines").read_dir().unwrap().map(|it| it.unwrap().file_name()).max().unwrap(),
+    );
+    fs::rename(timeline.join("g1/log"), dir.join(".log")).unwrap();
+    place.refuses(&extract, "Choose with --at");
+    fs::rename(dir.join(".log"), timeline.join("g1/log")).unwrap();
+    for (lost, name) in [(timeline.join("g1/bases"), "g1/bases/0"), (timeline, "/*")] {
+        fs::remove_dir_all(lost).unwrap();
+        for words in [&extract, "verify PLACE", "archive status PLACE"] {
+            place.refuses(words, name);
+        }
+    }
 }
 
 #[test]
@@ -391,6 +411,9 @@ fn absent_directory_is_reported_and_stalls_no_client() {
         (place.status(node)["state"] == "behind").then_some(())
     });
     place.refuses(&format!("archive status --node {node}"), "not mounted");
+    let findings = wrong(&examine(&cluster, 0).1);
+    let is_told = |text: &String| text.starts_with("archive: it lacks") && text.contains("mounted");
+    assert!(findings.iter().any(is_told), "{findings:?}");
     assert!(!dir.exists() && spools.iter().any(|spool| spool.exists()));
     for i in 0..3 {
         cluster.kill(i);
@@ -412,4 +435,87 @@ fn absent_directory_is_reported_and_stalls_no_client() {
     wait_until("the spools are empty", || {
         spools.iter().all(|it| !it.exists() || files(it).is_empty()).then_some(())
     });
+}
+
+#[test]
+fn archive_on_the_disk_of_a_node_leaves_it_room() {
+    let mut cluster = Cluster::new(1).fixed("a node with a small disk");
+    let (file, disk) = (cluster.dir.path().join("node.toml"), cluster.dir.path().join("disk"));
+    cluster.configs[0].dir = disk.join("data");
+    fs::create_dir(&disk).unwrap();
+    fs::write(&file, cluster.configs[0].to_toml().unwrap()).unwrap();
+    let on_small_disk = |command: &str| {
+        let script = format!("mount -t tmpfs -o size=290m none \"$1\" && exec {command}");
+        let mut shell = Command::new("unshare");
+        shell.args(["--map-root-user", "--mount", "sh", "-c", &script]);
+        shell.arg(quorate().get_program()).args([&disk, &file]);
+        shell.stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+    };
+    if !on_small_disk("true").and_then(|mut child| child.wait()).is_ok_and(|it| it.success()) {
+        return skip("this system lets only root make namespaces");
+    }
+    let child = on_small_disk(r#""$0" node --config "$2""#).unwrap();
+    cluster.running[0] = Some(NodeProcess { child });
+    cluster.wait_ready();
+    let place = Place::at(&disk.join("archive"));
+    place.start(&cluster, "");
+    let (store, mut value) = (&mut cluster.connect(0), vec![0; 1 << 20]);
+    let mut rng = StdRng::seed_from_u64(1);
+    wait_until("the archive spares the disk", || {
+        rng.fill_bytes(&mut value);
+        redis::cmd("SET").arg("key").arg(&value).exec(store).unwrap();
+        pause(50);
+        place.status(cluster.resp(0))["problems"][0].as_str()?.contains("own disk").then_some(())
+    });
+    calls(store, "SET key 1");
+}
+
+#[test]
+fn store_makes_a_fresh_copy_after_its_archive_has_lost_a_file() {
+    // The nodes list the archive four times in the time that they keep.
+    let (cluster, place) = archived(&format!("--keep-days {}", 40.0 / 86_400.0));
+    let (dir, node) = (cluster.dir.path().join("archive"), cluster.resp(0));
+    let logs = || {
+        Vec::from_iter(files(&dir).into_iter().filter(|it| it.parent().unwrap().ends_with("log")))
+    };
+    let before = logs();
+    calls(&mut cluster.connect(0), "SET lost 1");
+    place.await_now(node);
+    logs().iter().filter(|it| !before.contains(it)).for_each(|it| fs::remove_file(it).unwrap());
+    wait_until("the archive has a gap", || {
+        pause(100);
+        place.status(node)["gaps"][0].is_object().then_some(())
+    });
+    place.await_now(node);
+    place.refuses("verify PLACE", "is missing");
+    let out = dir.with_file_name("out");
+    assert_eq!(place.done(&format!("archive extract PLACE --out {}", out.display()))["keys"], 1);
+}
+
+#[test]
+fn store_that_is_stopped_archives_its_last_write() {
+    let (mut cluster, place) = archived("--keep-days 30");
+    let again = place.done(&format!("archive start PLACE --node {}", cluster.resp(0)));
+    assert_eq!(again["keep_ms"], 30 * 86_400_000_u64);
+    assert_eq!(place.run(&format!("archive start s3:/bucket --node {}", cluster.resp(0))).0, 2);
+    calls(&mut cluster.connect(0), "SET last 1");
+    let nodes = Vec::from_iter(cluster.running.iter_mut().filter_map(Option::take));
+    let ids = nodes.iter().map(|node| node.child.id().to_string());
+    assert!(Command::new("kill").args(ids).status().unwrap().success());
+    nodes.into_iter().for_each(|node| _ = node.wait());
+    let out = cluster.dir.path().join("out");
+    assert_eq!(place.done(&format!("archive extract PLACE --out {}", out.display()))["keys"], 1);
+}
+
+#[test]
+fn restore_sets_no_memory_limit_that_would_evict_its_keys() {
+    let cluster = Cluster::started(1).fixed("one node");
+    let store = &mut cluster.connect(0);
+    await_level(cluster.debug(0));
+    calls(store, "SETRANGE large 900000 x; SETRANGE other 900000 x; CONFIG SET maxmemory 1mb");
+    let (path, new) =
+        (backup(&cluster, "all"), Cluster::started(3).fixed("each node has all keys"));
+    await_level(new.debug(0));
+    assert_eq!(restore(&new, &path, &[]).1["restored"], 2);
+    assert_eq!(call::<(String, u64)>(&mut new.connect(0), "CONFIG GET maxmemory").1, 0);
 }

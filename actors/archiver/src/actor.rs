@@ -14,6 +14,7 @@ use quorate_runtime::{Actor, Context, Peers, Sender};
 
 use crate::{
     Config, Decided, Decision, Local, Message, Report, Wiring,
+    clocks::Readings,
     copying::BaseUpload,
     follow,
     jobs::{Jobs, Outcome, Spool, Task},
@@ -65,6 +66,7 @@ pub struct Archiver {
     pub(crate) base: Option<BaseUpload>,
     /// The other nodes' latest reports about the same decision, and their arrivals.
     reports: BTreeMap<NodeId, (Duration, Report)>,
+    pub(crate) clocks: BTreeMap<NodeId, Readings>,
     /// The groups that have keys, as last known.
     pub(crate) groups: BTreeSet<GroupId>,
     /// When the archive was last listed, and what it had then.
@@ -103,6 +105,7 @@ impl Archiver {
             garbage: vec![],
             base: None,
             reports: BTreeMap::new(),
+            clocks: BTreeMap::new(),
             groups: BTreeSet::new(),
             listing: (0, vec![]),
             written_bytes: 0,
@@ -167,12 +170,13 @@ impl Archiver {
             };
             return self.peers.send(ctx.name(), from, answer);
         }
+        self.reports.insert(from, (ctx.uptime(), report.clone()));
+        self.read_clock(from, report.wall_ms, ctx);
         self.saved.remember(report.timelines.iter().copied());
         if report.listing.0 > self.listing.0 {
             self.listing = report.listing.clone();
         }
         report.run.iter().for_each(|run| self.join(run, ctx));
-        self.reports.insert(from, (ctx.uptime(), report));
         self.answer_waiters(ctx);
     }
 
@@ -306,6 +310,7 @@ impl Archiver {
     fn round(&mut self, ctx: &mut Context<Self>) {
         self.save(ctx);
         if self.setting().is_some() {
+            self.agree_on_time(ctx);
             self.ask_replicas(ctx);
             self.open(ctx);
             self.watch_timeline(ctx);
@@ -352,7 +357,7 @@ impl Archiver {
             Outcome::Claimed(claimed) => self.on_claimed(Ok(*claimed), ctx),
             Outcome::Opened(archive) => self.archive = Some(*archive),
             Outcome::Looked(look) => self.on_looked(look, ctx),
-            Outcome::Expired(spans) => self.listing = (ctx.node().stamp_ms(), spans),
+            Outcome::Expired(spans, lost) => self.on_expired(spans, lost, ctx),
             outcome => self.on_copied(task, outcome, ctx),
         }
     }

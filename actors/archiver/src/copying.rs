@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_archive::{BaseName, BaseWriter, Mention, Segment, Timeline};
+use quorate_archive::{ArchiveError, BaseName, BaseWriter, Location, Mention, Segment, Timeline};
 use quorate_persistence::Writer;
 use quorate_protocol::{
     GroupId,
@@ -40,6 +40,8 @@ const SPOOL_AFTER_FAILURE: Duration = Duration::from_millis(400);
 const BASE_STALL: Duration = Duration::from_secs(30);
 /// What a file costs besides its bytes, so that many small segments lead to a new base too.
 const FILE_BYTES: u64 = 4096;
+/// What an archive on a node's own disk leaves free, besides twice the node's state for its snapshots and logs.
+const SPARED_BYTES: u64 = 256 << 20;
 
 /// The base that this node writes.
 pub(crate) struct BaseUpload {
@@ -150,17 +152,25 @@ impl Archiver {
         self.copy_base(ctx);
     }
 
+    /// The groups that bound the newest moment: those with keys, and those whose last entries still wait on some node.
+    pub(crate) fn awaited(&self, now: Duration) -> BTreeSet<GroupId> {
+        let own = self.tails.keys().filter(|group| self.group_report(**group, now).has_next);
+        let others = self.others(now).flat_map(|(_, report)| &report.groups);
+        let others = others.filter(|(_, it)| it.has_next).map(|(group, _)| group);
+        own.chain(others).chain(&self.groups).copied().collect()
+    }
+
     /// The groups that a group's segments name.
-    fn named_by(&self, group: GroupId) -> BTreeSet<GroupId> {
+    fn named_by(&self, group: GroupId, now: Duration) -> BTreeSet<GroupId> {
         let own = self.replicas.get(&group).and_then(|replica| replica.partners.as_ref());
         // A group without shards may have an old configuration.
         let own = own.filter(|own| own.contains(&group) || self.groups.contains(&group));
-        own.into_iter().flatten().chain(&self.groups).copied().collect()
+        own.into_iter().flatten().copied().chain(self.awaited(now)).collect()
     }
 
     /// Lets a group's entries so far be written, now that all groups are known to which they give keys.
     pub(crate) fn on_described(&mut self, group: GroupId, ctx: &mut Context<Self>) {
-        for named in self.named_by(group) {
+        for named in self.named_by(group, ctx.uptime()) {
             self.run.iter_mut().for_each(|run| run.see(named, ctx.node().stamp_ms()));
         }
         self.tails.get_mut(&group).into_iter().for_each(Tail::describe);
@@ -192,6 +202,23 @@ impl Archiver {
         }
     }
 
+    /// Returns a check, for a job to run, that the archive does not take the room which the node needs.
+    fn room_check(&self) -> impl FnOnce() -> Result<(), ArchiveError> + Send + use<> {
+        let (config, location) =
+            (self.config.clone(), self.setting().map(|it| it.location.clone()));
+        let spared =
+            SPARED_BYTES + 2 * self.replicas.values().map(|it| it.state_bytes).sum::<u64>();
+        move || match location {
+            Some(Location::Directory(dir))
+                if (config.share_room)(&dir, &config.dir)
+                    && config.disk.available_bytes(&config.dir)? < spared =>
+            {
+                Err(ArchiveError::OwnDisk(spared >> 20))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn copy_log(&mut self, group: GroupId, ctx: &mut Context<Self>) {
         let (now, run) = (ctx.uptime(), self.run.as_ref().filter(|run| run.is_confirmed));
         let (Some(run), Some(mut progress), Some(archive)) =
@@ -215,12 +242,14 @@ impl Archiver {
                 .map(|it| Index(it.next.0 - 1))
         };
         let groups = self
-            .named_by(group)
+            .named_by(group, now)
             .iter()
             .map(|group| Mention::new(*group, run.since_ms(*group), archived(*group)))
             .collect();
         let (place, archive, spool) = ((run.timeline, group), archive.clone(), self.spool.clone());
+        let has_room = self.room_check();
         self.jobs.start(Task::Log(group), ctx, move || {
+            has_room()?;
             let mut segment = match source {
                 Source::Memory(entries) => Segment::of(entries),
                 Source::Spool(names) => match spool.read(group, &names) {
@@ -324,7 +353,9 @@ impl Archiver {
             && let Some(archive) = self.archive.clone()
             && self.jobs.may_start(Task::Base, ctx.uptime())
         {
+            let has_room = self.room_check();
             self.jobs.start(Task::Base, ctx, move || {
+                has_room()?;
                 let (bytes, is_complete) =
                     writer.lock().unwrap_or_else(PoisonError::into_inner).step(&archive)?;
                 Ok(Outcome::Part(bytes, is_complete))

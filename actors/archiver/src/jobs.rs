@@ -60,7 +60,8 @@ pub(crate) enum Outcome {
     Unreadable(SegmentName),
     /// A file of this size is archived, and its base may be complete.
     Part(u64, bool),
-    Expired(Vec<Span>),
+    /// These moments are left, and this timeline has lost this file.
+    Expired(Vec<Span>, Option<(Timeline, String)>),
     /// The spool has a new file of this size, if it had room.
     Spooled(Option<(GroupId, SegmentName, u64)>),
 }

@@ -24,6 +24,7 @@
 //! ARCHIVER-4. A node continues a timeline only if it has begun it, or has heard of it from a running node.
 
 mod actor;
+mod clocks;
 mod config;
 mod copying;
 mod jobs;

@@ -147,6 +147,8 @@ pub(crate) struct Run {
     pub(crate) progress: BTreeMap<GroupId, Progress>,
     /// When each group was first and last known to exist, or to have entries that the archive lacks.
     pub(crate) seen_ms: BTreeMap<GroupId, (u64, u64)>,
+    /// Whether the place has lost a file that its further moments need.
+    pub(crate) is_broken: bool,
 }
 
 /// How far a group is archived (ARCHIVER-2).

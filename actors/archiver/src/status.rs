@@ -1,5 +1,7 @@
 //! What a node tells operators about the archive.
 
+use std::time::Duration;
+
 use quorate_archive::{Span, State, Status};
 use quorate_protocol::GroupId;
 use quorate_runtime::Context;
@@ -8,18 +10,21 @@ use crate::Archiver;
 
 /// The archive is behind if its newest moment is older than this.
 const LAG_MS_MAX: u64 = 10_000;
-/// Clocks that differ by more make the moments too inexact.
-const SKEW_MS_MAX: u64 = 5000;
 
 impl Archiver {
+    /// The group is archived for all moments before this one.
+    fn end_ms(&self, group: GroupId) -> u64 {
+        let progress = self.progress(group).filter(|it| it.base.is_some());
+        progress
+            .map_or(0, |it| it.stamp_ms)
+            .max(self.run.as_ref().map_or(0, |run| run.since_ms(group)))
+    }
+
     /// The moments of the timeline that the store writes.
-    fn span(&self) -> Option<Span> {
+    pub(crate) fn span(&self, now: Duration) -> Option<Span> {
         let run = self.run.as_ref()?;
-        let end_of = |group: &GroupId| {
-            let progress = self.progress(*group).filter(|it| it.base.is_some());
-            progress.map_or(0, |it| it.stamp_ms).max(run.since_ms(*group))
-        };
-        let end_ms = self.groups.iter().map(end_of).min();
+        let ends_ms = self.awaited(now).into_iter().map(|group| self.end_ms(group));
+        let end_ms = ends_ms.min().filter(|_| !self.groups.is_empty());
         let listed = self
             .listing
             .1
@@ -44,8 +49,8 @@ impl Archiver {
         (status.encrypted, status.keep_ms) = (setting.key.is_some(), setting.keep_ms);
         let (in_memory, spooled) = self.waiting_bytes();
         (status.waiting_bytes, status.written_bytes) = (in_memory + spooled, self.written_bytes);
-        status.now_ms = ctx.node().wall_ms();
-        let (span, mut spans) = (self.span(), self.listing.1.clone());
+        status.now_ms = self.now_ms(ctx);
+        let (span, mut spans) = (self.span(now), self.listing.1.clone());
         spans.retain(|listed| span.is_none_or(|span| span.timeline != listed.timeline));
         status.set_spans(spans.into_iter().chain(span).collect());
         let own = self.jobs.problem(now).map(|error| (self.me, error.to_string()));
@@ -54,20 +59,18 @@ impl Archiver {
         status.problems =
             own.into_iter().chain(others).map(|(node, text)| format!("{node}: {text}")).collect();
         status.problems.sort();
-        let ahead_ms = ctx.node().stamp_ms().saturating_sub(status.now_ms);
-        if ahead_ms > SKEW_MS_MAX {
-            status.problems.push(format!(
-                "{}: the archive's time is {} s ahead of this node's, because another clock is or was: correct the \
-                 clocks, then stop and start the archive",
-                self.me,
-                ahead_ms / 1000
-            ));
-        }
         status.state = match span {
             None => State::Starting,
             Some(span) if status.now_ms > span.newest_ms + LAG_MS_MAX => State::Behind,
             Some(_) => State::Running,
         };
+        if status.state == State::Behind && status.problems.is_empty() {
+            let lags = |group: &&GroupId| status.now_ms > self.end_ms(**group) + LAG_MS_MAX;
+            let problem =
+                |group| format!("{group} is not archived any further: see `quorate status`");
+            status.problems = self.awaited(now).iter().filter(lags).map(problem).collect();
+        }
+        status.problems.extend(self.clock_problems(ctx));
         status
     }
 }

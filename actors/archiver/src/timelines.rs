@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_archive::{ArchiveError, Timeline};
+use quorate_archive::{ArchiveError, Span, Timeline};
 use quorate_protocol::GroupId;
-use quorate_runtime::Context;
+use quorate_runtime::{Context, HybridClock};
 
 use crate::{
     Archiver, Report,
@@ -20,8 +20,8 @@ const LACKING_MAX: Duration = Duration::from_secs(15);
 const GROWS_WITHIN: Duration = Duration::from_secs(4);
 /// A timeline whose latest stamp is older than this is not watched for growth.
 const RECENT_MS: u64 = 15_000;
-/// The longest interval at which old moments expire.
-const EXPIRY_MS_MAX: u64 = 600_000;
+/// The longest interval at which old moments expire, and lost files are noticed.
+const EXPIRY_MS_MAX: u64 = 300_000;
 
 /// A node's attempt to begin a timeline. Durations are uptimes.
 pub(crate) struct Opening {
@@ -57,6 +57,7 @@ impl Archiver {
         }
         if let Some(own) = self.run.as_mut().filter(|own| own.timeline == other.timeline) {
             own.is_confirmed |= other.is_confirmed;
+            own.is_broken |= other.is_broken;
             for (group, (first, last)) in &other.seen_ms {
                 [*first, *last].into_iter().for_each(|stamp_ms| own.see(*group, stamp_ms));
             }
@@ -101,7 +102,7 @@ impl Archiver {
             self.run.iter_mut().for_each(|run| run.see(*group, ctx.node().stamp_ms()));
         }
         self.opening.lacking_since = is_lacking.then(|| self.opening.lacking_since.unwrap_or(now));
-        let is_needed = self.run.is_none()
+        let is_needed = self.run.as_ref().is_none_or(|run| run.is_broken)
             || self.opening.lacking_since.is_some_and(|since| now >= since + LACKING_MAX);
         if is_needed
             && opener.is_some_and(|(_, node)| node == self.me)
@@ -125,6 +126,12 @@ impl Archiver {
     /// Begins a timeline, unless the archive's newest one shows the work of a copy.
     pub(crate) fn on_looked(&mut self, look: Option<Look>, ctx: &mut Context<Self>) {
         let (now, stamp_ms) = (ctx.uptime(), ctx.node().stamp_ms());
+        if look
+            .as_ref()
+            .is_some_and(|(.., latest_ms)| *latest_ms > stamp_ms + 2 * HybridClock::SKEW_MS_MAX)
+        {
+            return self.jobs.fail(Task::Look, ArchiveError::Future, now);
+        }
         let newest = look.as_ref().map(|(timeline, ..)| *timeline);
         let mut is_foreign = newest.is_some_and(|newest| !self.saved.timelines.contains(&newest));
         if let Some((_, heads, latest_ms)) = look.as_ref().filter(|_| self.run.is_none()) {
@@ -147,11 +154,11 @@ impl Archiver {
             stamp_ms.max(former.map_or(0, |it| it.since_ms + 1)),
             ctx.rng().number() as u32,
         );
-        match self.run {
-            Some(_) => {
+        match &self.run {
+            Some(run) if !run.is_broken => {
                 tracing::warn!(%timeline, "no node has the entries that the archive lacks, so it has a gap")
             }
-            None => tracing::info!(%timeline, "the archive has a new timeline"),
+            _ => tracing::info!(%timeline, "the archive has a new timeline"),
         }
         let elsewhere = self
             .others(now)
@@ -163,8 +170,8 @@ impl Archiver {
             .chain(&self.groups)
             .copied()
             .collect();
-        let (progress, seen_ms) = Default::default();
-        self.join(&Run { timeline, founders, is_confirmed: false, progress, seen_ms }, ctx);
+        let (is_confirmed, progress, seen_ms, is_broken) = Default::default();
+        self.join(&Run { timeline, founders, is_confirmed, progress, seen_ms, is_broken }, ctx);
     }
 
     /// Lets old moments expire, and lists the others. The lowest node that has opened the archive does that.
@@ -187,14 +194,34 @@ impl Archiver {
                 .fold(ctx.node().wall_ms(), u64::min);
             let run = self.run.clone().filter(|_| self.has_majority(ctx, |_| true));
             let horizon_ms = wall_ms.saturating_sub(setting.keep_ms);
+            // Until each group has a base, the log may have holes that do no harm.
+            let whole = self.span(now).map(|span| span.timeline);
             self.jobs.start(Task::Expire, ctx, move || {
                 let expire = |Run { timeline, seen_ms, .. }| {
                     let last_ms =
                         seen_ms.into_iter().map(|(group, (_, last))| (group, last)).collect();
                     archive.expire(horizon_ms, (timeline, &last_ms))
                 };
-                run.map_or_else(|| archive.spans(), expire).map(Outcome::Expired)
+                let spans = run.map_or_else(|| archive.spans(), expire)?;
+                let lost = whole.map(|timeline| archive.lost(timeline)).transpose()?;
+                let file = lost.into_iter().flatten().next().map(|(file, _)| file);
+                Ok(Outcome::Expired(spans, whole.zip(file)))
             });
+        }
+    }
+
+    pub(crate) fn on_expired(
+        &mut self,
+        spans: Vec<Span>,
+        lost: Option<(Timeline, String)>,
+        ctx: &Context<Self>,
+    ) {
+        self.listing = (ctx.node().stamp_ms(), spans);
+        if let Some(((timeline, file), run)) = lost.zip(self.run.as_mut())
+            && run.timeline == timeline
+        {
+            tracing::warn!(file, "the archive has lost a file, so it gets a gap and a fresh copy");
+            run.is_broken = true;
         }
     }
 }

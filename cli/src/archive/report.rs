@@ -26,6 +26,8 @@ use crate::{
 const DAY_MS: u64 = 86_400_000;
 /// The advice goes back this far before a change. The parts of a transaction may have earlier stamps in other groups.
 const MARGIN_MS: u64 = 1000;
+/// A moment that lies further in the future shows a wrong clock.
+const AHEAD_MS_MAX: u64 = 10_000;
 
 /// The status with its times in RFC 3339 too.
 pub(super) fn status_json(status: &Status) -> Json {
@@ -115,8 +117,20 @@ pub(super) fn status_of_files(place: &Path, access: &Access, json: bool) -> Done
         archive.spans().map_err(|error| failure(place, error))?,
         archive.is_encrypted(),
     );
-    let head = format!("{}: the archive of cluster {}", place.display(), archive.cluster().0);
-    print(json, &files_json(&status), &[vec![head], moments(&status)].concat().join("\n"))
+    let last = archive.last_timeline(u64::MAX);
+    let lost = last.and_then(|last| last.map_or(Ok(vec![]), |last| archive.lost(last)));
+    let lost = lost.map_err(|error| failure(place, error))?;
+    let problem = |(file, what)| format!("{file} {what}; see `quorate verify`");
+    let mut problems = Vec::from_iter(lost.into_iter().map(problem));
+    if status.newest_ms > Some(status.now_ms + AHEAD_MS_MAX) {
+        problems.push("the newest moment is in the future: this clock is behind, or those of the nodes were ahead".into());
+    }
+    let (mut answer, mut lines) = (files_json(&status), moments(&status));
+    answer["problems"] = json!(problems);
+    lines.insert(0, format!("{}: the archive of cluster {}", place.display(), archive.cluster().0));
+    lines.extend(problems.iter().map(|problem| format!("problem {problem}")));
+    print(json, &answer, &lines.join("\n"))?;
+    if problems.is_empty() { Ok(()) } else { Err(Failure::refused("").silent()) }
 }
 
 /// Runs `quorate verify PLACE`.
@@ -228,6 +242,9 @@ pub(super) fn log(
             "These are the newest of {} changes; see --limit and --until",
             thousands(count)
         ));
+    }
+    if let Some(newest_ms) = status.newest_ms.filter(|ms| *ms < until_ms) {
+        lines.push(format!("Changes after {} may not be archived yet", time::show(newest_ms)));
     }
     let gaps = status.gaps().filter(|(from, to)| *to > since_ms && *from < until_ms);
     lines.extend(gaps.map(|(from, to)| {

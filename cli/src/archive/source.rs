@@ -2,13 +2,13 @@
 
 use std::{
     env, fs,
-    io::Write,
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use clap::Args as ClapArgs;
-use quorate_archive::{Archive, ArchiveError, Key, Location, Span, Timeline};
+use quorate_archive::{Archive, ArchiveError, Key, Location, Moment, Span, Timeline};
 use quorate_kvserver::backup::{End, Heading};
 use quorate_persistence::RealDisk;
 
@@ -17,6 +17,8 @@ use crate::{exit::Failure, progress::Progress};
 
 /// How often a request to S3 is tried. The pauses add up to about ten seconds.
 const ATTEMPTS: u32 = 9;
+/// The logs of the groups of a sound store end within this time of each other.
+const LAG_MS_MAX: u64 = 5000;
 const KEY_VARIABLE: &str = "QUORATE_ENCRYPTION_KEY";
 
 /// How to reach an archive.
@@ -46,6 +48,9 @@ pub(crate) struct When {
     /// The timeline, if several have the moment
     #[arg(long, value_name = "NAME")]
     pub(crate) timeline: Option<Timeline>,
+    /// Take each group as far as it is archived, although the store may never have had that state
+    #[arg(long, conflicts_with = "at")]
+    pub(crate) salvage: bool,
 }
 
 /// Whether a path names a bucket, or a directory with an archive.
@@ -97,6 +102,7 @@ pub(crate) fn failure(place: &Path, error: ArchiveError) -> Failure {
             ". It has none: its first copy is not complete, or `quorate verify` names what is missing".into()
         }
         ArchiveError::NoMoment(spans) => format!(". It has the moments {}", from_to(spans)),
+        ArchiveError::Unfinished(spans) => format!(". Choose with --at among the moments {}", from_to(spans)),
         ArchiveError::Ambiguous(all) => {
             format!(": choose one of {} with --timeline", names(all.iter().map(ToString::to_string).collect()))
         }
@@ -122,19 +128,35 @@ pub(crate) fn replay_progress(json: bool) -> impl FnMut(u64) {
     }
 }
 
-/// Writes a backup of a moment of the archive in `place`.
-pub(crate) fn extract(
+/// Replays the archive in `place` up to a moment.
+pub(crate) fn replay(
     (place, access, when): (&Path, &Access, &When),
+    json: bool,
+) -> Result<Moment, Failure> {
+    let (archive, mut progress) = (access.open(place)?, replay_progress(json));
+    let moment = match when.salvage {
+        true => archive.salvage(when.timeline, &mut progress),
+        false => archive.restore(when.at.map(|at| at.ms), when.timeline, &mut progress),
+    };
+    drop(progress);
+    let moment = moment.map_err(|error| failure(place, error))?;
+    if when.at.is_none() && moment.end_ms() > moment.at_ms() + LAG_MS_MAX {
+        let _ = writeln!(
+            io::stderr(),
+            "warning: some groups have writes up to {}, after the newest moment of all; --salvage takes them too",
+            time::show(moment.end_ms())
+        );
+    }
+    Ok(moment)
+}
+
+/// Writes a backup of a moment of an archive.
+pub(crate) fn extract(
+    moment: (&Path, &Access, &When),
     out: &mut impl Write,
     json: bool,
 ) -> Result<(Heading, End), Failure> {
-    let moment = access.open(place)?.restore(
-        when.at.map(|at| at.ms),
-        when.timeline,
-        &mut replay_progress(json),
-    );
-    let backup =
-        moment.map_err(|error| failure(place, error))?.into_backup().map_err(Failure::refused)?;
+    let backup = replay(moment, json)?.backup().map_err(Failure::refused)?;
     let (heading, mut progress) = (backup.heading.clone(), Progress::new("saved", 0, json));
     let end = backup.write(out, |keys| progress.at(keys)).and_then(|end| out.flush().map(|()| end));
     Ok((

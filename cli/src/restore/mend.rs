@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs::File,
     hash::{DefaultHasher, Hash, Hasher},
     path::Path,
 };
@@ -27,7 +26,7 @@ use crate::{
     exit::{Done, Failure, Kind},
     output::{bytes as shown, say, thousands},
     progress::Progress,
-    records::each_record,
+    records::{Backup, each_record},
 };
 
 /// A larger key of the store counts as different, because reading it would hold up other clients.
@@ -74,7 +73,12 @@ struct Mender<'a> {
 }
 
 /// Restores the chosen keys of a backup, and reports the result.
-pub(super) fn run((backup, path): (&File, &Path), choice: &Choice, link: Link, json: bool) -> Done {
+pub(super) fn run(
+    (backup, path): (&Backup, &Path),
+    choice: &Choice,
+    link: Link,
+    json: bool,
+) -> Done {
     let begun = clock::now();
     let total = count((backup, path), choice, json)?;
     let mut mender =
@@ -98,7 +102,7 @@ pub(super) fn run((backup, path): (&File, &Path), choice: &Choice, link: Link, j
 }
 
 /// Checks the whole backup. Returns the number of chosen keys, and fails if one is missing.
-fn count((backup, path): (&File, &Path), choice: &Choice, json: bool) -> Result<u64, Failure> {
+fn count((backup, path): (&Backup, &Path), choice: &Choice, json: bool) -> Result<u64, Failure> {
     let (mut missing, progress) = (choice.keys.clone(), Progress::new("checked", 0, json));
     let takes = |database, key: &[u8]| choice.takes(database, key);
     let (_, total) = each_record((backup, path), takes, progress, |record| {

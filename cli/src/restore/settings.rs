@@ -1,6 +1,9 @@
 //! Restores a backup's users and settings. What the new cluster has set for itself stays.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use quorate_client::Value;
 use quorate_gateway::cmd::token;
@@ -11,7 +14,10 @@ use quorate_kvserver::{
 };
 
 use super::Sender;
-use crate::{exit::Failure, output::bytes as shown};
+use crate::{clock, exit::Failure, output::bytes as shown};
+
+/// A node renews the figures of `INFO` once a second.
+const INFO_AGE_MAX: Duration = Duration::from_millis(1200);
 
 fn warn(text: &str) {
     // The keys are restored, whether or not this can be printed.
@@ -26,6 +32,17 @@ impl Sender {
             reply => return Ok(Some(reply)),
         }
         Ok(None)
+    }
+
+    /// What the node's data counts against `maxmemory`; 0 if it does not tell.
+    fn data_bytes(&mut self) -> Result<u64, Failure> {
+        clock::pause(INFO_AGE_MAX);
+        let Value::Bytes(info) = self.ask(&[b"INFO", b"memory"])? else { return Ok(0) };
+        let info = String::from_utf8_lossy(&info);
+        let field =
+            |name| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+        let both = field("used_memory:").zip(field("mem_not_counted_for_evict:"));
+        Ok(both.map_or(0, |(all, uncounted)| all.saturating_sub(uncounted)))
     }
 
     /// Restores `maxmemory`, its policy and `cluster-commands`.
@@ -51,6 +68,9 @@ impl Sender {
                 Some(Value::Bytes(own)) if own != default.as_bytes() => {
                     warn(&format!("this cluster keeps its own {name}; the backup has {saved}"));
                 }
+                _ if name == "maxmemory" && self.data_bytes()? > limit.bytes => warn(&format!(
+                    "maxmemory is not restored, since a node now has more than its {saved} bytes: add nodes, or set a higher limit"
+                )),
                 _ => {
                     _ =
                         self.try_to(name, &[b"CONFIG", b"SET", name.as_bytes(), saved.as_bytes()])?

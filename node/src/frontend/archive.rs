@@ -1,8 +1,8 @@
 //! Runs the node's archiver, and handles operators' requests about the archive.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc, thread, time::Duration};
 
-use quorate_archive::{KEEP_MS_MIN, Setting, Status};
+use quorate_archive::{KEEP_MS_MIN, Setting, State, Status};
 use quorate_archiver::{Archiver, Config, Decided, Job, Message, Wiring};
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{ArchiveCall, Managed};
@@ -25,6 +25,8 @@ use crate::{
 const DECISION: Duration = Duration::from_secs(55);
 /// How long a start waits for the feature level, which a new store or group reaches by itself.
 const LEVEL: Duration = Duration::from_secs(8);
+/// How long a node that stops waits for the archive.
+const CATCH_UP: Duration = Duration::from_secs(4);
 const LOOK: Duration = Duration::from_millis(50);
 /// The pause between the attempts to start a configured archive.
 const RETRY: Duration = Duration::from_secs(2);
@@ -32,18 +34,20 @@ const RETRY: Duration = Duration::from_secs(2);
 /// An archiver that has an address, and does not run yet.
 pub(crate) struct PendingArchiver {
     actor: PendingActor<Archiver>,
+    node: Node,
     status: Publisher<Status>,
 }
 
 impl PendingArchiver {
     pub(crate) fn new(node: &Node) -> PendingArchiver {
         let actor = PendingActor::new(node, Name::archiver(node.id()));
-        PendingArchiver { actor, status: Publisher::default() }
+        PendingArchiver { actor, node: node.clone(), status: Publisher::default() }
     }
 
     pub(crate) fn service(&self, links: &Links, members: &Members) -> ArchiveService {
         ArchiveService {
             mailbox: self.actor.mailbox(),
+            node: self.node.clone(),
             status: self.status.reader(),
             links: links.clone(),
             members: members.clone(),
@@ -67,7 +71,8 @@ impl PendingArchiver {
         );
         // A disk that is full on purpose is only the node's own.
         config.shared_disk = Arc::new(RealDisk);
-        let PendingArchiver { actor, status } = self;
+        config.share_room = share_device;
+        let PendingArchiver { actor, status, .. } = self;
         let wiring = Wiring::new(
             Arc::new(links.clone()),
             move || members.peer_directory().machines(),
@@ -77,6 +82,11 @@ impl PendingArchiver {
         );
         actor.spawn(move |ctx| Archiver::new(config.clone(), wiring.clone(), ctx));
     }
+}
+
+fn share_device(one: &Path, other: &Path) -> bool {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    device(one).is_some_and(|one| Some(one) == device(other))
 }
 
 /// A job may block for ever, as on a mount whose server is gone. With a thread of its own it holds up no other.
@@ -94,6 +104,7 @@ fn run(job: Job) {
 #[derive(Clone)]
 pub(crate) struct ArchiveService {
     pub(crate) mailbox: Mailbox<Message>,
+    node: Node,
     status: Published<Status>,
     links: Links,
     members: Members,
@@ -106,6 +117,19 @@ impl ArchiveService {
 
     pub(crate) fn describe(&self) -> Managed {
         Managed::Done(serde_json::to_string(&self.status()).unwrap_or_default())
+    }
+
+    /// Waits until a running archive has the present moment, but not for long. The node may be the last to stop.
+    pub(crate) async fn catch_up(&self) {
+        let now_ms = self.node.stamp_ms();
+        let lacks_now =
+            |status: Status| status.state == State::Running && status.newest_ms < Some(now_ms);
+        let caught_up = async {
+            while lacks_now(self.status()) {
+                sleep(LOOK).await;
+            }
+        };
+        let _ = timeout(CATCH_UP, caught_up).await;
     }
 
     /// Starts or stops the archive.

@@ -193,11 +193,16 @@ impl Encoder {
     /// # Errors
     /// Writing fails.
     pub fn write(&mut self, block: &Block, out: &mut impl Write) -> io::Result<()> {
+        self.encode(block).map_or(Ok(()), |bytes| out.write_all(&bytes))
+    }
+
+    /// Encodes a block of another backup, unless it is empty.
+    pub(super) fn encode(&mut self, block: &Block) -> Option<Bytes> {
         let mut pairs = self.pairs(block.group);
         for pair in &block.pairs {
             pairs.push_full(&pair.key, &pair.value, pair.version, pair.extras);
         }
-        if pairs.is_empty() { Ok(()) } else { out.write_all(&pairs.finish()) }
+        (!pairs.is_empty()).then(|| pairs.finish())
     }
 
     /// Encodes the end block.

@@ -1,6 +1,8 @@
 //! Makes one backup from the machines of a store that does not run.
 
 use std::{
+    collections::VecDeque,
+    fmt,
     io::{self, Read, Write},
     sync::Arc,
 };
@@ -9,7 +11,7 @@ use bytes::{Buf, Bytes};
 use quorate_shardmaster::ShardId;
 
 use super::{
-    Capture, Decoder, Encoder, End, Heading, Stream,
+    Capture, Decoder, Encoder, End, Heading,
     plan::{Plan, rescue},
 };
 
@@ -38,7 +40,7 @@ impl Rescue {
     ) -> io::Result<Rescue> {
         let open = |(group, capture): (u32, Capture)| {
             let stream = Arc::new(capture).stream(group, heading.clone());
-            Decoder::begin(Blocks { stream, rest: Bytes::new() }).map_err(io::Error::other)
+            Decoder::begin(Blocks::of(stream.map(Ok))).map_err(io::Error::other)
         };
         let opened: Vec<_> = captures.into_iter().map(open).collect::<io::Result<_>>()?;
         let (decoders, headings): (Vec<_>, Vec<Heading>) = opened.into_iter().unzip();
@@ -51,30 +53,83 @@ impl Rescue {
     /// # Errors
     /// Writing fails.
     pub fn write(self, out: &mut impl Write, mut on_keys: impl FnMut(u64)) -> io::Result<End> {
-        let mut encoder = Encoder::joining(&self.decoders);
-        out.write_all(&encoder.begin(&self.heading))?;
-        for mut decoder in self.decoders {
-            while let Some(block) = decoder.next_block_for(&self.plan).map_err(io::Error::other)? {
-                encoder.write(&block, out)?;
-                on_keys(encoder.written().keys);
-            }
+        let mut joined = Joined::of(self);
+        while let Some(block) = joined.next() {
+            out.write_all(&block?)?;
+            on_keys(joined.written.keys);
         }
-        let end = encoder.written();
-        out.write_all(&encoder.end()).map(|()| end)
+        Ok(joined.written)
+    }
+
+    /// Returns a reader of the backup, which encodes it as it goes.
+    pub fn into_reader(self) -> impl Read {
+        Blocks::of(Joined::of(self))
     }
 }
 
-/// Adapts a stream of blocks to `Read`.
-#[derive(Debug)]
+/// The encoded blocks of the backup.
+struct Joined {
+    first: Option<Bytes>,
+    /// `None` after the end block.
+    encoder: Option<Encoder>,
+    written: End,
+    plan: Plan,
+    decoders: VecDeque<Decoder<Blocks>>,
+}
+
+impl Joined {
+    fn of(Rescue { heading, plan, decoders, .. }: Rescue) -> Joined {
+        let mut encoder = Encoder::joining(&decoders);
+        let (first, written) = (Some(encoder.begin(&heading)), End::default());
+        Joined { first, encoder: Some(encoder), written, plan, decoders: decoders.into() }
+    }
+}
+
+impl Iterator for Joined {
+    type Item = io::Result<Bytes>;
+
+    fn next(&mut self) -> Option<io::Result<Bytes>> {
+        if let Some(first) = self.first.take() {
+            return Some(Ok(first));
+        }
+        while let Some((decoder, encoder)) = self.decoders.front_mut().zip(self.encoder.as_mut()) {
+            match decoder.next_block_for(&self.plan) {
+                Err(error) => return Some(Err(io::Error::other(error))),
+                Ok(None) => _ = self.decoders.pop_front(),
+                Ok(Some(block)) => {
+                    if let Some(bytes) = encoder.encode(&block) {
+                        self.written = encoder.written();
+                        return Some(Ok(bytes));
+                    }
+                }
+            }
+        }
+        self.encoder.take().map(|encoder| Ok(encoder.end()))
+    }
+}
+
+/// Adapts blocks, of which none is empty, to `Read`.
 struct Blocks {
-    stream: Stream,
+    blocks: Box<dyn Iterator<Item = io::Result<Bytes>> + Send>,
     rest: Bytes,
+}
+
+impl Blocks {
+    fn of(blocks: impl Iterator<Item = io::Result<Bytes>> + Send + 'static) -> Blocks {
+        Blocks { blocks: Box::new(blocks), rest: Bytes::new() }
+    }
+}
+
+impl fmt::Debug for Blocks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Blocks")
+    }
 }
 
 impl Read for Blocks {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         if self.rest.is_empty() {
-            self.rest = self.stream.next().unwrap_or_default();
+            self.rest = self.blocks.next().transpose()?.unwrap_or_default();
         }
         let taken = self.rest.len().min(bytes.len());
         self.rest.split_to(taken).copy_to_slice(&mut bytes[..taken]);

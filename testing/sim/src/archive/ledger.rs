@@ -101,9 +101,8 @@ impl Ledger {
 
 /// The accounts that have each transfer.
 fn postings(moment: Moment) -> Result<BTreeMap<usize, Vec<String>>, Box<dyn std::error::Error>> {
-    let (mut backup, mut postings) = (vec![], BTreeMap::<usize, Vec<String>>::new());
-    moment.into_backup()?.write(&mut backup, |_| {})?;
-    let (mut decoder, _) = Decoder::begin(&backup[..])?;
+    let mut postings = BTreeMap::<usize, Vec<String>>::new();
+    let (mut decoder, _) = Decoder::begin(moment.backup()?.into_reader())?;
     while let Some(block) = decoder.next_block()? {
         for pair in block.pairs {
             for number in str::from_utf8(&pair.value)?.split_whitespace() {

@@ -24,6 +24,7 @@ const PLACE: &str = "/archive";
 const SERVERS: u32 = 5;
 const TELLERS: usize = 3;
 const FAULTS: u64 = 8;
+const HOUR_MS: i64 = 3_600_000;
 /// The moments that a run restores.
 const MOMENTS: usize = 40;
 /// The time to keep moments, in the runs in which they expire.
@@ -168,7 +169,8 @@ impl Story {
                 _ => {}
             }
             let node = world.shuffled()[0];
-            match world.below(5) {
+            // A plain run has no jumping clocks, so that its planted bugs stay hard to find.
+            match world.below(if self.variant == Variant::Plain { 5 } else { 6 }) {
                 _ if self.variant == Variant::Restarting && fault == FAULTS - 1 => {
                     world.restart_all().await
                 }
@@ -188,6 +190,14 @@ impl Story {
                     world.net.disconnect(node);
                     world.sleep_ms(world.below(4000)).await;
                     world.net.connect(node);
+                }
+                3 if self.variant != Variant::Plain => {
+                    let ctx = world.node(node).ctx.clone();
+                    ctx.jump_clock(HOUR_MS);
+                    world.sleep_ms(world.below(4000)).await;
+                    ctx.jump_clock(-HOUR_MS);
+                    // The others remember a reading for some seconds, and only a minority of the clocks may be wrong.
+                    world.sleep_ms(5000).await;
                 }
                 _ => {
                     world.kill(node);
