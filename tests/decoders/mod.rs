@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unused_imports, reason = "each of the two users has its own part of this")]
 
+mod archives;
 mod disk;
 mod imports;
 mod loans;
@@ -20,6 +21,7 @@ macro_rules! for_all {
             known_votes known_logs
             votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
             checkpoints images deltas backups
+            archive_files archive_names segments archivers
             configurations histories names faults scripts users
         }
     };
@@ -70,6 +72,10 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "images" => disk::images(),
         "deltas" => disk::deltas(),
         "backups" => disk::backups(),
+        "archive_files" => archives::files(),
+        "archive_names" => archives::names(),
+        "segments" => archives::segments(),
+        "archivers" => archives::archivers(),
         "configurations" => people::configurations(),
         "histories" => people::histories(),
         "names" => people::names(),

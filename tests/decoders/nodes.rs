@@ -137,7 +137,9 @@ fn encoded<M: Serialize>(message: &M) -> Vec<u8> {
     rmp_serde::to_vec(message).expect("plain data always encodes")
 }
 
-fn messages<M: Serialize + DeserializeOwned + Debug + 'static>(samples: Vec<M>) -> Target {
+pub(super) fn messages<M: Serialize + DeserializeOwned + Debug + 'static>(
+    samples: Vec<M>,
+) -> Target {
     let bytes: Vec<Vec<u8>> = samples.iter().map(encoded).collect();
     for (sample, bytes) in samples.iter().zip(&bytes) {
         let again: M = message(bytes).expect("its own encoding");
@@ -159,7 +161,7 @@ fn messages<M: Serialize + DeserializeOwned + Debug + 'static>(samples: Vec<M>) 
     })
 }
 
-fn entries() -> Vec<(Slot, Option<Proposal>)> {
+pub(super) fn entries() -> Vec<(Slot, Option<Proposal>)> {
     vec![(Slot(1), Some(proposal(1))), (Slot(2), None), (Slot(u64::MAX), Some(proposal(3)))]
 }
 
