@@ -4,8 +4,8 @@ use quorate_sim::{ENGINES, archive::play, seeds};
 
 #[test]
 fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
-    // In seed 47 all servers restart while the last entries of a dissolved group wait.
-    for seed in seeds(4).into_iter().chain([47]) {
+    // In the further seeds, a timeline ends while a server still has entries of a dissolved group.
+    for seed in seeds(4).into_iter().chain([23, 47, 78]) {
         let engine = ENGINES[(seed / 4 + seed) as usize % 2];
         let summary = play(engine, seed)
             .unwrap_or_else(|violation| panic!("{engine}, seed {seed}: {violation}"));

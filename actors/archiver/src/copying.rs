@@ -38,6 +38,8 @@ const SPOOL_AFTER: Duration = Duration::from_secs(4);
 const SPOOL_AFTER_FAILURE: Duration = Duration::from_millis(400);
 /// A base is given up after this long without progress. It holds memory, since later writes copy what they change.
 const BASE_STALL: Duration = Duration::from_secs(30);
+/// Segments name a dissolved group for at most this long after its last archived entry.
+const DISSOLVES_WITHIN_MS: u64 = 2000;
 /// What a file costs besides its bytes, so that many small segments lead to a new base too.
 const FILE_BYTES: u64 = 4096;
 /// What an archive on a node's own disk leaves free, besides twice the node's state for its snapshots and logs.
@@ -152,11 +154,14 @@ impl Archiver {
         self.copy_base(ctx);
     }
 
-    /// The groups that bound the newest moment: those with keys, and those whose last entries still wait on some node.
+    /// The groups that bound the newest moment. One that has given its keys away counts until its last entry is archived.
     pub(crate) fn awaited(&self, now: Duration) -> BTreeSet<GroupId> {
-        let own = self.tails.keys().filter(|group| self.group_report(**group, now).has_next);
+        let grows = |group: &GroupId, it: &GroupReport| {
+            it.has_next || it.is_leader && self.progress(*group).is_some()
+        };
+        let own = self.tails.keys().filter(|group| grows(group, &self.group_report(**group, now)));
         let others = self.others(now).flat_map(|(_, report)| &report.groups);
-        let others = others.filter(|(_, it)| it.has_next).map(|(group, _)| group);
+        let others = others.filter(|(group, it)| grows(group, it)).map(|(group, _)| group);
         own.chain(others).chain(&self.groups).copied().collect()
     }
 
@@ -166,6 +171,14 @@ impl Archiver {
         // A group without shards may have an old configuration.
         let own = own.filter(|own| own.contains(&group) || self.groups.contains(&group));
         own.into_iter().flatten().copied().chain(self.awaited(now)).collect()
+    }
+
+    /// The groups that existed at the time of a late segment. Their last entries may be lost.
+    fn existing_at(&self, stamp_ms: u64) -> impl Iterator<Item = GroupId> {
+        self.run.iter().flat_map(|run| &run.seen_ms).filter_map(move |(group, (_, last_ms))| {
+            let end_ms = self.progress(*group)?.stamp_ms + DISSOLVES_WITHIN_MS;
+            (stamp_ms <= end_ms.min(*last_ms)).then_some(*group)
+        })
     }
 
     /// Lets a group's entries so far be written, now that all groups are known to which they give keys.
@@ -241,8 +254,9 @@ impl Archiver {
                 .filter(|it| it.next > it.origin.next())
                 .map(|it| Index(it.next.0 - 1))
         };
-        let groups = self
-            .named_by(group, now)
+        let mut named = self.named_by(group, now);
+        named.extend(self.existing_at(progress.stamp_ms));
+        let groups = named
             .iter()
             .map(|group| Mention::new(*group, run.since_ms(*group), archived(*group)))
             .collect();

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_archive::{ArchiveError, Span, Timeline};
-use quorate_protocol::GroupId;
+use quorate_archive::{ArchiveError, SegmentName, Span, Timeline};
+use quorate_protocol::{GroupId, log::Index};
 use quorate_runtime::{Context, HybridClock};
 
 use crate::{
@@ -47,9 +47,26 @@ impl Archiver {
         self.jobs.abandon(|task| matches!(task, Task::Look | Task::Log(_)));
     }
 
+    /// Drops the entries of groups that ended before a timeline began. It would take them for those of new groups.
+    fn forget_dissolved(&mut self, next: &Run) {
+        let is_earlier = |name: &SegmentName| (1..next.timeline.since_ms).contains(&name.stamp_ms);
+        for (group, tail) in
+            self.tails.iter_mut().filter(|(group, _)| !next.founders.contains(group))
+        {
+            self.garbage.extend(
+                tail.spooled.keys().filter(|name| is_earlier(name)).map(|name| (*group, *name)),
+            );
+            tail.spooled.retain(|name, _| !is_earlier(name));
+            if self.run.is_some() && !self.replicas.contains_key(group) {
+                tail.drop_before(Index(u64::MAX));
+            }
+        }
+    }
+
     /// Learns from another node's timeline, unless this node has a newer one.
     pub(crate) fn join(&mut self, other: &Run, ctx: &mut Context<Self>) {
         if self.run.as_ref().is_none_or(|own| own.timeline < other.timeline) {
+            self.forget_dissolved(other);
             self.leave_run(ctx);
             self.run = Some(other.clone());
             self.saved.remember([other.timeline]);
