@@ -100,6 +100,13 @@ commands() {
     each inspect RUNS=7 CLIENTS=64
 }
 
+archive() {
+    run python3 benches/archive.py "$new" puts --rounds 9
+    run python3 benches/archive.py "$new" puts --rounds 9 --nodes 6
+    run python3 benches/archive.py "$new" restore --megabytes 100
+    run python3 benches/archive.py "$new" restore
+}
+
 # The stores of one run share the memory, so the largest has one node.
 writes() {
     run python3 benches/writes.py "${builds[@]}"
@@ -108,7 +115,7 @@ writes() {
 }
 
 failed=()
-parts=(throughput threads nodes pipelines latency sizes recovery groups queues import commands writes)
+parts=(throughput threads nodes pipelines latency sizes recovery groups queues import archive commands writes)
 (($#)) || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || die "$part is no part: choose from ${parts[*]}"
