@@ -1,12 +1,6 @@
 //! What an archiver needs from its node.
 
-use std::{
-    cell::Cell,
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    rc::Rc,
-    sync::Arc,
-};
+use std::{cell::Cell, collections::BTreeMap, path::PathBuf, rc::Rc, sync::Arc};
 
 use quorate_archive::Status;
 use quorate_kvserver::Machine;
@@ -59,8 +53,6 @@ pub struct Config {
     pub dir: PathBuf,
     /// The disk of an archive in a directory.
     pub shared_disk: Arc<dyn Disk>,
-    /// Tells whether two directories share their free space.
-    pub share_room: fn(&Path, &Path) -> bool,
     /// The sizes.
     pub limits: Limits,
 }
@@ -69,8 +61,7 @@ impl Config {
     /// The usual settings of a node of this cluster and engine.
     pub fn new(cluster: &str, engine: &str, disk: Arc<dyn Disk>, dir: PathBuf) -> Config {
         let (cluster, engine, shared_disk) = (cluster.into(), engine.into(), disk.clone());
-        let (share_room, limits) = (|_: &Path, _: &Path| false, Limits::default());
-        Config { cluster, engine, disk, dir, shared_disk, share_room, limits }
+        Config { cluster, engine, disk, dir, shared_disk, limits: Limits::default() }
     }
 }
 

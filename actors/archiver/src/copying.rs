@@ -44,6 +44,8 @@ const DISSOLVES_WITHIN_MS: u64 = 2000;
 const FILE_BYTES: u64 = 4096;
 /// What an archive on a node's own disk leaves free, besides twice the node's state for its snapshots and logs.
 const SPARED_BYTES: u64 = 256 << 20;
+/// Directories whose free space differs by no more are taken to share it. That also holds for two volumes of one pool.
+const SAME_ROOM_BYTES: u64 = 16 << 20;
 
 /// The base that this node writes.
 pub(crate) struct BaseUpload {
@@ -221,14 +223,14 @@ impl Archiver {
             (self.config.clone(), self.setting().map(|it| it.location.clone()));
         let spared =
             SPARED_BYTES + 2 * self.replicas.values().map(|it| it.state_bytes).sum::<u64>();
-        move || match location {
-            Some(Location::Directory(dir))
-                if (config.share_room)(&dir, &config.dir)
-                    && config.disk.available_bytes(&config.dir)? < spared =>
-            {
-                Err(ArchiveError::OwnDisk(spared >> 20))
+        move || {
+            let Some(Location::Directory(dir)) = location else { return Ok(()) };
+            let own = config.disk.available_bytes(&config.dir)?;
+            let is_same = |free: u64| free.abs_diff(own) <= SAME_ROOM_BYTES;
+            match own < spared && config.shared_disk.available_bytes(&dir).is_ok_and(is_same) {
+                true => Err(ArchiveError::OwnDisk(spared >> 20)),
+                false => Ok(()),
             }
-            _ => Ok(()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Runs the node's archiver, and handles operators' requests about the archive.
 
-use std::{os::unix::fs::MetadataExt, path::Path, sync::Arc, thread, time::Duration};
+use std::{sync::Arc, thread, time::Duration};
 
 use quorate_archive::{KEEP_MS_MIN, Setting, State, Status};
 use quorate_archiver::{Archiver, Config, Decided, Job, Message, Wiring};
@@ -71,7 +71,6 @@ impl PendingArchiver {
         );
         // A disk that is full on purpose is only the node's own.
         config.shared_disk = Arc::new(RealDisk);
-        config.share_room = share_device;
         let PendingArchiver { actor, status, .. } = self;
         let wiring = Wiring::new(
             Arc::new(links.clone()),
@@ -82,11 +81,6 @@ impl PendingArchiver {
         );
         actor.spawn(move |ctx| Archiver::new(config.clone(), wiring.clone(), ctx));
     }
-}
-
-fn share_device(one: &Path, other: &Path) -> bool {
-    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    device(one).is_some_and(|one| Some(one) == device(other))
 }
 
 /// A job may block for ever, as on a mount whose server is gone. With a thread of its own it holds up no other.
