@@ -51,6 +51,11 @@ impl Entry {
         let batch = proposal.as_ref().and_then(|it| decode::<Batch<IgnoredAny>>(&it.command).ok());
         Entry { stamp_ms: batch.map_or(0, |batch| batch.stamp_ms()), proposal }
     }
+
+    /// The size of its command.
+    pub fn bytes(&self) -> u64 {
+        self.proposal.as_ref().map_or(0, |it| it.command.len() as u64)
+    }
 }
 
 /// Consecutive entries of one group.
@@ -94,6 +99,10 @@ impl Segment {
         Segment { first, entries, ..Segment::default() }
     }
 
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (Index, &Entry)> {
+        (self.first.0..).map(Index).zip(&self.entries)
+    }
+
     /// Returns its name.
     pub fn name(&self) -> SegmentName {
         let last = Index((self.first.0 + self.entries.len() as u64).saturating_sub(1));
@@ -106,6 +115,21 @@ impl Segment {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BaseHeading {
     pub(crate) parts: u64,
+    /// The earlier timeline, if the base is a bridge.
+    #[serde(default)]
+    pub(crate) continues: Option<Timeline>,
+}
+
+impl BaseHeading {
+    /// Returns the names of the base's parts.
+    pub(crate) fn parts(
+        &self,
+        (timeline, group): (Timeline, GroupId),
+        base: BaseName,
+    ) -> Vec<String> {
+        let dir = timeline.dir(group, PARTS);
+        (0..self.parts.min(1 << 24)).map(|number| format!("{dir}/{}", base.part(number))).collect()
+    }
 }
 
 /// An archive whose key is known.
@@ -259,16 +283,29 @@ impl Archive {
         self.decode(&format!("{}/{name}", timeline.dir(group, LOG)))
     }
 
-    /// Returns the names of a base's parts.
-    pub(crate) fn parts(
+    pub(crate) fn heading(
         &self,
         (timeline, group): (Timeline, GroupId),
         base: BaseName,
-    ) -> Result<Vec<String>, ArchiveError> {
-        let BaseHeading { parts } =
-            self.decode(&format!("{}/{base}", timeline.dir(group, BASES)))?;
-        let dir = timeline.dir(group, PARTS);
-        Ok((0..parts.min(1 << 24)).map(|number| format!("{dir}/{}", base.part(number))).collect())
+    ) -> Result<BaseHeading, ArchiveError> {
+        let name = format!("{}/{base}", timeline.dir(group, BASES));
+        let heading: BaseHeading = self.decode(&name)?;
+        match heading.continues < Some(timeline) {
+            true => Ok(heading),
+            false => Err(ArchiveError::Content(name, "it continues a later timeline".into())),
+        }
+    }
+
+    /// Completes a base, and returns the size of its files.
+    pub(crate) fn put_heading(
+        &self,
+        (timeline, group): (Timeline, GroupId),
+        base: BaseName,
+        heading: &BaseHeading,
+    ) -> Result<u64, ArchiveError> {
+        let bytes =
+            self.put(&format!("{}/{base}", timeline.dir(group, BASES)), &encode(heading))?;
+        Ok(bytes + self.put(&timeline.witness(), &[])?)
     }
 }
 
@@ -306,9 +343,8 @@ impl BaseWriter {
             self.part.extend_from_slice(&piece);
         }
         if self.part.is_empty() {
-            let name = format!("{}/{}", timeline.dir(group, BASES), self.name);
-            let bytes = archive.put(&name, &encode(&BaseHeading { parts: self.parts }))?;
-            return archive.put(&timeline.witness(), &[]).map(|more| (bytes + more, true));
+            let heading = BaseHeading { parts: self.parts, continues: None };
+            return archive.put_heading(self.place, self.name, &heading).map(|bytes| (bytes, true));
         }
         let name = format!("{}/{}", timeline.dir(group, PARTS), self.name.part(self.parts));
         let bytes = archive.put(&name, &self.part)?;

@@ -43,6 +43,13 @@ pub(crate) struct Chain {
     whole_ms: u64,
 }
 
+impl Chain {
+    /// Whether its last entry can be replayed.
+    pub(crate) fn is_whole(&self) -> bool {
+        !self.bases.is_empty() && self.whole_ms == self.end_ms
+    }
+}
+
 /// The groups of one timeline.
 #[derive(Debug)]
 pub(crate) struct Catalog {
@@ -83,6 +90,17 @@ impl Archive {
         Ok(names)
     }
 
+    /// Lists a group's bases that its log continues without a hole, sorted.
+    pub(crate) fn bases(
+        &self,
+        (timeline, group): (Timeline, GroupId),
+    ) -> Result<Vec<BaseName>, ArchiveError> {
+        let names = self.place.list(&timeline.dir(group, BASES), "", None)?;
+        let mut bases = Vec::from_iter(names.iter().filter_map(|name| BaseName::of(name)));
+        bases.drain(..bases.iter().rposition(|base| base.is_first).unwrap_or(0));
+        Ok(bases)
+    }
+
     pub(crate) fn catalog(&self, timeline: Timeline) -> Result<Catalog, ArchiveError> {
         let kept = self.place.list(&timeline.kept_dir(), "", None)?;
         let kept_ms = kept.iter().filter_map(|name| name.parse().ok()).max().unwrap_or(0);
@@ -90,9 +108,7 @@ impl Archive {
         for group in
             self.place.list(&timeline.to_string(), "", None)?.iter().filter_map(|it| group_of(it))
         {
-            let names = self.place.list(&timeline.dir(group, BASES), "", None)?;
-            let mut bases = Vec::from_iter(names.iter().filter_map(|name| BaseName::of(name)));
-            bases.drain(..bases.iter().rposition(|base| base.is_first).unwrap_or(0));
+            let bases = self.bases((timeline, group))?;
             // A base may be ahead of the log.
             let (mut segments, mut start) = (vec![], (Index(0), 0));
             for base in bases.iter().rev().map(|base| (base.index, base.stamp_ms)).chain([start]) {
@@ -115,7 +131,7 @@ impl Archive {
     }
 
     /// The groups that the store had when a timeline got its last segments.
-    fn last_groups(&self, catalog: &Catalog) -> Result<Vec<Mention>, ArchiveError> {
+    pub(crate) fn last_groups(&self, catalog: &Catalog) -> Result<Vec<Mention>, ArchiveError> {
         let named_by = |group: GroupId| {
             let head = catalog.chains.get(&group).and_then(|chain| chain.head);
             match head.map(|head| self.segment((catalog.timeline, group), head)) {

@@ -32,13 +32,16 @@ impl Archive {
         seen: (Timeline, &BTreeMap<GroupId, u64>),
     ) -> Result<Vec<Span>, ArchiveError> {
         self.check()?;
-        let mut spans = vec![];
+        let (mut spans, mut continued) = (vec![], vec![]);
         for timeline in self.timelines()?.into_iter().rev() {
             let catalog = self.catalog(timeline)?;
             let is_old = catalog.end_ms().max(timeline.since_ms) < horizon_ms;
-            if !spans.is_empty() && is_old {
+            if !spans.is_empty() && is_old && !continued.contains(&timeline) {
                 self.remove_timeline(&catalog)?;
-            } else if let Some(span) = self.span(&catalog)? {
+                continue;
+            }
+            continued.extend(self.continued_by(&catalog)?);
+            if let Some(span) = self.span(&catalog)? {
                 let seen_ms = |group| seen.1.get(&group).copied().filter(|_| timeline == seen.0);
                 let kept_ms = self.trim(&catalog, horizon_ms.min(span.newest_ms), seen_ms)?;
                 spans.push(Span { oldest_ms: span.oldest_ms.max(kept_ms), ..span });

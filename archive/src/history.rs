@@ -6,7 +6,7 @@ use quorate_kvserver::{Changes, Command, Database, Key, KeyEvent, Op};
 use quorate_protocol::decode;
 use quorate_rsm::core::Batch;
 
-use crate::{Archive, ArchiveError, Entry};
+use crate::{Archive, ArchiveError, Entry, replay::ANY_INDEX};
 
 /// The commands that change whole databases.
 const FLUSHES: [&str; 3] = ["flushall", "flushdb", "swapdb"];
@@ -60,13 +60,13 @@ impl Archive {
             {
                 let before = chain.bases.iter().rfind(|base| base.stamp_ms < *within.start());
                 let Some(base) = before.or(chain.bases.first()) else { continue };
-                let (place, mut stamp_ms) = ((timeline, *group), base.stamp_ms);
+                let place = (timeline, *group);
                 // Only a replay tells what scripts and deadlines have done.
-                let mut replay = self.load(place, *base, on_bytes)?;
-                replay.take_changes();
-                self.advance(place, &mut replay, *within.end(), |replay, entry| {
-                    stamp_ms = stamp_ms.max(entry.stamp_ms);
-                    on_bytes(entry.proposal.as_ref().map_or(0, |it| it.command.len() as u64));
+                let mut cursor = self.load(place, (*base, *within.end()), on_bytes)?;
+                cursor.replay.take_changes();
+                self.advance(place, &mut cursor, (*within.end(), ANY_INDEX), |cursor, entry| {
+                    let (replay, stamp_ms) = (&mut cursor.replay, cursor.stamp_ms);
+                    on_bytes(entry.bytes());
                     let changes =
                         replay.take_changes().and_then(|it| it.downcast::<Changes>().ok());
                     if within.contains(&stamp_ms) {

@@ -22,8 +22,11 @@
 //! ARCHIVE-3. One *timeline* has the files of one uninterrupted life of a store. Nodes know it only in memory, so a copy
 //!     of their disks never adds to it.
 //! ARCHIVE-4. Expiry keeps each group's newest base before the oldest kept moment, and the log after it.
+//! ARCHIVE-5. A group's first base may be a *bridge*, which has no parts. It stands for the group in an earlier timeline, up
+//!     to an entry that the store has too. That timeline does not expire before the bridge.
 
 mod archive;
+mod bridge;
 mod catalog;
 mod error;
 mod expiry;
@@ -38,6 +41,7 @@ mod status;
 mod verify;
 
 pub use archive::{Archive, BaseWriter, Entry, Mention, Segment};
+pub use bridge::Ending;
 pub use catalog::Span;
 pub use error::{ArchiveError, Damage};
 pub use history::{Change, KeyFilter};

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Timeline {
-    /// When it began.
+    /// When it began, or the first moment that the timeline which it continues lacks.
     pub since_ms: u64,
     /// A random number.
     pub id: u32,
@@ -89,7 +89,7 @@ impl fmt::Display for SegmentName {
 pub struct BaseName {
     /// The last entry in it. The base of index 0 is a group that has no shards yet.
     pub index: Index,
-    /// No entry in it has a later stamp.
+    /// The first moment that it serves. No entry in it has a later stamp, unless it is a bridge (ARCHIVE-5).
     pub stamp_ms: u64,
     /// A random number, since two nodes may write a base of one index.
     pub id: u32,

@@ -1,9 +1,13 @@
 //! Replays one group from a base.
 
-use std::{ops::ControlFlow, sync::mpsc};
+use std::sync::mpsc;
 
 use quorate_kvserver::Machine;
-use quorate_protocol::{GroupId, Name, NodeId, Role, log::Index};
+use quorate_protocol::{
+    GroupId, Name, NodeId, Role,
+    log::Index,
+    planted_bugs::{Bug, is_planted},
+};
 use quorate_rsm::{Replay, Restored};
 use quorate_runtime::Sender;
 
@@ -40,15 +44,52 @@ pub(crate) fn missing((timeline, group): (Timeline, GroupId), (first, last): Hol
     ArchiveError::File(name, Damage::Missing)
 }
 
+/// How far a group is replayed.
+pub(crate) struct Cursor {
+    pub(crate) replay: Replay<Machine>,
+    /// The latest stamp so far.
+    pub(crate) stamp_ms: u64,
+    /// Whether an entry after the moment is archived, so that the state is certain to be that of the moment.
+    pub(crate) is_current: bool,
+}
+
+/// As the last index of a replay, it sets no limit.
+pub(crate) const ANY_INDEX: Index = Index(u64::MAX);
+
 impl Archive {
-    /// Loads a base. `on_bytes` gets the size of each part.
+    /// Loads a base. A bridge is replayed only up to the moment `until_ms`. `on_bytes` gets the size of each piece.
     pub(crate) fn load(
         &self,
+        (timeline, group): (Timeline, GroupId),
+        (base, until_ms): (BaseName, u64),
+        on_bytes: &mut dyn FnMut(u64),
+    ) -> Result<Cursor, ArchiveError> {
+        let (mut place, mut base, mut bridged) = ((timeline, group), base, vec![]);
+        let mut heading = self.heading(place, base)?;
+        while let Some(earlier) = heading.continues {
+            place = (earlier, group);
+            bridged.push((place, base.index));
+            base = self.base_behind(place, base, until_ms)?;
+            heading = self.heading(place, base)?;
+        }
+        let replay = self.read_parts(place, (base, heading.parts(place, base)), on_bytes)?;
+        let mut cursor = Cursor { replay, stamp_ms: base.stamp_ms, is_current: false };
+        for (place, last) in bridged.into_iter().rev() {
+            let until_ms = if is_planted(Bug::BridgeIgnoresMoment) { u64::MAX } else { until_ms };
+            self.advance(place, &mut cursor, (until_ms, last), |_, entry| on_bytes(entry.bytes()))?;
+            if !cursor.is_current && cursor.replay.next() <= last {
+                return Err(missing(place, (cursor.replay.next(), last)));
+            }
+        }
+        Ok(cursor)
+    }
+
+    fn read_parts(
+        &self,
         place: (Timeline, GroupId),
-        base: BaseName,
+        (base, parts): (BaseName, Vec<String>),
         on_bytes: &mut dyn FnMut(u64),
     ) -> Result<Replay<Machine>, ArchiveError> {
-        let parts = self.parts(place, base)?;
         if base.index == Index(0) {
             return Ok(Replay::new(Machine::of_group(place.1)));
         }
@@ -69,44 +110,40 @@ impl Archive {
         restored.try_recv().map(Replay::of).map_err(|error| invalid(error.to_string()))
     }
 
-    /// Applies the entries up to the moment `until_ms`, and shows each to `on_applied`. Returns whether a later one is
-    /// archived, so that the state is certain to be that of the moment.
+    /// Applies the entries up to the moment `until_ms` and the index `last`, and shows each to `on_applied`.
     pub(crate) fn advance(
         &self,
         place: (Timeline, GroupId),
-        replay: &mut Replay<Machine>,
-        until_ms: u64,
-        mut on_applied: impl FnMut(&mut Replay<Machine>, &Entry),
-    ) -> Result<bool, ArchiveError> {
-        let listed = self.segments_after(place, Index(replay.next().0 - 1))?;
-        let (names, hole) = stitch(&listed, replay.next());
+        cursor: &mut Cursor,
+        (until_ms, last): (u64, Index),
+        mut on_applied: impl FnMut(&mut Cursor, &Entry),
+    ) -> Result<(), ArchiveError> {
+        let next = cursor.replay.next();
+        if cursor.is_current {
+            return Ok(());
+        }
+        let mut listed = self.segments_after(place, Index(next.0 - 1))?;
+        listed.retain(|name| name.first <= last);
+        let (names, hole) = stitch(&listed, next);
         let segments = in_order(self.place.as_ref(), &names, |name| self.segment(place, *name));
-        let mut apply = |(index, entry): (u64, &Entry)| {
-            if Index(index) < replay.next() {
-                return ControlFlow::Continue(());
-            }
-            if entry.stamp_ms > until_ms {
-                return ControlFlow::Break(Ok(true));
-            }
-            if let Err(error) = replay.apply_entry(Index(index), entry.proposal.as_ref()) {
-                return ControlFlow::Break(Err(ArchiveError::Content(
-                    place.0.dir(place.1, LOG),
-                    error.to_string(),
-                )));
-            }
-            on_applied(replay, entry);
-            ControlFlow::Continue(())
-        };
+        let invalid = |why| ArchiveError::Content(place.0.dir(place.1, LOG), why);
         ahead(segments, |segments| {
             for segment in segments {
-                let segment = segment?;
-                if let ControlFlow::Break(end) =
-                    (segment.first.0..).zip(&segment.entries).try_for_each(&mut apply)
-                {
-                    return end;
+                for (index, entry) in segment?.numbered() {
+                    if index < cursor.replay.next() || index > last {
+                        continue;
+                    }
+                    if entry.stamp_ms > until_ms {
+                        cursor.is_current = true;
+                        return Ok(());
+                    }
+                    let applied = cursor.replay.apply_entry(index, entry.proposal.as_ref());
+                    applied.map_err(|error| invalid(error.to_string()))?;
+                    cursor.stamp_ms = cursor.stamp_ms.max(entry.stamp_ms);
+                    on_applied(cursor, entry);
                 }
             }
-            hole.map_or(Ok(false), |hole| Err(missing(place, hole)))
+            hole.map_or(Ok(()), |hole| Err(missing(place, hole)))
         })
     }
 }

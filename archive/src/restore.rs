@@ -15,7 +15,11 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use crate::{Archive, ArchiveError, Span, Timeline, catalog::Catalog};
+use crate::{
+    Archive, ArchiveError, Span, Timeline,
+    catalog::Catalog,
+    replay::{ANY_INDEX, Cursor},
+};
 
 /// The state of a store at one moment.
 pub struct Moment {
@@ -161,12 +165,10 @@ impl Archive {
             let Some(base) = chain.bases.iter().rfind(|base| base.stamp_ms <= at_ms) else {
                 continue;
             };
-            let (place, mut stamp_ms) = ((timeline, *group), base.stamp_ms);
-            let mut replay = self.load(place, *base, on_bytes)?;
-            let is_current = self.advance(place, &mut replay, at_ms, |_, entry| {
-                stamp_ms = stamp_ms.max(entry.stamp_ms);
-                on_bytes(entry.proposal.as_ref().map_or(0, |it| it.command.len() as u64));
-            })?;
+            let place = (timeline, *group);
+            let mut cursor = self.load(place, (*base, at_ms), on_bytes)?;
+            self.advance(place, &mut cursor, (at_ms, ANY_INDEX), |_, it| on_bytes(it.bytes()))?;
+            let Cursor { replay, stamp_ms, is_current } = cursor;
             let index = Index(replay.next().0 - 1);
             // Without a stamp, nothing shows that the group existed at the moment.
             let is_unborn = stamp_ms == 0;

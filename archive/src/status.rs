@@ -59,7 +59,7 @@ pub struct Status {
     pub oldest_ms: Option<u64>,
     /// The newest one.
     pub newest_ms: Option<u64>,
-    /// All moments that can be restored. Between two spans is a gap.
+    /// All moments that can be restored. Between two spans may be a gap.
     pub spans: Vec<Span>,
     /// The node's wall clock, or the other nodes' time if that clock is wrong.
     pub now_ms: u64,
@@ -82,6 +82,6 @@ impl Status {
     /// The times between the spans, each from one span's newest moment to the next one's oldest.
     pub fn gaps(&self) -> impl Iterator<Item = (u64, u64)> {
         let between = self.spans.windows(2).map(|both| (both[0].newest_ms, both[1].oldest_ms));
-        between.filter(|(from, to)| from < to)
+        between.filter(|(from, to)| from + 1 < *to)
     }
 }

@@ -166,7 +166,11 @@ impl Pass<'_> {
     fn group(&mut self, group: GroupId, bases: &[BaseName]) -> Result<(), ArchiveError> {
         let (archive, place) = (self.archive, (self.timeline, group));
         for base in bases {
-            let mut parts = self.count(archive.parts(place, *base))?.unwrap_or_default();
+            let Some(heading) = self.count(archive.heading(place, *base))? else { continue };
+            if let Some(earlier) = heading.continues {
+                self.note(archive.base_behind((earlier, group), *base, base.stamp_ms))?;
+            }
+            let mut parts = heading.parts(place, *base);
             if self.is_quick {
                 let dir = self.timeline.dir(group, PARTS);
                 let present = archive.place.list(&dir, &sortable(base.index), None)?;

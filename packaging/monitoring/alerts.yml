@@ -183,8 +183,8 @@ groups:
         annotations:
           summary: The archive has a new gap, as {{ $labels.node }} sees it
           description: >-
-            The moments in it cannot be restored; `quorate archive status` shows them. All nodes were down at once, or the
-            archive failed for longer than they could keep its entries.
+            The moments in it cannot be restored; `quorate archive status` shows them. The archive has lost a file, or no
+            node had kept the entries that it lacked.
 
       - alert: QuorateActorRestarted
         expr: sum by (job, node, actor) (increase(quorate_actor_restarts_total[1h])) > 0

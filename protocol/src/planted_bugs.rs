@@ -352,6 +352,8 @@ bugs! {
     FailedUploadCounted = "failed-upload-counted",
     /// Expiry removes the base on which the oldest kept moments rest.
     NeededBaseExpired = "needed-base-expired",
+    /// A restore takes all of the timeline that a bridge continues, also the entries after the moment.
+    BridgeIgnoresMoment = "bridge-ignores-moment",
 }
 
 impl fmt::Display for Bug {

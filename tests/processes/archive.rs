@@ -1,5 +1,6 @@
 //! `quorate archive`: a store copies its changes to a place, and any moment of it is restored.
 
+mod restarts;
 mod service;
 mod transfers;
 
@@ -286,6 +287,7 @@ fn other_store_or_copy_cannot_write_to_the_archive() {
     original.freeze(0, false);
     assert!(copied.unwrap().success());
     copy.configs[0].cluster_id = original.configs[0].cluster_id.clone();
+    place.await_now(original.resp(0));
     copy.start_all();
     wait_until("the copy is refused", || {
         // With more entries than the original, the copy's log does not betray it.
@@ -296,23 +298,14 @@ fn other_store_or_copy_cannot_write_to_the_archive() {
             .then_some(())
     });
 
-    // A restart begins a timeline, and the time between is a gap.
+    // A restart begins a timeline.
     calls(&mut original.connect(0), "SET of-the-original 1");
     place.await_now(original.resp(0));
     original.kill(0);
-    let down_ms = wall_ms();
     original.start_all();
     place.await_now(original.resp(0));
-    let status = place.done("archive status PLACE");
-    assert_eq!(
-        (status["spans"].as_array().unwrap().len(), status["gaps"].as_array().unwrap().len()),
-        (2, 1)
-    );
+    assert_eq!(place.done("archive status PLACE")["spans"].as_array().unwrap().len(), 2);
     let out = original.dir.path().join("out");
-    place.refuses(
-        &format!("archive extract PLACE --at {} --out {}", time(down_ms), out.display()),
-        "lacks that moment",
-    );
     assert_eq!(place.done(&format!("archive extract PLACE --out {}", out.display()))["keys"], 1);
 
     // The first timeline never stands in for a damaged second one.

@@ -16,18 +16,28 @@ fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
     }
 }
 
+#[test]
+fn restart_of_all_servers_leaves_no_gap() {
+    for (engine, seed) in ENGINES.into_iter().zip([19, 11]) {
+        let summary =
+            play(engine, seed).unwrap_or_else(|violation| panic!("{engine}: {violation}"));
+        assert_eq!((summary.gaps, summary.bridges), (0, 1), "{engine}");
+    }
+}
+
 #[cfg(debug_assertions)]
 #[test]
 fn simulator_finds_the_planted_bugs_of_the_archive() {
     use quorate_protocol::planted_bugs::{Bug, plant};
 
-    // The seed's remainder by 4 says what the run does, and 1 lets moments expire.
+    // The seed's remainder by 4 says what the run does, 1 lets moments expire, and 3 restarts all servers.
     for (bug, remainder, rule) in [
         (Bug::StampIgnoresCauses, 0, "moments-are-real"),
         (Bug::LoansLeftOpen, 0, "moments-are-real"),
         (Bug::LaggingGroupRestored, 0, "moments-are-real"),
         (Bug::FailedUploadCounted, 0, "archive-is-whole"),
         (Bug::NeededBaseExpired, 1, "archive-keeps-its-moments"),
+        (Bug::BridgeIgnoresMoment, 3, "moments-are-real"),
     ] {
         plant(Some(bug));
         let found = (0..12).find_map(|run| play(ENGINES[1], 4 * run + remainder).err());

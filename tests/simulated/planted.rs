@@ -79,12 +79,13 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 /// `scrub.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
 /// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 34] = [
+const ELSEWHERE: [Bug; 35] = [
     Bug::StampIgnoresCauses,
     Bug::LoansLeftOpen,
     Bug::LaggingGroupRestored,
     Bug::FailedUploadCounted,
     Bug::NeededBaseExpired,
+    Bug::BridgeIgnoresMoment,
     Bug::FamilyForgetsSessions,
     Bug::FamiliesStayBehind,
     Bug::FamilyGathersMovingKeys,

@@ -177,6 +177,7 @@ impl Archiver {
             self.listing = report.listing.clone();
         }
         report.run.iter().for_each(|run| self.join(run, ctx));
+        self.confirm(ctx);
         self.answer_waiters(ctx);
     }
 
@@ -291,7 +292,7 @@ impl Archiver {
     }
 
     /// Asks the replicas how they stand. Their answers count in the next round.
-    fn ask_replicas(&mut self, ctx: &Context<Self>) {
+    pub(crate) fn ask_replicas(&mut self, ctx: &Context<Self>) {
         let (rsms, me) = ((self.wiring.rsms)(), ctx.name());
         self.replicas.retain(|group, _| rsms.contains_key(group));
         for (group, rsm) in rsms {
@@ -351,6 +352,7 @@ impl Archiver {
         match outcome {
             Outcome::Saved(saved) => {
                 self.durable = *saved;
+                self.confirm(ctx);
                 self.send_report(ctx);
                 self.answer_waiters(ctx);
             }

@@ -6,7 +6,9 @@ use std::{
     time::Duration,
 };
 
-use quorate_archive::{ArchiveError, BaseName, BaseWriter, Location, Mention, Segment, Timeline};
+use quorate_archive::{
+    ArchiveError, BaseName, BaseWriter, Entry, Location, Mention, Segment, Timeline,
+};
 use quorate_persistence::Writer;
 use quorate_protocol::{
     GroupId,
@@ -137,6 +139,7 @@ impl Archiver {
                 rsms.get(group).inspect(|rsm| rsm.send_aside(Archiving::Stamp));
             }
         }
+        self.give_up_bridges(now);
         let left = self.tails.keys().copied().filter(|group| !self.replicas.contains_key(group));
         Vec::from_iter(left).into_iter().for_each(|group| self.on_described(group, ctx));
         if self.base.as_ref().is_some_and(|base| now >= base.advanced_at + BASE_STALL) {
@@ -273,7 +276,13 @@ impl Archiver {
                     Err(name) => return Ok(Outcome::Unreadable(name)),
                 },
             };
-            if progress.origin == Index(0) && progress.base.is_none() {
+            if let Some(earlier) = progress.continues.filter(|_| progress.awaits_bridge()) {
+                let Some(name) = archive.put_bridge(place, (earlier, progress.next), &segment)?
+                else {
+                    return Ok(Outcome::Diverged(progress.next));
+                };
+                (progress.base, progress.oldest_ms) = (Some((name, 0)), Some(name.stamp_ms));
+            } else if progress.origin == Index(0) && progress.base.is_none() {
                 let name = BaseName::new(Index(0), 0, 0, true);
                 BaseWriter::new(place, name, Writer::new(std::iter::empty()), 1).step(&archive)?;
                 (progress.base, progress.oldest_ms) = (Some((name, 0)), Some(0));
@@ -283,11 +292,7 @@ impl Archiver {
                 Err(_) if is_planted(Bug::FailedUploadCounted) => 0,
                 written => written?,
             };
-            let commands = segment
-                .entries
-                .iter()
-                .flat_map(|entry| &entry.proposal)
-                .map(|it| it.command.len() as u64);
+            let commands = segment.entries.iter().map(Entry::bytes);
             let (name, log_bytes) =
                 (segment.name(), progress.log_bytes + FILE_BYTES + commands.sum::<u64>());
             let progress =
@@ -302,7 +307,9 @@ impl Archiver {
         };
         let (replica, progress) = (&self.replicas[&group], self.progress(group));
         let is_due = match progress.and_then(|it| Some((it, it.base?))) {
-            None => run.founders.contains(&group),
+            None => run.founders.contains(&group) && !progress.is_some_and(|it| it.awaits_bridge()),
+            // The earlier timeline can expire only once the group has a base of its own.
+            Some((progress, (base, _))) if progress.continues.is_some() && base.is_first => true,
             Some((progress, (base, log_bytes))) => {
                 let since_ms = base.stamp_ms.max(run.timeline.since_ms);
                 progress.log_bytes.saturating_sub(log_bytes)
@@ -397,6 +404,14 @@ impl Archiver {
                 self.tails.entry(group).or_default().spooled.remove(&name);
                 self.garbage.push((group, name));
             }
+            (Task::Log(group), Outcome::Diverged(index)) => {
+                let tail = self.tails.entry(group).or_default();
+                tail.drop_before(index.next());
+                while let Some(name) = tail.file_with(index) {
+                    tail.spooled.remove(&name);
+                    self.garbage.push((group, name));
+                }
+            }
             (_, Outcome::Part(bytes, is_complete)) => {
                 self.written_bytes += bytes;
                 self.base.iter_mut().for_each(|base| base.advanced_at = now);
@@ -473,7 +488,7 @@ impl Archiver {
         });
         let oldest = due.min_by_key(|((_, at), _)| *at);
         let entries = oldest.map(|((first, _), group)| {
-            (group, self.tails[&group].entries_from(first, limits.file_bytes))
+            (group, self.tails[&group].to_spool(first, limits.file_bytes))
         });
         if entries.is_some() || !self.garbage.is_empty() {
             let (spool, garbage) = (self.spool.clone(), std::mem::take(&mut self.garbage));

@@ -9,7 +9,8 @@ use std::{
 };
 
 use quorate_archive::{
-    Archive, ArchiveError, Directory, Place, Sealer, Segment, SegmentName, Setting, Span, Timeline,
+    Archive, ArchiveError, Directory, Ending, Place, Sealer, Segment, SegmentName, Setting, Span,
+    Timeline,
 };
 use quorate_persistence::{Disk, layout::SPOOL_DIR, remove_leftovers};
 use quorate_protocol::{GroupId, decode, encode, log::Index};
@@ -58,6 +59,8 @@ pub(crate) enum Outcome {
     Logged(Progress, u64),
     /// A file of the spool is unreadable.
     Unreadable(SegmentName),
+    /// The earlier timeline has another entry at this index than this node.
+    Diverged(Index),
     /// A file of this size is archived, and its base may be complete.
     Part(u64, bool),
     /// These moments are left, and this timeline has lost this file.
@@ -66,8 +69,15 @@ pub(crate) enum Outcome {
     Spooled(Option<(GroupId, SegmentName, u64)>),
 }
 
-/// The newest timeline in the archive, with its groups' last entries and its latest stamp.
-pub(crate) type Look = (Timeline, BTreeMap<GroupId, Index>, u64);
+/// What an archive has before a timeline begins.
+pub(crate) struct Look {
+    pub(crate) newest: Timeline,
+    /// The last entry of each group in that timeline.
+    pub(crate) heads: BTreeMap<GroupId, Index>,
+    pub(crate) latest_ms: u64,
+    /// What the new timeline might continue.
+    pub(crate) ending: Option<Ending>,
+}
 
 /// Durations are uptimes of the node.
 pub(crate) struct Jobs {

@@ -11,7 +11,8 @@
 //!
 //! Every node has an archiver, and every replica gives it its entries. A group's leader writes them. If it does not, another
 //! replica takes over. Entries that wait for long move to a bounded *spool* on the node's disk. If no node has a group's next
-//! entry any more, the store begins a new timeline, and the archive has a gap.
+//! entry any more, the store begins a new timeline, and the archive has a gap. After a restart of all nodes it begins one too.
+//! That one continues the last, if each group's last archived entry is in the log or the spool of some replica.
 //!
 //! The operator's latest [`Decision`] spreads from node to node, and each keeps it in a file. It is in no group's log,
 //! because its credentials and its key would then be in every snapshot, and in the archive itself.

@@ -140,6 +140,8 @@ pub(crate) struct GroupReport {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) timeline: Timeline,
+    /// When it began. Its name has an earlier moment if it continues another.
+    pub(crate) begun_ms: u64,
     /// The groups that existed when it began. They start from a base, and later groups from their first entry.
     pub(crate) founders: BTreeSet<GroupId>,
     /// ARCHIVER-3.
@@ -166,11 +168,22 @@ pub(crate) struct Progress {
     pub(crate) base: Option<(BaseName, u64)>,
     /// The stamp of the first complete base.
     pub(crate) oldest_ms: Option<u64>,
+    /// The earlier timeline, if the first base is a bridge to the entry after the origin.
+    pub(crate) continues: Option<Timeline>,
 }
 
 impl Progress {
     pub(crate) fn after(origin: Index) -> Progress {
         Progress { origin, next: origin.next(), ..Progress::default() }
+    }
+
+    /// The progress of a group whose entry `index` the timeline `earlier` has.
+    pub(crate) fn bridging(earlier: Timeline, index: Index) -> Progress {
+        Progress { continues: Some(earlier), ..Progress::after(Index(index.0 - 1)) }
+    }
+
+    pub(crate) fn awaits_bridge(&self) -> bool {
+        self.continues.is_some() && self.base.is_none()
     }
 
     /// Of two nodes that begin a group at once, the later origin wins. Nobody may have the entries between them.

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_archive::SegmentName;
+use quorate_archive::{Entry, SegmentName};
 use quorate_protocol::log::{Chosen, Index};
 
 /// What an entry costs besides its command.
@@ -31,6 +31,8 @@ pub(crate) struct Tail {
     /// In order, each with its arrival. A replica that installs a snapshot leaves a hole.
     entries: VecDeque<(Duration, Chosen)>,
     bytes: u64,
+    /// The entry that was dropped last.
+    dropped: Option<Chosen>,
     /// The files in the spool, and their sizes.
     pub(crate) spooled: BTreeMap<SegmentName, u64>,
     /// The replica's partners are known as of this entry, so a segment may end with it.
@@ -77,7 +79,7 @@ impl Tail {
     pub(crate) fn drop_before(&mut self, next: Index) {
         while let Some((_, entry)) = self.entries.front().filter(|(_, entry)| entry.index < next) {
             self.bytes -= weight(entry);
-            self.entries.pop_front();
+            self.dropped = self.entries.pop_front().map(|(_, entry)| entry);
         }
     }
 
@@ -85,7 +87,12 @@ impl Tail {
         self.entries.binary_search_by_key(&index, |(_, entry)| entry.index).ok()
     }
 
-    fn file_with(&self, index: Index) -> Option<SegmentName> {
+    /// The stamp of an entry in memory.
+    pub(crate) fn stamp_ms(&self, index: Index) -> Option<u64> {
+        Some(Entry::of(self.entries[self.place(index)?].1.proposal.clone()).stamp_ms)
+    }
+
+    pub(crate) fn file_with(&self, index: Index) -> Option<SegmentName> {
         self.spooled.keys().copied().find(|name| (name.first..=name.last).contains(&index))
     }
 
@@ -105,6 +112,13 @@ impl Tail {
             had_room && entry.index.0 == *index
         };
         numbered.take_while(fits).map(|(entry, _)| entry.clone()).collect()
+    }
+
+    /// Returns the entries of the next file of the spool. The first file also has the last archived entry, which a bridge needs.
+    pub(crate) fn to_spool(&self, first: Index, bytes_max: usize) -> Vec<Chosen> {
+        let archived =
+            self.dropped.iter().filter(|it| self.spooled.is_empty() && it.index.next() == first);
+        archived.cloned().chain(self.entries_from(first, bytes_max)).collect()
     }
 
     pub(crate) fn source(&self, next: Index, bytes_max: usize) -> Option<Source> {

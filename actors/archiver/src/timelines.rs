@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_archive::{ArchiveError, SegmentName, Span, Timeline};
+use quorate_archive::{ArchiveError, Ending, SegmentName, Span, Timeline};
 use quorate_protocol::{GroupId, log::Index};
 use quorate_runtime::{Context, HybridClock};
 
 use crate::{
     Archiver, Report,
     jobs::{Look, Outcome, Task},
-    messages::Run,
+    messages::{Progress, Run},
 };
 
 /// How long a node listens for a running timeline, and for the groups of other nodes, before it begins one.
@@ -19,7 +19,9 @@ const LACKING_MAX: Duration = Duration::from_secs(15);
 /// A timeline that a store still writes grows within this time.
 const GROWS_WITHIN: Duration = Duration::from_secs(4);
 /// A timeline whose latest stamp is older than this is not watched for growth.
-const RECENT_MS: u64 = 15_000;
+const RECENT_MS: u64 = 3000;
+/// The same for a store that has other entries than that timeline. It allows for a slow original, and for wrong clocks.
+const RECENT_MS_IF_DIVERGED: u64 = 15_000;
 /// The longest interval at which old moments expire, and lost files are noticed.
 const EXPIRY_MS_MAX: u64 = 300_000;
 
@@ -49,7 +51,7 @@ impl Archiver {
 
     /// Drops the entries of groups that ended before a timeline began. It would take them for those of new groups.
     fn forget_dissolved(&mut self, next: &Run) {
-        let is_earlier = |name: &SegmentName| (1..next.timeline.since_ms).contains(&name.stamp_ms);
+        let is_earlier = |name: &SegmentName| (1..next.begun_ms).contains(&name.stamp_ms);
         for (group, tail) in
             self.tails.iter_mut().filter(|(group, _)| !next.founders.contains(group))
         {
@@ -85,16 +87,36 @@ impl Archiver {
         }
     }
 
-    /// Confirms the timeline, or prepares a new one if the store needs that and this node is the one to begin it.
-    pub(crate) fn watch_timeline(&mut self, ctx: &mut Context<Self>) {
-        let (now, own) = (ctx.uptime(), self.report(ctx));
+    /// Lets the copying begin once a majority has saved the timeline (ARCHIVER-3).
+    pub(crate) fn confirm(&mut self, ctx: &Context<Self>) {
         if let Some(timeline) =
             self.run.as_ref().filter(|run| !run.is_confirmed).map(|run| run.timeline)
+            && self.has_majority(ctx, |report| report.timelines.contains(&timeline))
         {
-            let is_confirmed =
-                self.has_majority(ctx, |report| report.timelines.contains(&timeline));
-            self.run.iter_mut().for_each(|run| run.is_confirmed = is_confirmed);
+            self.run.iter_mut().for_each(|run| run.is_confirmed = true);
+            self.ask_replicas(ctx);
         }
+    }
+
+    /// Lets each group start from a base if no running node has the entry that its bridge needs.
+    pub(crate) fn give_up_bridges(&mut self, now: Duration) {
+        for (group, replica) in self.replicas.clone() {
+            let has_it = |report: &Report| report.groups.get(&group).is_some_and(|it| it.has_next);
+            if replica.is_leader
+                && self.progress(group).is_some_and(|it| it.awaits_bridge())
+                && self.group_report(group, now).lacks_next
+                && !self.others(now).any(|(_, report)| has_it(report))
+            {
+                tracing::warn!(%group, "no node has the entries that the archive lacks, so it has a gap");
+                self.note(group, Progress::after(replica.applied), now);
+            }
+        }
+    }
+
+    /// Prepares a new timeline if the store needs one, and this node is the one to begin it.
+    pub(crate) fn watch_timeline(&mut self, ctx: &mut Context<Self>) {
+        self.confirm(ctx);
+        let (now, own) = (ctx.uptime(), self.report(ctx));
         let all = Vec::from_iter(self.others(now).chain([(self.me, &own)]));
         let groups = || all.iter().flat_map(|(_, report)| &report.groups);
         let named = BTreeSet::from_iter(groups().flat_map(|(_, it)| it.partners.iter().copied()));
@@ -128,12 +150,14 @@ impl Archiver {
             && self.has_majority(ctx, |_| true)
             && let Some(archive) = self.archive.clone()
         {
-            let id = ctx.rng().number().to_string();
+            let (id, has_restarted) = (ctx.rng().number().to_string(), self.run.is_none());
             self.jobs.start(Task::Look, ctx, move || {
                 archive.check()?;
                 archive.probe(&id)?;
-                let look = |timeline| {
-                    archive.heads(timeline).map(|(heads, stamp_ms)| (timeline, heads, stamp_ms))
+                let look = |newest| {
+                    let (heads, latest_ms) = archive.heads(newest)?;
+                    let ending = if has_restarted { archive.ending()? } else { None };
+                    Ok(Look { newest, heads, latest_ms, ending })
                 };
                 archive.timelines()?.pop().map(look).transpose().map(Outcome::Looked)
             });
@@ -145,13 +169,19 @@ impl Archiver {
         let (now, stamp_ms) = (ctx.uptime(), ctx.node().stamp_ms());
         if look
             .as_ref()
-            .is_some_and(|(.., latest_ms)| *latest_ms > stamp_ms + 2 * HybridClock::SKEW_MS_MAX)
+            .is_some_and(|look| look.latest_ms > stamp_ms + 2 * HybridClock::SKEW_MS_MAX)
         {
             return self.jobs.fail(Task::Look, ArchiveError::Future, now);
         }
-        let newest = look.as_ref().map(|(timeline, ..)| *timeline);
+        let newest = look.as_ref().map(|look| look.newest);
+        let ending = look.as_ref().and_then(|look| look.ending.as_ref());
+        let differs = |(group, (index, stamp_ms)): (&GroupId, &(Index, u64))| {
+            let own = self.tails.get(group).and_then(|tail| tail.stamp_ms(*index));
+            own.is_some_and(|own| own != *stamp_ms)
+        };
+        let has_diverged = ending.is_some_and(|ending| ending.entries.iter().any(differs));
         let mut is_foreign = newest.is_some_and(|newest| !self.saved.timelines.contains(&newest));
-        if let Some((_, heads, latest_ms)) = look.as_ref().filter(|_| self.run.is_none()) {
+        if let Some(Look { heads, latest_ms, .. }) = look.as_ref().filter(|_| self.run.is_none()) {
             let mut led = self.replicas.iter().filter(|(_, replica)| replica.is_leader);
             // A replica may still be replaying its log, so the next look checks this anew.
             is_foreign |= led.any(|(group, replica)| heads.get(group) > Some(&replica.applied));
@@ -159,16 +189,37 @@ impl Archiver {
                 self.opening.first_look.get_or_insert((now, stamp_ms.max(*latest_ms)));
             // The store's own last uploads may arrive late, but they have no entries from after the first look.
             self.opening.has_seen_copy |= *latest_ms > *first;
-            if !is_foreign && latest_ms + RECENT_MS > stamp_ms && now < *since + GROWS_WITHIN {
+            let recent_ms = if has_diverged { RECENT_MS_IF_DIVERGED } else { RECENT_MS };
+            if !is_foreign && latest_ms + recent_ms > stamp_ms && now < *since + GROWS_WITHIN {
                 return self.jobs.succeed(Task::Look);
             }
         }
         if is_foreign || self.opening.has_seen_copy {
             return self.jobs.fail(Task::Look, ArchiveError::Copy, now);
         }
+        self.begin(newest, ending.filter(|_| !has_diverged), ctx);
+    }
+
+    /// Begins a timeline after the archive's newest. It continues `ending` if the store still has those groups.
+    fn begin(
+        &mut self,
+        newest: Option<Timeline>,
+        ending: Option<&Ending>,
+        ctx: &mut Context<Self>,
+    ) {
+        let (own, begun_ms) = (self.report(ctx), ctx.node().stamp_ms());
+        let reports = self.others(ctx.uptime()).map(|(_, report)| report).chain([&own]);
+        let known = Vec::from_iter(reports.flat_map(|report| &report.groups));
+        let hosted = known.iter().filter(|(_, it)| it.has_replica).map(|(group, _)| *group);
+        let founders = BTreeSet::from_iter(hosted.chain(&self.groups).copied());
+        let ending = ending.filter(|ending| {
+            let mut groups = ending.entries.keys().chain(known.iter().map(|(group, _)| *group));
+            groups.all(|group| founders.contains(group))
+        });
         let former = newest.max(self.run.as_ref().map(|run| run.timeline));
+        let since_ms = ending.map_or(begun_ms, |ending| ending.span.newest_ms + 1);
         let timeline = Timeline::new(
-            stamp_ms.max(former.map_or(0, |it| it.since_ms + 1)),
+            since_ms.max(former.map_or(0, |it| it.since_ms + 1)),
             ctx.rng().number() as u32,
         );
         match &self.run {
@@ -177,18 +228,15 @@ impl Archiver {
             }
             _ => tracing::info!(%timeline, "the archive has a new timeline"),
         }
-        let elsewhere = self
-            .others(now)
-            .flat_map(|(_, report)| &report.groups)
-            .filter(|(_, it)| it.has_replica);
-        let founders = elsewhere
-            .map(|(group, _)| group)
-            .chain(self.replicas.keys())
-            .chain(&self.groups)
-            .copied()
-            .collect();
-        let (is_confirmed, progress, seen_ms, is_broken) = Default::default();
-        self.join(&Run { timeline, founders, is_confirmed, progress, seen_ms, is_broken }, ctx);
+        let bridges = ending.into_iter().flat_map(|Ending { span, entries, .. }| {
+            entries
+                .iter()
+                .map(|(group, (index, _))| (*group, Progress::bridging(span.timeline, *index)))
+        });
+        let (progress, (is_confirmed, seen_ms, is_broken)) =
+            (bridges.collect(), Default::default());
+        let run = Run { timeline, begun_ms, founders, is_confirmed, progress, seen_ms, is_broken };
+        self.join(&run, ctx);
     }
 
     /// Lets old moments expire, and lists the others. The lowest node that has opened the archive does that.

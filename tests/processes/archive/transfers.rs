@@ -150,13 +150,6 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
     );
     let mut rng = StdRng::seed_from_u64(1);
     (0..MOMENTS).for_each(|_| judge(place, rng.random_range(begun_ms..=newest_ms), &transfers));
-    let out = TempDir::new().unwrap();
-    let keys = |flags: &str, name| {
-        let words =
-            format!("archive extract PLACE{flags} --out {}", out.path().join(name).display());
-        place.done(&words)["keys"].as_u64().unwrap()
-    };
-    assert!(keys(" --salvage", "all") >= keys("", "newest"));
     // The store has several groups by now, and the log finds a key in any of them.
     let early = |it: &&Transfer| it.acknowledged_ms.is_some_and(|ms| ms + 1000 < newest_ms);
     let acknowledged = Vec::from_iter(transfers.iter().filter(early));

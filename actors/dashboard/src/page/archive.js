@@ -9,7 +9,7 @@ import { age } from "./words.js";
  * @property {number | null} oldest_ms
  * @property {number | null} newest_ms
  * @property {number} now_ms
- * @property {unknown[]} spans
+ * @property {{ oldest_ms: number, newest_ms: number }[]} spans
  * @property {string[]} problems
  */
 
@@ -21,7 +21,8 @@ function note({ state, oldest_ms, newest_ms, now_ms, spans, problems }) {
   const ago = (/** @type {number} */ ms) => age(Math.max(0, now_ms - ms) / 1000);
   const isEmpty = oldest_ms === null || newest_ms === null;
   const moments = isEmpty ? "no moment can be restored yet" : `restores from ${ago(oldest_ms)} to ${ago(newest_ms)} ago`;
-  const gaps = spans.length > 1 ? [spans.length === 2 ? "1 gap" : `${spans.length - 1} gaps`] : [];
+  const count = spans.filter((span, i) => span.oldest_ms > (spans[i - 1]?.newest_ms ?? Infinity) + 1).length;
+  const gaps = count > 0 ? [count === 1 ? "1 gap" : `${count} gaps`] : [];
   return [moments, ...gaps, ...problems.slice(0, 1)].join("; ");
 }
 

@@ -44,6 +44,8 @@ pub struct Summary {
     pub moments: usize,
     /// Gaps in the archive.
     pub gaps: usize,
+    /// Timelines that continue another without a gap.
+    pub bridges: usize,
 }
 
 /// What a seed varies.
@@ -55,7 +57,7 @@ enum Variant {
     Expiring,
     /// An outage of the archive leaves a gap.
     Cramped,
-    /// All servers restart at once, which leaves a gap.
+    /// All servers restart at once. That leaves a gap if their snapshots are ahead of the archive.
     Restarting,
 }
 
@@ -70,7 +72,7 @@ pub fn play(engine: Engine, seed: u64) -> Result<Summary, Violation> {
     let options = Options {
         engine,
         growth,
-        log_bytes_max: 32 << 10,
+        log_bytes_max: if seed % 8 == 3 { 1 << 20 } else { 32 << 10 },
         piece_bytes: 2048,
         ..Options::servers(SERVERS)
     };
@@ -243,9 +245,15 @@ impl Story {
             Vec::from_iter(acknowledged.iter().map(|ms| ms + self.world.below(20)).filter(has));
         let drawn = (0..MOMENTS.min(busy.len()))
             .map(|_| Some(busy[self.world.below(busy.len() as u64) as usize]));
-        let moments = Vec::from_iter(
-            drawn.chain(spans.iter().map(|span| Some(span.oldest_ms))).chain([None]),
-        );
+        // A timeline's first moments may rest on the one before it.
+        let firsts = spans.iter().flat_map(|span| {
+            (span.oldest_ms..=span.newest_ms).step_by(700).take(if spans[0] == *span {
+                1
+            } else {
+                8
+            })
+        });
+        let moments = Vec::from_iter(drawn.chain(firsts.map(Some)).chain([None]));
         for at_ms in &moments {
             let unrestored =
                 |error| Violation::new("moments-are-restored", format!("{at_ms:?}: {error:?}"));
@@ -259,6 +267,8 @@ impl Story {
                 .map(|moment| self.ledger.check(moment))
                 .transpose()?;
         }
-        Ok(Summary { transfers: acknowledged.len(), moments: moments.len(), gaps: spans.len() - 1 })
+        let bridges = spans.windows(2).filter(|it| it[0].newest_ms + 1 == it[1].oldest_ms).count();
+        let gaps = spans.len() - 1 - bridges;
+        Ok(Summary { transfers: acknowledged.len(), moments: moments.len(), gaps, bridges })
     }
 }
