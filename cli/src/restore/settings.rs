@@ -16,8 +16,7 @@ use quorate_kvserver::{
 use super::Sender;
 use crate::{clock, exit::Failure, output::bytes as shown};
 
-/// A node renews the figures of `INFO` once a second.
-const INFO_AGE_MAX: Duration = Duration::from_millis(1200);
+const POLL: Duration = Duration::from_millis(100);
 
 fn warn(text: &str) {
     // The keys are restored, whether or not this can be printed.
@@ -36,13 +35,23 @@ impl Sender {
 
     /// What the node's data counts against `maxmemory`; 0 if it does not tell.
     fn data_bytes(&mut self) -> Result<u64, Failure> {
-        clock::pause(INFO_AGE_MAX);
-        let Value::Bytes(info) = self.ask(&[b"INFO", b"memory"])? else { return Ok(0) };
-        let info = String::from_utf8_lossy(&info);
-        let field =
-            |name| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
-        let both = field("used_memory:").zip(field("mem_not_counted_for_evict:"));
-        Ok(both.map_or(0, |(all, uncounted)| all.saturating_sub(uncounted)))
+        let (begun, mut first) = (clock::now(), None);
+        loop {
+            let Value::Bytes(info) = self.ask(&[b"INFO"])? else { return Ok(0) };
+            let info = String::from_utf8_lossy(&info);
+            let field =
+                |name| info.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+            // The figures come from the replicas' last report. The next one may have been under way already.
+            let is_fresh = |reports: u64| reports.abs_diff(*first.get_or_insert(reports)) >= 2;
+            if field("quorate_replica_reports:").is_none_or(is_fresh) {
+                let both = field("used_memory:").zip(field("mem_not_counted_for_evict:"));
+                return Ok(both.map_or(0, |(all, uncounted)| all.saturating_sub(uncounted)));
+            }
+            if begun.elapsed() >= self.patience {
+                return Err(self.stopped("the node's replicas do not report their memory"));
+            }
+            clock::pause(POLL);
+        }
     }
 
     /// Restores `maxmemory`, its policy and `cluster-commands`.

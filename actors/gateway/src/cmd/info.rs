@@ -78,6 +78,7 @@ fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> 
         ("uptime_in_seconds", node.uptime_s.to_string()),
         ("uptime_in_days", (node.uptime_s / 86_400).to_string()),
         ("quorate_replicas_hang", u8::from(node.replicas.hang()).to_string()),
+        ("quorate_replica_reports", node.replicas.reports.to_string()),
     ]
 }
 

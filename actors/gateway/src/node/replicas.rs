@@ -35,6 +35,8 @@ pub struct ReplicaSummary {
     snapshot_us: u64,
     /// The node's uptime at the first and the latest request since the last report.
     unanswered: Option<(Duration, Duration)>,
+    /// The number of reports so far.
+    pub(crate) reports: u64,
 }
 
 impl ReplicaSummary {
@@ -60,7 +62,7 @@ impl ReplicaSummary {
     }
 
     pub(super) fn on_status(&mut self, status: &ClusterStatus, now_us: u64) {
-        self.unanswered = None;
+        (self.unanswered, self.reports) = (None, self.reports + 1);
         let groups = &status.groups;
         self.bytes = groups.values().map(|group| group.bytes).sum();
         // The node's counters must not drop when a replica leaves or restarts.
