@@ -214,11 +214,11 @@ impl Client {
 
 /// Connects, then starts TLS and logs in if they are configured.
 async fn open(node: &str, timeout: Duration) -> Result<DirectConnection, RequestError> {
-    let limit = CONNECT.min(timeout);
-    let mut connection =
-        DirectConnection::open(node, limit).await.map_err(|error| unreachable(node, error))?;
+    let connection = DirectConnection::open(node, CONNECT.min(timeout)).await;
+    let mut connection = connection.map_err(|error| unreachable(node, error))?;
     if let Some(config) = encryption::config() {
-        connection = within(limit, connection.encrypt(config))
+        // The kernel accepts a connection at once, but a busy node answers a handshake no sooner than a command.
+        connection = within(timeout, connection.encrypt(config))
             .await
             .flatten()
             .map_err(|error| RequestError::Unreachable(LinkError::Encrypt(node.into(), error)))?;
