@@ -29,6 +29,8 @@ const KEYS: u64 = 100_000;
 /// How many configurations may wait for the groups. Without a bound, a slow machine is left with minutes of moves.
 const BACKLOG_MAX: u64 = 10;
 const CHANGES_MIN: u64 = 15;
+/// Each client's pause between operations, once the latencies are measured. It leaves the cores to the last moves.
+const CLOSING_PACE_MS: u64 = 1000;
 /// How often a node is killed.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 
@@ -124,9 +126,15 @@ fn adopted(debug: SocketAddr) -> Option<u64> {
         .min()
 }
 
+/// Waits until the groups of some node have adopted a configuration.
+fn await_configuration(debugs: &[SocketAddr], number: u64) {
+    wait_until("the groups follow the configurations", || {
+        debugs.iter().copied().filter_map(adopted).find(|at| *at >= number)
+    });
+}
+
 /// Waits until every group has applied the latest configuration and no shard is migrating.
-pub(crate) fn settled(cluster: &Cluster) -> Duration {
-    let begin = now();
+pub(crate) fn settled(cluster: &Cluster) {
     wait_until("all shards are in their places", || {
         let mut newest = 0;
         let mut views = vec![];
@@ -147,8 +155,8 @@ pub(crate) fn settled(cluster: &Cluster) -> Duration {
         let groups = cluster.configs[0].sharding.iter().flat_map(|sharding| &sharding.groups);
         let all = views.len() == groups.map(|group| group.nodes.len()).sum::<usize>()
             && views.iter().all(there);
-        all.then(|| begin.elapsed())
-    })
+        all.then_some(())
+    });
 }
 
 fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
@@ -172,13 +180,17 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let changer = {
         let (nodes, stop, changes) = (nodes.clone(), stop.clone(), changes.clone());
         let debugs: Vec<_> = (0..NODES).map(|node| cluster.debug(node)).collect();
-        let await_groups = move |number| {
-            changes.fetch_add(1, SeqCst);
-            wait_until("the groups follow the configurations", || {
-                debugs.iter().copied().filter_map(adopted).find(|at| at + BACKLOG_MAX >= number)
+        thread::spawn(move || {
+            let mut last = 0;
+            change_and(nodes, (stop, 200), seed, |number| {
+                changes.fetch_add(1, SeqCst);
+                await_configuration(&debugs, number.saturating_sub(BACKLOG_MAX));
+                last = number;
             });
-        };
-        thread::spawn(move || change_and(nodes, (stop, 200), seed, await_groups))
+            // Each configuration takes dozens of rounds of consensus in a row, so each is a step of its own.
+            (last.saturating_sub(BACKLOG_MAX)..=last)
+                .for_each(|it| await_configuration(&debugs, it));
+        })
     };
     pause(moves.as_millis() as u64 / 4);
     let killing = load.micros();
@@ -195,12 +207,17 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
         }
     }
     let ended = load.micros();
+    load.pace_ms.store(CLOSING_PACE_MS, SeqCst);
     // A request may have waited for a node that was recovering.
-    wait_until("shards have moved", || (changes.load(SeqCst) >= CHANGES_MIN).then_some(()));
+    for count in 1..=CHANGES_MIN {
+        wait_until("shards have moved", || (changes.load(SeqCst) >= count).then_some(()));
+    }
     stop.store(true, SeqCst);
+    let stopped = now();
     changer.join().unwrap();
     cluster.wait_ready();
-    let settling = settled(&cluster);
+    settled(&cluster);
+    let settling = stopped.elapsed();
     load.stop.store(true, SeqCst);
     threads.into_iter().for_each(|thread| thread.join().unwrap());
 

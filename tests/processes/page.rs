@@ -4,7 +4,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Write},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::{Child, Command, Output, Stdio},
     sync::atomic::Ordering::SeqCst,
 };
 
@@ -31,6 +31,12 @@ fn script(name: &str) -> Option<Command> {
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/processes/page").join(name));
     command.arg(modules).arg(browser).arg(pictures);
     Some(command)
+}
+
+/// Runs a script to its end. The error is what it has said.
+fn play(script: &mut Command) -> Result<(), String> {
+    let Output { status, stderr, .. } = script.output().unwrap();
+    status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&stderr).into())
 }
 
 fn address(cluster: &Cluster) -> String {
@@ -86,10 +92,10 @@ fn web_page_shows_paused_moves_and_resumes_them() {
     growth::operate(home, &["shards", "pause"]);
     std::thread::scope(|scope| {
         scope.spawn(|| growth::operate(home, &["members", "remove", "3"]));
-        let has_passed = script.arg(address(&cluster)).status().unwrap().success();
+        let played = play(script.arg(address(&cluster)));
         // Resume the moves, or the removal would never finish.
         growth::operate(home, &["shards", "resume"]);
-        assert!(has_passed, "see what the browser's script said above");
+        played.unwrap_or_else(|said| panic!("{said}"));
     });
 }
 
@@ -102,10 +108,10 @@ fn web_page_traces_a_write_and_injects_faults() {
     // Send few enough commands that the trace has all their steps.
     load.pace_ms.store(5 * PACE_MS, SeqCst);
     let at_work = clients(&load, 1, &[cluster.resp(0)], 1, 10);
-    let has_passed = script.arg(address(&cluster)).status().unwrap().success();
+    let played = play(script.arg(address(&cluster)));
     load.stop.store(true, SeqCst);
     at_work.into_iter().for_each(|client| client.join().unwrap());
-    assert!(has_passed, "see what the browser's script said above");
+    played.unwrap_or_else(|said| panic!("{said}"));
 }
 
 /// A `quorate view`, which ends with the test.
@@ -150,8 +156,5 @@ fn web_page_replays_a_regression_and_a_saved_trace() {
     let schedule = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/regressions/a-failed-sync-whose-blocks-are-still-read.json");
     let (_schedule, simulated) = Viewer::open(&schedule, &["--plant", "failed-sync-tried-again"]);
-    assert!(
-        script.args([simulated, saved]).status().unwrap().success(),
-        "see what the browser's script said above"
-    );
+    play(script.args([simulated, saved])).unwrap_or_else(|said| panic!("{said}"));
 }

@@ -67,7 +67,8 @@ pub fn wait_until<T>(what: &str, mut done: impl FnMut() -> Option<T>) -> T {
             return result;
         }
         assert!(begin.elapsed() < PATIENCE, "not within {PATIENCE:?}: {what}");
-        pause(5);
+        // Each poll costs the nodes CPU time, which a long wait shows them to lack.
+        pause((begin.elapsed().as_millis() as u64 / 20).clamp(5, 100));
     }
 }
 

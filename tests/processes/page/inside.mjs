@@ -46,20 +46,22 @@ async function followAWrite(view) {
   await click(view, "Resume");
 }
 
-async function cutALink(view) {
+async function cutOffANode(view) {
   const { page } = view;
   await go(view, "Logs");
   await page.locator("#logs th.leader").first().waitFor();
-  const leader = Number((await page.locator("#logs th.leader b").first().innerText())[1]);
-  // The clients' node stays with the leader.
-  const link = leader === 1 ? "n1 – n3" : "n2 – n3";
+  // The leader may change at any time. With both links cut, n3 misses the messages of any leader.
+  const links = ["n1 – n3", "n2 – n3"];
   await go(view, "Map");
-  await click(view, `Cut ${link}`);
+  for (const link of links) {
+    await click(view, `Cut ${link}`);
+    await page.getByRole("button", { name: `Heal ${link}`, exact: true }).waitFor();
+  }
   await waitForText(page, "#map .link.cut", "cut");
   await check(view, "map");
   await click(view, "Close");
   await go(view, "Writes");
-  await waitForText(page, "#followed", `The link between ${link.replace("–", "and")} is cut.`);
+  for (const link of links) await waitForText(page, "#followed", `The link between ${link.replace("–", "and")} is cut.`);
   await page.waitForFunction(() => document.querySelector("#diagram .arrow.lost") && !document.getElementById("freeze").click());
   await waitForText(page, "#diagram li", "does not reach n");
   await check(view, "write-with-a-cut");
@@ -68,8 +70,8 @@ async function cutALink(view) {
   await page.locator("#logs .slot.missing").first().waitFor();
   await check(view, "logs");
   await go(view, "Map");
-  await click(view, `Heal ${link}`);
-  await page.locator("#map .link.cut").waitFor({ state: "detached" });
+  for (const link of links) await click(view, `Heal ${link}`);
+  await page.locator("#map .link.cut").first().waitFor({ state: "detached" });
 }
 
 async function killANode(view) {
@@ -87,8 +89,6 @@ async function stallAnActor(views) {
   await click(view, "n1/gateway");
   await click(view, "Stall n1/gateway");
   const report = /n1\/gateway is stuck: it has been at Stall for .*?s\./;
-  const first = await view.page.waitForFunction((report) => document.getElementById("stuck").textContent.match(report)?.[0], report);
-  console.error(`the page says: ${await first.jsonValue()}`);
   await Promise.all(views.map(async (view) => {
     await waitForText(view.page, "#stuck", report);
     await check(view, "stuck");
@@ -102,7 +102,7 @@ await withBrowser(async (open) => {
     views.push(view);
     await followAWrite(view);
     await crashAnActor(view, actor);
-    await cutALink(view);
+    await cutOffANode(view);
   }
   await killANode(views[0]);
   await stallAnActor(views);
