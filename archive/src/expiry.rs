@@ -36,12 +36,17 @@ impl Archive {
         for timeline in self.timelines()?.into_iter().rev() {
             let catalog = self.catalog(timeline)?;
             let is_old = catalog.end_ms().max(timeline.since_ms) < horizon_ms;
-            if !spans.is_empty() && is_old && !continued.contains(&timeline) {
+            let has_expired = !spans.is_empty() && is_old;
+            if has_expired && !continued.contains(&timeline) {
                 self.remove_timeline(&catalog)?;
                 continue;
             }
             continued.extend(self.continued_by(&catalog)?);
-            if let Some(span) = self.span(&catalog)? {
+            let Some(span) = self.span(&catalog)? else { continue };
+            if has_expired {
+                // Its files stay for a bridge, but its moments would make the expired ones after them look like a gap.
+                self.keep_from(timeline, span.newest_ms + 1)?;
+            } else {
                 let seen_ms = |group| seen.1.get(&group).copied().filter(|_| timeline == seen.0);
                 let kept_ms = self.trim(&catalog, horizon_ms.min(span.newest_ms), seen_ms)?;
                 spans.push(Span { oldest_ms: span.oldest_ms.max(kept_ms), ..span });

@@ -93,6 +93,12 @@ impl Archive {
             let mut pass =
                 Pass { archive: self, timeline, is_quick, files: 0, damage, mentions, on_file };
             pass.run(&catalog)?;
+            match self.get(&timeline.witness()) {
+                Err(ArchiveError::File(_, Damage::Missing)) => {}
+                // No moment needs it.
+                _ if is_quick => {}
+                witness => _ = pass.count(witness)?,
+            }
             if was_witnessed && catalog.chains.is_empty() && is_witnessed()? {
                 pass.damage.insert(format!("{timeline}/*"), Damage::Missing);
             }
@@ -130,7 +136,14 @@ impl Pass<'_> {
             // Expiry may have been interrupted among the files of earlier moments.
             let from_ms = if self.is_quick { chain.end_ms } else { catalog.kept_ms };
             let older = chain.bases.iter().filter(|base| base.stamp_ms <= from_ms).count();
-            if chain.head.is_none() || chain.end_ms > catalog.kept_ms {
+            if chain.head.is_none() || chain.end_ms >= catalog.kept_ms {
+                // Only expiry removes a first base, and the moments before the next one have then expired.
+                if chain.bases.first().is_some_and(|base| {
+                    !base.is_first && base.stamp_ms > from_ms.max(catalog.kept_ms)
+                }) {
+                    let name = format!("{}/*-1", self.timeline.dir(*group, BASES));
+                    self.note::<()>(Err(ArchiveError::File(name, Damage::Missing)))?;
+                }
                 self.group(*group, &chain.bases[older.saturating_sub(1)..])?;
             }
         }

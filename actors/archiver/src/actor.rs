@@ -25,6 +25,8 @@ use crate::{
 };
 
 const ROUND: Duration = Duration::from_millis(500);
+/// The same while a timeline begins, so that nodes which crash soon after each start still archive their writes.
+const OPENING_ROUND: Duration = Duration::from_millis(100);
 /// A node counts as running for this long after its last report.
 const HEARD_FOR: Duration = Duration::from_secs(2);
 /// How often a job tries a request to S3. A pooled connection may have been closed.
@@ -331,7 +333,8 @@ impl Archiver {
         let has_work =
             self.saved != self.durable || !self.waiters.is_empty() || !self.garbage.is_empty();
         if self.setting().is_some() || has_work {
-            ctx.set_timer((), ROUND);
+            let is_opening = self.setting().is_some() && self.is_opening(ctx.uptime());
+            ctx.set_timer((), if is_opening { OPENING_ROUND } else { ROUND });
         }
     }
 

@@ -52,7 +52,13 @@ impl Archiver {
         status.now_ms = self.now_ms(ctx);
         let (span, mut spans) = (self.span(now), self.listing.1.clone());
         spans.retain(|listed| span.is_none_or(|span| span.timeline != listed.timeline));
-        status.set_spans(spans.into_iter().chain(span).collect());
+        spans.extend(span);
+        // Earlier moments may have expired since the listing. The newest one never does.
+        let newest_ms = spans.iter().map(|span| span.newest_ms).max().unwrap_or(0);
+        let horizon_ms = status.now_ms.saturating_sub(setting.keep_ms).min(newest_ms);
+        spans.retain(|span| span.newest_ms >= horizon_ms);
+        spans.iter_mut().for_each(|span| span.oldest_ms = span.oldest_ms.max(horizon_ms));
+        status.set_spans(spans);
         let own = self.jobs.problem(now).map(|error| (self.me, error.to_string()));
         let others =
             self.others(now).filter_map(|(node, report)| Some((node, report.problem.clone()?)));

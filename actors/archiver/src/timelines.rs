@@ -12,7 +12,8 @@ use crate::{
     messages::{Progress, Run},
 };
 
-/// How long a node listens for a running timeline, and for the groups of other nodes, before it begins one.
+/// How long a node listens for a running timeline, and for the groups of other nodes, before it begins one. It
+/// needs less to continue a timeline once it has heard all nodes.
 const LISTENING: Duration = Duration::from_millis(900);
 /// How long no running node may have a group's next entry before the store gives up its timeline. A node may be restarting.
 const LACKING_MAX: Duration = Duration::from_secs(15);
@@ -43,6 +44,11 @@ impl Opening {
 }
 
 impl Archiver {
+    /// Whether the node has just begun to look for a timeline, or has just joined one that has no moment yet.
+    pub(crate) fn is_opening(&self, now: Duration) -> bool {
+        now < self.opening.since + GROWS_WITHIN && self.span(now).is_none()
+    }
+
     pub(crate) fn leave_run(&mut self, ctx: &Context<Self>) {
         (self.run, self.opening) = (None, Opening::since(ctx.uptime()));
         self.abandon_base(ctx);
@@ -129,6 +135,7 @@ impl Archiver {
             |report: &Report| report.is_open && report.groups.values().any(|it| it.is_leader);
         let leaders = all.iter().filter(|(_, report)| leads(report));
         let opener = leaders.map(|(node, report)| (report.problem.is_some(), *node)).min();
+        let has_heard_all = !named.is_empty() && all.len() >= (self.wiring.nodes)().len();
         if !named.is_empty() {
             self.groups = named;
         }
@@ -145,7 +152,7 @@ impl Archiver {
             || self.opening.lacking_since.is_some_and(|since| now >= since + LACKING_MAX);
         if is_needed
             && opener.is_some_and(|(_, node)| node == self.me)
-            && now >= self.opening.since + LISTENING
+            && (has_heard_all || now >= self.opening.since + LISTENING)
             && self.jobs.may_start(Task::Look, now)
             && self.has_majority(ctx, |_| true)
             && let Some(archive) = self.archive.clone()
@@ -194,28 +201,36 @@ impl Archiver {
                 return self.jobs.succeed(Task::Look);
             }
         }
+        if is_foreign && now < self.opening.since + LISTENING {
+            return self.jobs.succeed(Task::Look);
+        }
         if is_foreign || self.opening.has_seen_copy {
             return self.jobs.fail(Task::Look, ArchiveError::Copy, now);
         }
-        self.begin(newest, ending.filter(|_| !has_diverged), ctx);
+        self.begin(look.as_ref(), has_diverged, ctx);
     }
 
-    /// Begins a timeline after the archive's newest. It continues `ending` if the store still has those groups.
-    fn begin(
-        &mut self,
-        newest: Option<Timeline>,
-        ending: Option<&Ending>,
-        ctx: &mut Context<Self>,
-    ) {
+    /// Begins a timeline after the archive's newest. It continues the last one if the store still has those groups.
+    fn begin(&mut self, look: Option<&Look>, has_diverged: bool, ctx: &mut Context<Self>) {
         let (own, begun_ms) = (self.report(ctx), ctx.node().stamp_ms());
         let reports = self.others(ctx.uptime()).map(|(_, report)| report).chain([&own]);
         let known = Vec::from_iter(reports.flat_map(|report| &report.groups));
         let hosted = known.iter().filter(|(_, it)| it.has_replica).map(|(group, _)| *group);
         let founders = BTreeSet::from_iter(hosted.chain(&self.groups).copied());
-        let ending = ending.filter(|ending| {
-            let mut groups = ending.entries.keys().chain(known.iter().map(|(group, _)| *group));
-            groups.all(|group| founders.contains(group))
-        });
+        let ending = look.and_then(|look| look.ending.as_ref()).filter(|_| !has_diverged);
+        // A spool may still have files of a group that was dissolved, and archived to its end.
+        let is_unarchived = |group: &&GroupId| look.is_some_and(|it| !it.heads.contains_key(group));
+        let unarchived = known.iter().map(|(group, _)| *group).filter(is_unarchived);
+        let mut needed = ending.into_iter().flat_map(|it| it.entries.keys()).chain(unarchived);
+        let dissolved = needed.find(|group| !founders.contains(group)).copied();
+        let ending = ending.filter(|_| dissolved.is_none());
+        if ending.is_none() && ctx.uptime() < self.opening.since + LISTENING {
+            return self.jobs.succeed(Task::Look);
+        }
+        if let Some(group) = dissolved {
+            tracing::warn!(%group, "the archive lacks the end of a dissolved group, so it has a gap");
+        }
+        let newest = look.map(|look| look.newest);
         let former = newest.max(self.run.as_ref().map(|run| run.timeline));
         let since_ms = ending.map_or(begun_ms, |ending| ending.span.newest_ms + 1);
         let timeline = Timeline::new(

@@ -185,7 +185,7 @@ pub(super) struct Log {
     /// Begin at this time [default: a day before the end]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     since: Option<Time>,
-    /// End at this time [default: the newest moment]
+    /// End at this time [default: the last archived change]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     until: Option<Time>,
     /// List only the newest changes, this many

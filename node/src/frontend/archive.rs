@@ -113,11 +113,13 @@ impl ArchiveService {
         Managed::Done(serde_json::to_string(&self.status()).unwrap_or_default())
     }
 
-    /// Waits until a running archive has the present moment, but not for long. The node may be the last to stop.
+    /// Waits until a working archive has the present moment, but not for long. The node may be the last to stop.
     pub(crate) async fn catch_up(&self) {
         let now_ms = self.node.stamp_ms();
-        let lacks_now =
-            |status: Status| status.state == State::Running && status.newest_ms < Some(now_ms);
+        let lacks_now = |status: Status| {
+            let is_starting = status.state == State::Starting && status.problems.is_empty();
+            (is_starting || status.state == State::Running) && status.newest_ms < Some(now_ms)
+        };
         let caught_up = async {
             while lacks_now(self.status()) {
                 sleep(LOOK).await;

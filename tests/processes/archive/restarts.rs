@@ -1,6 +1,6 @@
 //! The archive of a store whose nodes are all down at once.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, sync::Arc};
 
 use quorate_archive::{Archive, Directory};
 use quorate_kvserver::backup::Decoder;
@@ -69,6 +69,19 @@ fn restart_leaves_no_gap_and_the_earlier_timeline_stays_while_it_is_needed() {
     let timelines = archive.timelines().unwrap();
     archive.expire(first_ms, (timelines[2], &BTreeMap::new())).unwrap();
     assert_eq!(keys(&place, &at(first_ms)), ["first"]);
+    assert_eq!(place.done("verify PLACE")["spans"].as_array().unwrap().len(), 2);
+
+    let witness = format!("timelines/{}", timelines[1]);
+    let bridge = files(&dir.join(format!("{}/g1/bases", timelines[1]))).remove(0);
+    for (file, name) in [(dir.join(&witness), &*witness), (bridge, "g1/bases/")] {
+        let whole = fs::read(&file).unwrap();
+        match name == witness {
+            true => fs::write(&file, &whole[1..]).unwrap(),
+            false => fs::remove_file(&file).unwrap(),
+        }
+        place.refuses("verify PLACE", name);
+        fs::write(file, whole).unwrap();
+    }
 
     fs::remove_file(dir.join(format!("timelines/{}", timelines[0]))).unwrap();
     fs::remove_dir_all(dir.join(timelines[0].to_string())).unwrap();
@@ -76,6 +89,17 @@ fn restart_leaves_no_gap_and_the_earlier_timeline_stays_while_it_is_needed() {
     for words in [&extract, "verify PLACE"] {
         place.refuses(words, &format!("{}/g1/bases/*", timelines[0]));
     }
+}
+
+#[test]
+fn node_that_is_stopped_just_after_its_start_archives_its_last_write() {
+    let (mut cluster, place) = one_node();
+    cluster.kill(0);
+    cluster.start_all();
+    calls(&mut cluster.connect(0), "SET last 1");
+    assert!(Command::new("kill").arg(cluster.pid(0).to_string()).status().unwrap().success());
+    cluster.running[0].take().unwrap().wait();
+    assert_eq!(keys(&place, ""), ["last"]);
 }
 
 /// Hides the archive, and writes until the node has taken a snapshot of the key `meanwhile`. Returns the first moment with it.
