@@ -38,8 +38,8 @@ pub(super) fn segments() -> Target {
 
 pub(super) fn archivers() -> Target {
     let timeline = json!([1000, 7]);
-    let progress = json!([4, 9, 1900, 5000, [[4, 1100, 3, true], 0], 1100]);
-    let run = json!([timeline, [1], true, { "1": progress }, { "1": [1000, 1900] }, false]);
+    let progress = json!([4, 9, 1900, 5000, [[4, 1100, 3, true], 0], 1100, [500, 6]]);
+    let run = json!([timeline, 1050, [1], true, { "1": progress }, { "1": [1000, 1900] }, false]);
     let groups = json!({ "1": [true, true, [1, 2], true, false, true, false] });
     let listing = json!([1500, [[timeline, 1100, 1400]]]);
     let report = json!([[900, 1], true, [timeline], run, groups, true, "full", 2000, listing]);
