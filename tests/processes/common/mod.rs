@@ -25,6 +25,7 @@ use quorate_node::config::{Engine, GroupSpec, NodeConfig, Peer, Reads, Redirect,
 use tempfile::TempDir;
 
 use self::shape::{Growth, SWITCH, Shape};
+use crate::growth::await_level;
 
 /// Both engines, for tests that hold for either.
 pub const ENGINES: &[Engine] = &Engine::ALL;
@@ -240,10 +241,20 @@ impl Cluster {
 
     /// Starts every node, and waits until all answer. The first call gives the store its shape.
     pub fn start_all(&mut self) {
+        let will_rise = self.configs.iter().all(|config| {
+            !config.dir.exists()
+                && config.feature_level_max.is_none()
+                && config.debug_token.is_none()
+        });
         for i in 0..self.configs.len() {
             self.spawn(i, quorate());
         }
         self.wait_ready();
+        // A new store answers before its feature level has risen, and the rise needs every node.
+        // A test that kills a node at once would keep the first level.
+        if will_rise {
+            self.configs.iter().for_each(|config| await_level(config.listen_debug));
+        }
         if self.shape != Shape::Fixed && self.growth.is_none() {
             self.growth = Some(Growth::start(self, self.shape));
         }
