@@ -15,11 +15,15 @@ fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<Strin
 fn blocking_pops_deliver_each_element_exactly_once() {
     const ELEMENTS: usize = 1500;
     on_each_engine(|engine| {
-        let cluster = Cluster::started_on(engine, 3);
         let mut taken = thread::scope(|scope| {
+            // A failure drops the cluster first, which ends the consumers.
+            let cluster = Cluster::started_on(engine, 3);
             let consumers: Vec<_> = (0..24)
                 .map(|number| {
                     let mut connection = cluster.connect(number % 3);
+                    // The nodes race for each element, so a slow node's clients may get none
+                    // until the end.
+                    connection.set_read_timeout(None).expect("a connection");
                     scope.spawn(move || {
                         let mut taken = vec![];
                         // Clients list the keys in different orders.
@@ -51,6 +55,9 @@ fn blocking_pops_deliver_each_element_exactly_once() {
             for _ in 0..consumers.len() {
                 ask::<u64>(&cluster, 0, &["RPUSH", "{q}1", "end"]);
             }
+            wait_until("all consumers end", || {
+                consumers.iter().all(|consumer| consumer.is_finished()).then_some(())
+            });
             let taken = consumers.into_iter().flat_map(|it| it.join().expect("it has ended"));
             taken.collect::<Vec<String>>()
         });
