@@ -1,6 +1,6 @@
 //! The gateway actor, which connects client sockets to the clerk.
 //!
-//! The modules in `actor/` own their state and return effects. This file coordinates them.
+//! The modules in `actor/` own their state and return effects. This file and `handlers` coordinate them.
 
 mod blocked;
 mod caches;
@@ -9,6 +9,7 @@ mod client_table;
 mod config;
 mod counts;
 mod feeds;
+mod handlers;
 mod leaders;
 mod listeners;
 mod logins;
@@ -22,31 +23,28 @@ mod timer;
 mod user_sync;
 mod users;
 
-use std::{collections::BTreeSet, rc::Rc, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, rc::Rc, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
-use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcomes};
-use quorate_kvserver::{Changes, KeyEvent, commands};
-use quorate_protocol::{GroupId, Name, NodeId};
+use bytes::BytesMut;
+use quorate_clerk::{CallOutcomes, Outcomes};
+use quorate_protocol::{Name, NodeId};
 use quorate_runtime::{Actor, Context, Sender};
 use quorate_shardmaster::Configuration;
-use rand::{TryRngCore, rngs::OsRng};
 use tokio::time::Instant;
 
 use self::{
-    blocked::{BlockedClients, Effect, QueueKey, UnblockRequest},
-    caches::{Caches, Invalidation, publications},
-    client::outcomes_to,
+    blocked::BlockedClients,
+    caches::Caches,
     client_table::ClientTable,
     leaders::LeaderWatch,
     listeners::Listeners,
     masters::Masters,
-    pushes::{BACKLOG_BYTES_MAX, Pushes},
+    pushes::Pushes,
     remote_listeners::RemoteListeners,
     reports::Reports,
     requests::Requests,
     timer::{LAST_REQUESTS, LOOK_EVERY, LOOK_SOON},
-    user_sync::{UserEffect, UserSync},
+    user_sync::UserSync,
 };
 pub use self::{
     config::Config,
@@ -54,8 +52,7 @@ pub use self::{
     timer::Timer,
 };
 use crate::{
-    ClusterStatus, CommandStats, ConnectionId, Connections, GatewayCall, HttpSink, KnownUsers,
-    Message, NodeInfo, Publication, Seq, SocketThreads, UsersCopy, resp::Value,
+    ClusterStatus, ConnectionId, HttpSink, KnownUsers, Message, NodeInfo, Seq, SocketThreads,
 };
 
 /// The gateway's actor.
@@ -337,65 +334,6 @@ impl Gateway {
         let effects = self.users.look(&mut self.info, ctx.now());
         self.sync_users(effects, ctx);
     }
-}
-
-/// Commands that the gateway executes itself, on the node or on other clients.
-impl Gateway {
-    /// Executes a client's call.
-    fn on_call(&mut self, id: ConnectionId, seq: Seq, call: GatewayCall, ctx: &mut Context<Self>) {
-        let answer = match call {
-            GatewayCall::Connections(call) => return self.on_connections(id, seq, &call),
-            GatewayCall::SlowLog(call) => self.reports.slow_log(&call, &self.info),
-            GatewayCall::Password { digits } => password(digits),
-            GatewayCall::AccessLog(call) => self.reports.access_log(call, &self.info),
-            GatewayCall::Configure(settings) => {
-                self.info.settings = settings;
-                self.reports.on_settings(&self.info);
-                Value::OK
-            }
-            GatewayCall::Track(tracking) => {
-                match self.caches.track(id, tracking, &mut self.clients) {
-                    Some(()) => {
-                        self.listen_to_changes(ctx);
-                        Value::OK
-                    }
-                    None => Value::error("ERR The client ID you want redirect to does not exist"),
-                }
-            }
-            GatewayCall::Unblock { client, with_error } => {
-                let client = ConnectionId(client);
-                let other = self.clients.get(&client);
-                if other.is_some_and(|client| client.connection.may_wait()) {
-                    let (caller, call) = ((id, seq), call);
-                    return self.blocked.unblock_later(UnblockRequest { client, caller, call });
-                }
-                let answer = match with_error {
-                    true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-                    false => commands::NOTHING,
-                };
-                let other = self.clients.get_mut(&client).map(|client| &mut client.connection);
-                let has_waited = other.is_some_and(|connection| connection.end_waiting(answer));
-                if has_waited {
-                    self.advance(client, ctx);
-                }
-                Value::Integer(has_waited.into())
-            }
-            GatewayCall::ResetCounters => {
-                self.config.counts.reset(&self.info);
-                self.info.commands = CommandStats::default();
-                Value::OK
-            }
-            GatewayCall::Pause(pause) => {
-                self.info.pause = pause;
-                let left = pause.map_or(0, |pause| pause.until_us.saturating_sub(self.info.now_us));
-                ctx.set_timer(Timer::Resume, Duration::from_micros(left));
-                Value::OK
-            }
-        };
-        if let Some(client) = self.clients.get_mut(&id) {
-            client.connection.complete_call(seq, answer);
-        }
-    }
 
     /// Advances all connections.
     fn advance_all(&mut self, ctx: &mut Context<Self>) {
@@ -403,382 +341,11 @@ impl Gateway {
         clients.into_iter().for_each(|id| self.advance(id, ctx));
     }
 
-    /// Executes CLIENT LIST or CLIENT KILL.
-    fn on_connections(&mut self, id: ConnectionId, seq: Seq, call: &Connections) {
-        let sessions = self.clients.values().map(|client| client.connection.session());
-        let (answer, ended) = call.answer(id.0, sessions, &self.info);
-        for other in ended.iter().copied().filter(|other| *other != id.0) {
-            self.clients.close(ConnectionId(other), &mut self.info);
-        }
-        if let Some(client) = self.clients.get_mut(&id) {
-            client.connection.complete_call(seq, answer);
-            if ended.contains(&id.0) {
-                client.connection.end();
-            }
-        }
-    }
-}
-
-/// The copy of the users.
-impl Gateway {
-    /// Suspends a client that needs the latest users until they arrive.
-    fn await_users(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let needs_login = self.clients.needs_login(id);
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        if !client.connection.wants_users() || client.awaited_users.is_some() {
-            return;
-        }
-        let effects = if client.connection.has_changed_users() {
-            self.users.begin_change(
-                id,
-                ctx.rng().number(),
-                &self.info,
-                &mut self.clients,
-                ctx.now(),
-            )
-        } else {
-            self.users.suspend(client, needs_login, &mut self.info).into_iter().collect()
-        };
-        self.sync_users(effects, ctx);
-    }
-
-    /// Returns whether the copy is still valid. Refreshes it otherwise.
-    fn require_fresh_users(&mut self, ctx: &mut Context<Self>) -> bool {
-        let is_fresh = self.users.judge(&mut self.info);
-        if !is_fresh {
-            let (_, effect) = self.users.refresh(&self.info);
-            self.sync_users(effect, ctx);
-        }
-        is_fresh
-    }
-
-    fn on_users(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        for (query, outcome) in outcomes {
-            let effects = self.users.on_answer(query, outcome, &mut self.info, &mut self.clients);
-            self.sync_users(effects, ctx);
-        }
-        self.tell_users(ctx);
-    }
-
-    fn on_ask_users(&mut self, reply: Sender<KnownUsers>, ctx: &mut Context<Self>) {
-        self.asks_users = Some(reply);
-        self.users.on_used(ctx.now());
-        if self.require_fresh_users(ctx) || self.info.access.users_copy() == UsersCopy::Lost {
-            self.tell_users(ctx);
-        }
-    }
-
-    fn tell_users(&mut self, ctx: &Context<Self>) {
-        let Some(reply) = self.asks_users.take() else { return };
-        let (is_fresh, access) = (self.users.judge(&mut self.info), &self.info.access);
-        let (users, is_protected) = (access.users().clone(), access.is_protected());
-        reply.send(ctx.name(), KnownUsers { users, is_fresh, is_protected });
-    }
-
-    fn sync_users(
-        &mut self,
-        effects: impl IntoIterator<Item = UserEffect>,
-        ctx: &mut Context<Self>,
-    ) {
-        let me = ctx.name();
-        for effect in effects {
-            match effect {
-                UserEffect::Ask(query, op) => {
-                    let reply = outcomes_to(users::OWN, ctx.mailbox());
-                    self.config.clerk.send(me, ToClerk::Submit { ops: vec![(query, op)], reply });
-                }
-                UserEffect::Announce(to, change) => {
-                    self.send_to_node(to, Message::UsersChanged { node: me.node, change }, ctx);
-                }
-                UserEffect::Confirm(to, change) => {
-                    self.send_to_node(to, Message::UsersKnown { node: me.node, change }, ctx);
-                }
-                UserEffect::Remember(users) => self.config.remember_users.send(me, users),
-                UserEffect::Close(id) => {
-                    self.clients.close(id, &mut self.info);
-                    self.update_blocked(id, ctx);
-                }
-                UserEffect::Advance(id) => self.advance(id, ctx),
-                UserEffect::AdvanceAll => self.advance_all(ctx),
-                UserEffect::DeliverHeld => {
-                    for (publication, is_key_event) in self.pushes.take_held() {
-                        self.deliver(&publication, is_key_event, ctx);
-                    }
-                }
-                UserEffect::DropHeld => drop(self.pushes.take_held()),
-                UserEffect::RetryBlocked => self.ask_for_blocked(ctx),
-                UserEffect::Wake(timer, after) => ctx.set_timer(timer, after),
-            }
-        }
-    }
-
     /// Sends a message to the gateway of any node, including this one.
     fn send_to_node(&self, node: NodeId, message: Message, ctx: &Context<Self>) {
         match node == ctx.name().node {
             true => ctx.mailbox().send(ctx.name(), message),
             false => self.config.others.send(ctx.name(), (Some(node), message)),
-        }
-    }
-}
-
-/// Blocked clients.
-impl Gateway {
-    /// Updates the queues when a client has blocked or unblocked.
-    fn update_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        for effect in self.blocked.update(id, &mut self.clients) {
-            self.perform(effect, ctx);
-        }
-    }
-
-    /// Executes the deferred CLIENT UNBLOCK calls whose targets have blocked or finished.
-    fn run_deferred_unblocks(&mut self, ctx: &mut Context<Self>) {
-        for UnblockRequest { caller: (id, seq), call, .. } in
-            self.blocked.take_unblocks(&self.clients)
-        {
-            self.on_call(id, seq, call, ctx);
-            self.advance(id, ctx);
-        }
-    }
-
-    /// Handles replies to readiness queries.
-    fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        for (question, outcome) in outcomes {
-            if let Some(effect) = self.blocked.on_ready(question, outcome) {
-                self.perform(effect, ctx);
-            }
-        }
-    }
-
-    /// Retries the first blocked client, or all of them if the command consumes nothing.
-    fn try_first(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
-        // The first client's user may have been removed. The query is resent once the users are fresh.
-        if !self.require_fresh_users(ctx) {
-            return;
-        }
-        for effect in self.blocked.retry(queue_key, &mut self.clients, self.info.clock_us) {
-            self.perform(effect, ctx);
-        }
-    }
-
-    /// Sends a null reply to the clients that have timed out.
-    fn unblock(&mut self, ctx: &mut Context<Self>) {
-        let (over, wake) = self.blocked.on_timer(self.info.now_us);
-        if let Some(wake) = wake {
-            self.perform(wake, ctx);
-        }
-        for id in over {
-            if let Some(client) = self.clients.get_mut(&id) {
-                client.connection.give_up_waiting();
-            }
-            self.advance(id, ctx);
-            // The client may have disconnected.
-            self.update_blocked(id, ctx);
-        }
-    }
-
-    /// Retries failed readiness queries, and removes clients that disconnected while blocked.
-    fn ask_for_blocked(&mut self, ctx: &mut Context<Self>) {
-        for id in self.blocked.disconnected(&self.clients) {
-            self.update_blocked(id, ctx);
-        }
-        for effect in self.blocked.ask_for_all() {
-            self.perform(effect, ctx);
-        }
-        self.run_deferred_unblocks(ctx);
-    }
-
-    fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
-        match effect {
-            Effect::Ask(token, op) => {
-                let reply = outcomes_to(blocked::OWN, ctx.mailbox());
-                self.config.clerk.send(ctx.name(), ToClerk::Wait { token, op, reply });
-            }
-            Effect::Retry(queue_key) => self.try_first(&queue_key, ctx),
-            Effect::Submit(id, seq, op) => self.requests.push(id, seq, op, ctx),
-            Effect::Wake(until_us) => {
-                let left = Duration::from_micros(until_us.saturating_sub(self.info.now_us));
-                ctx.set_timer(Timer::Unblock, left);
-            }
-        }
-    }
-}
-
-/// Messages for subscribers and monitors.
-impl Gateway {
-    /// Processes a client's published messages, loaded scripts and subscription changes.
-    fn process_publications(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        let (changes, published) = client.connection.take_messages();
-        for text in client.connection.take_scripts() {
-            self.config.others.send(ctx.name(), (None, Message::Script(text)));
-        }
-        client.connection.take_masters().into_iter().for_each(|name| self.masters.add(name));
-        let has_changed = !changes.is_empty();
-        for (subject, listens) in changes {
-            self.info.channels.set(id.0, &subject, listens);
-        }
-        for publication in published {
-            let message = Message::Published(publication.clone());
-            self.config.others.send(ctx.name(), (None, message));
-            self.deliver(&publication, false, ctx);
-        }
-        if has_changed {
-            self.listen_to_changes(ctx);
-        }
-    }
-
-    /// Sends a message to this node's subscribers of its channel.
-    fn deliver(&mut self, publication: &Publication, is_key_event: bool, ctx: &mut Context<Self>) {
-        let is_fresh = self.users.judge(&mut self.info);
-        let listeners = self.info.channels.listeners(publication, is_key_event);
-        if listeners.is_empty() {
-            return;
-        }
-        self.users.on_used(ctx.now());
-        if is_fresh {
-            self.pushes.publish(publication, &listeners, &mut self.clients);
-            self.write_pushes_soon(ctx);
-        } else {
-            self.pushes.hold(publication, is_key_event);
-            self.require_fresh_users(ctx);
-        }
-    }
-
-    /// Writes the clients' push messages at the end of the turn, or now if they are many.
-    fn write_pushes_soon(&mut self, ctx: &mut Context<Self>) {
-        self.pushes.take_full().into_iter().for_each(|id| self.write_pushed(id, ctx));
-        if self.pushes.has_unwritten() {
-            ctx.request_flush();
-        }
-    }
-
-    /// Writes a client's push messages, and disconnects it if it leaves too much unread.
-    fn write_pushed(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        self.write(id, ctx);
-        let unread = self.clients.get(&id).map_or(0, |client| client.unread);
-        if unread > BACKLOG_BYTES_MAX {
-            tracing::warn!(
-                client = id.0,
-                unread,
-                "client disconnected: it does not read its messages"
-            );
-            self.clients.close(id, &mut self.info);
-        }
-    }
-
-    /// Sends a client's requests to the monitoring clients, and records whether it is monitoring.
-    fn show_requests(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        let Some(client) = self.clients.get_mut(&id) else { return };
-        let lines = client.connection.take_monitor_lines();
-        match client.connection.session().monitors {
-            true => self.info.monitors.insert(id.0),
-            false => self.info.monitors.remove(&id.0),
-        };
-        // The rights of a monitoring client may be unknown while the store does not answer.
-        if lines.is_empty() || !self.users.judge(&mut self.info) {
-            return;
-        }
-        for monitor in self.info.monitors.iter().copied().map(ConnectionId) {
-            lines
-                .iter()
-                .for_each(|line| self.pushes.push(monitor, line.as_bytes(), &mut self.clients));
-        }
-        self.write_pushes_soon(ctx);
-    }
-}
-
-/// The maximum number of events in one message to another node.
-const RELAYED_EVENTS_MAX: usize = 128;
-
-/// Changes of keys.
-impl Gateway {
-    /// Enables the replicas' change reports if any client needs them. Call it periodically, because
-    /// a restarted replica loses the setting.
-    fn listen_to_changes(&mut self, ctx: &Context<Self>) {
-        let is_relaying = self.remote_listeners.expire(self.info.now_us);
-        if let Some(wants) = self.caches.listen(&self.clients, &mut self.info, is_relaying) {
-            self.config.changes.send(ctx.name(), wants);
-        }
-        // Redirected clients subscribe at each group's leader themselves.
-        let listens = self.caches.clients() > 0 || self.info.channels.hear_key_events();
-        if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
-            self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
-        }
-    }
-
-    fn on_listening(&mut self, node: NodeId, ctx: &Context<Self>) {
-        let was_relaying = self.remote_listeners.expire(self.info.now_us);
-        let followed = self.info.followed();
-        let feed =
-            self.remote_listeners.add(node, followed, (&self.info.topology, self.info.now_us));
-        // The other node's clients may cache keys as soon as it has the report.
-        if !was_relaying {
-            self.listen_to_changes(ctx);
-        }
-        self.send_to_node(node, Message::Relaying(feed), ctx);
-    }
-
-    /// Handles the change report of a group's replica. `None` means that any key may have changed.
-    fn on_changes(&mut self, group: GroupId, changes: Option<Changes>, ctx: &mut Context<Self>) {
-        let Changes { events, has_more } =
-            changes.unwrap_or(Changes { events: vec![], has_more: true });
-        let named = |events: &[KeyEvent]| -> Vec<Publication> {
-            events.iter().filter(|event| !event.name.is_empty()).flat_map(publications).collect()
-        };
-        let keys = |events: &[KeyEvent]| -> Vec<Bytes> {
-            events.iter().map(|event| event.key.clone()).collect()
-        };
-        let messages = events.len().div_ceil(RELAYED_EVENTS_MAX) as u64 + u64::from(has_more);
-        for node in self.remote_listeners.count(group, messages, &self.info.topology) {
-            let parts = events.chunks(RELAYED_EVENTS_MAX).map(|events| (events, false));
-            for (events, has_more) in parts.chain(has_more.then_some((&[][..], true))) {
-                let message =
-                    Message::Relayed { publications: named(events), keys: keys(events), has_more };
-                self.send_to_node(node, message, ctx);
-            }
-        }
-        // While a replica joins or leaves this node, another node relays the group's events.
-        let hears = self.info.channels.hear_key_events() && !self.info.topology.is_elsewhere(group);
-        let publications = if hears { named(&events) } else { vec![] };
-        let keys = if self.caches.clients() > 0 { keys(&events) } else { vec![] };
-        self.notify(&publications, &keys, has_more, ctx);
-    }
-
-    /// Tells this node's subscribers and caching clients of changes.
-    fn notify(
-        &mut self,
-        publications: &[Publication],
-        keys: &[Bytes],
-        has_more: bool,
-        ctx: &mut Context<Self>,
-    ) {
-        publications.iter().for_each(|message| self.deliver(message, true, ctx));
-        if self.caches.clients() == 0 {
-            return;
-        }
-        for key in keys {
-            let invalidations = self.caches.on_change(key, &self.clients);
-            self.invalidate(invalidations, ctx);
-        }
-        for id in self.caches.trackers() {
-            self.invalidate(Invalidation::of_prefixes(id, keys, &self.clients), ctx);
-        }
-        if has_more {
-            self.invalidate_all(ctx);
-        }
-    }
-
-    fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
-        let invalidations = self.caches.invalidate_all(&self.clients);
-        self.invalidate(invalidations, ctx);
-    }
-
-    fn invalidate(&mut self, invalidations: Vec<Invalidation>, ctx: &mut Context<Self>) {
-        for invalidation in invalidations {
-            if let Some(push) = invalidation.into_push(&mut self.clients) {
-                self.pushes.push_value(push, &mut self.clients);
-                self.write_pushes_soon(ctx);
-            }
         }
     }
 }
@@ -926,14 +493,4 @@ impl Actor for Gateway {
             }
         }
     }
-}
-
-fn password(digits: usize) -> Value {
-    let mut bytes = vec![0; digits.div_ceil(2)];
-    if let Err(error) = OsRng.try_fill_bytes(&mut bytes) {
-        return Value::error(format!("ERR no randomness from the system: {error}"));
-    }
-    let mut password: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    password.truncate(digits);
-    Value::bulk(password)
 }

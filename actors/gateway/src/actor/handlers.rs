@@ -1,0 +1,7 @@
+//! The gateway's handlers, by subject. They perform the effects that the owners of its state return.
+
+mod blocked;
+mod calls;
+mod changes;
+mod subscribers;
+mod users;
