@@ -10,6 +10,7 @@
 //! 5. Close the socket when [`Connection::is_finished`].
 
 mod blocking;
+mod long_replies;
 mod pending;
 mod reply_queue;
 mod side_effects;

@@ -22,7 +22,8 @@
 //!     returned only when the command was certainly not executed.
 //! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`]
 //!     operations, and about [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only
-//!     writes may leave more unread, as long as the total of all clients is below 1 GiB.
+//!     writes may leave more unread, as long as the total of all clients is below 1 GiB. Requests
+//!     that copy values into their replies are also limited by the size of the latest such replies.
 //! GATEWAY-5. Bad input affects only its own connection.
 //! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known,
 //!     alive or members. No client is redirected to the node that it asked, or to a guessed leader.

@@ -7,6 +7,7 @@ use quorate_kvserver::Op;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
+    long_replies::LongReplies,
     pending::{Pending, Responder},
     submission::{Seq, Submission, Work},
 };
@@ -64,6 +65,7 @@ enum Answer {
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     under_way: UnderWay,
+    long_replies: LongReplies,
     /// The reads that went through the log since the last other request.
     ordered_in_a_row: usize,
     /// Published messages that wait for earlier requests, and their bytes.
@@ -91,6 +93,7 @@ impl ReplyQueue {
     pub(super) fn new() -> ReplyQueue {
         ReplyQueue {
             under_way: UnderWay::default(),
+            long_replies: LongReplies::new(),
             ordered_in_a_row: 0,
             messages: BTreeMap::new(),
             message_bytes: 0,
@@ -110,6 +113,7 @@ impl ReplyQueue {
         self.answers.len() < OUTSTANDING_MAX
             && self.operation_items < ITEMS_MAX
             && self.operation_bytes < UNDER_WAY_BYTES_MAX
+            && self.long_replies.has_room()
             && self.local_bytes + self.message_bytes < LOCAL_BYTES_MAX
             && self.output.len() < self.output_bytes_max
     }
@@ -209,6 +213,7 @@ impl ReplyQueue {
         let is_ordered = matches!(pending.responder, Responder::Ordered(..));
         self.ordered_in_a_row = if is_ordered { self.ordered_in_a_row + 1 } else { 0 };
         self.under_way.begin(&pending.footprint);
+        self.long_replies.begin(pending.begun.command);
         self.operation_bytes += pending.bytes;
         self.operation_items += pending.items;
         self.answers.push_back(Answer::Pending(pending));
@@ -259,6 +264,7 @@ impl ReplyQueue {
         let has_failed = matches!(value, Value::Error(_));
         self.ended.push((pending.begun.clone(), pending.access(), has_failed));
         self.under_way.end(&pending.footprint);
+        self.long_replies.end(pending.begun.command, &value);
         self.operation_bytes -= pending.bytes;
         self.operation_items -= pending.items;
         self.tally.count(&value);

@@ -313,3 +313,24 @@ fn pipeline_limits_in_flight_requests_with_large_values() {
     c.complete(Seq(0), Outcome::Done(Reply::Redis(Value::OK)));
     assert_eq!(seqs(&c.advance(&node())), [2]);
 }
+
+/// GATEWAY-4. Every replica would build and keep all of these replies.
+#[test]
+fn pipeline_limits_in_flight_requests_with_long_replies() {
+    let windows = |reply_bytes: usize| {
+        let (mut c, mut windows) = (connection(), vec![]);
+        let reply = Value::Array(vec![Value::bulk(vec![b'v'; reply_bytes])]);
+        let mut submissions = send(&mut c, &["LRANGE list 0 -1"; 80]);
+        while !submissions.is_empty() {
+            windows.push(submissions.len());
+            for Submission { seq, .. } in submissions {
+                c.complete(seq, Outcome::Done(Reply::Redis(reply.clone())));
+                output(&mut c);
+            }
+            submissions = c.advance(&node());
+        }
+        windows
+    };
+    assert_eq!(windows(1 << 20), [32, 16, 16, 16]);
+    assert_eq!(windows(100), [32, 48]);
+}

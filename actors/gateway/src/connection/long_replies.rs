@@ -1,0 +1,91 @@
+//! Bounds the replies that a pipeline has the replicas build (GATEWAY-4).
+//!
+//! A short request can copy a whole collection into its reply. Every replica keeps the reply to a logged request until the
+//! gateway has it. Its size is known only afterwards, so the latest replies serve as the estimate.
+
+use crate::resp::Value;
+
+/// The estimated size of the replies in flight at which further requests wait.
+const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A new connection may have this many such requests in flight.
+const FIRST_REQUESTS: usize = 32;
+
+/// A connection's requests in flight that may have long replies.
+#[derive(Debug)]
+pub(super) struct LongReplies {
+    in_flight: usize,
+    /// The estimated size of one reply. It rises at once, and falls slowly.
+    bytes: usize,
+}
+
+impl LongReplies {
+    pub(super) fn new() -> LongReplies {
+        LongReplies { in_flight: 0, bytes: IN_FLIGHT_BYTES_MAX / FIRST_REQUESTS }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight.saturating_mul(self.bytes) < IN_FLIGHT_BYTES_MAX
+    }
+
+    pub(super) fn begin(&mut self, command: &str) {
+        self.in_flight += usize::from(copies_values(command));
+    }
+
+    pub(super) fn end(&mut self, command: &str, reply: &Value) {
+        if copies_values(command) {
+            self.in_flight -= 1;
+            // An error tells nothing about the data.
+            if !matches!(reply, Value::Error(_)) {
+                self.bytes = reply.weight().max(self.bytes - self.bytes / 8);
+            }
+        }
+    }
+}
+
+/// Whether a command's reply may be a copy of much data. That of `GET` shares its bytes with the store.
+fn copies_values(command: &str) -> bool {
+    matches!(
+        command,
+        "dump"
+            | "getrange"
+            | "substr"
+            | "keys"
+            | "lrange"
+            | "sort"
+            | "sort_ro"
+            | "hgetall"
+            | "hkeys"
+            | "hvals"
+            | "hrandfield"
+            | "smembers"
+            | "srandmember"
+            | "sdiff"
+            | "sinter"
+            | "sunion"
+            | "zrange"
+            | "zrangebylex"
+            | "zrangebyscore"
+            | "zrandmember"
+            | "zrevrange"
+            | "zrevrangebylex"
+            | "zrevrangebyscore"
+            | "zdiff"
+            | "zinter"
+            | "zunion"
+            | "geosearch"
+            | "georadius"
+            | "georadius_ro"
+            | "georadiusbymember"
+            | "georadiusbymember_ro"
+            | "xrange"
+            | "xrevrange"
+            | "xread"
+            | "exec"
+            | "eval"
+            | "eval_ro"
+            | "evalsha"
+            | "evalsha_ro"
+            | "fcall"
+            | "fcall_ro"
+    )
+}
