@@ -8,7 +8,7 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -225,7 +225,9 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
 /// Receives envelopes until the connection ends or the peer violates the protocol.
 async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &mut Decoder) {
     let (peer, mut unreadable_logged) = (guest.member.node, false);
+    let mut incomplete_since = None;
     loop {
+        let arrived = decoder.held();
         loop {
             match decoder.next_frame() {
                 Ok(None) => break,
@@ -264,9 +266,15 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                 }
             }
         }
+        if decoder.held() < arrived {
+            incomplete_since = None;
+        }
+        if decoder.held() > 0 {
+            incomplete_since.get_or_insert_with(Instant::now);
+        }
         match stream.io.read_buf(&mut decoder.room()).await {
             Ok(0) | Err(_) => return,
-            Ok(_) => {}
+            Ok(_) => hub.on_progress(peer, incomplete_since),
         }
     }
 }

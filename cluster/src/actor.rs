@@ -122,6 +122,7 @@ pub fn spawn(node: &Node, config: Config) -> ClusterHandle {
         reported_up: RefCell::new(BTreeSet::new()),
         peers: RefCell::new(peers),
         epoch: Cell::new(0),
+        busy_links: node.busy_links().clone(),
     });
     let (cluster_id, me, founder) = (config.cluster_id, config.me, config.founder);
     let identity = Identity { cluster_id, me, founder, protocol: config.protocol };

@@ -10,11 +10,12 @@ use std::{
 
 use bytes::Bytes;
 use quorate_protocol::{Member, Name, NodeId, Role};
-use quorate_runtime::{Class, Envelope, HybridClock, Mailbox, Rng, Sender};
+use quorate_runtime::{BusyLinks, Class, Envelope, HybridClock, Mailbox, Rng, Sender};
 use quorate_tls::Encryption;
 use tokio::{
     sync::Notify,
     task::{AbortHandle, JoinSet},
+    time::Instant,
 };
 
 use crate::{
@@ -32,6 +33,9 @@ use crate::{
     queue::Queue,
 };
 
+/// A message that takes this long makes its link busy.
+const LONG: Duration = Duration::from_millis(100);
+
 /// State that survives an actor crash: durable and pending pins, the operator's faults, and the
 /// peer states reported to subscribers.
 pub(crate) struct RetainedState {
@@ -42,6 +46,7 @@ pub(crate) struct RetainedState {
     /// The other nodes.
     pub(crate) peers: RefCell<BTreeMap<NodeId, Peer>>,
     pub(crate) epoch: Cell<u64>,
+    pub(crate) busy_links: Arc<BusyLinks>,
 }
 
 /// An envelope delayed by fault injection.
@@ -149,6 +154,13 @@ impl Hub {
         let queue = Queue::new(peer, self.bounds, self.counters.of(peer.node));
         self.queues.borrow_mut().insert(peer.node, Rc::new(queue));
         true
+    }
+
+    /// Notes the progress of a message to or from `peer`, which has been under way since `since`.
+    pub(crate) fn on_progress(&self, peer: NodeId, since: Option<Instant>) {
+        if since.is_some_and(|since| since.elapsed() >= LONG) {
+            self.retained.busy_links.note(peer);
+        }
     }
 
     // Sending.
@@ -369,7 +381,7 @@ impl Hub {
 
     /// Logs a warning about a node, unless the same one was logged lately.
     pub(crate) fn complain(&self, about: NodeId, text: String) {
-        if self.complaints.borrow_mut().is_new(about, &text, tokio::time::Instant::now()) {
+        if self.complaints.borrow_mut().is_new(about, &text, Instant::now()) {
             tracing::warn!(node = %self.me(), "{text}");
         }
     }

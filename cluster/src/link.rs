@@ -14,7 +14,7 @@ use quorate_runtime::Rng;
 use quorate_tls::Encryption;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, split},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
     net::{TcpStream, lookup_host},
     time::{Instant, sleep, timeout},
 };
@@ -304,7 +304,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
         } else {
             tokio::select! { biased;
                 came = reader.read(&mut unexpected) => came,
-                wrote = async { writer.write_all(&out).await?; writer.flush().await } => match wrote {
+                wrote = write_batch(hub, queue.peer, &mut writer, &out) => match wrote {
                     Ok(()) => continue,
                     Err(error) => Err(error),
                 },
@@ -319,6 +319,27 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
             }
             Err(error) => error.to_string(),
         };
+    }
+}
+
+/// Writes and flushes all bytes, and reports the progress of a slow write.
+async fn write_batch(
+    hub: &Hub,
+    peer: NodeId,
+    writer: &mut (impl AsyncWrite + Unpin),
+    mut bytes: &[u8],
+) -> io::Result<()> {
+    let mut incomplete_since = None;
+    loop {
+        match writer.write(bytes).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => bytes = &bytes[written..],
+        }
+        hub.on_progress(peer, incomplete_since);
+        if bytes.is_empty() {
+            return writer.flush().await;
+        }
+        incomplete_since.get_or_insert_with(Instant::now);
     }
 }
 

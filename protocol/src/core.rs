@@ -6,7 +6,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use crate::Name;
+use crate::{Name, NodeId};
 
 /// The record type of a role without persistent state.
 pub type Never = Infallible;
@@ -27,6 +27,12 @@ pub trait Core: Sized {
 
     /// Handles an expired timer.
     fn on_timer(&mut self, timer: Self::Timer, out: &mut Out<Self>);
+
+    /// Whether `timer` is a timeout for a message from the machine `node`. The driver delays such a
+    /// timer while a long message occupies the link.
+    fn waits_for(&self, _timer: &Self::Timer, _node: NodeId) -> bool {
+        false
+    }
 
     /// Called after the messages that were already in the mailbox have been handled. A core flushes
     /// its batches here.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::{Core, Durability, DurableCore, Name, Out, encode};
 
 use crate::{
+    busy_links::DelayedTimers,
     context::{Actor, Context},
     driver::{Driver, Effects, Ledger},
     mailbox::Inspection,
@@ -38,6 +39,7 @@ pub struct DurableActor<C: DurableCore, J, W> {
     state: State<C>,
     io: CoreIo<J, W>,
     open_again: Duration,
+    delayed: DelayedTimers<C::Timer>,
     /// Inspections that wait for the recovery.
     inspections: Vec<Inspection>,
 }
@@ -101,6 +103,7 @@ where
             state: State::Recovering(vec![]),
             io,
             open_again: OPEN_AGAIN.0,
+            delayed: DelayedTimers::new(),
             inspections: vec![],
         }
     }
@@ -177,6 +180,11 @@ where
         if let State::Recovering(_) = &self.state {
             self.open_again = (self.open_again * 2).min(OPEN_AGAIN.1);
             return self.started(ctx);
+        }
+        if let State::Serving(driver) = &self.state
+            && self.delayed.delay(driver.core(), &timer, ctx)
+        {
+            return;
         }
         self.step(ctx, |core, out| core.on_timer(timer, out));
     }

@@ -24,6 +24,7 @@
 //! - `Stats`, `Timings` and the `Tracer` are memory shared between threads. They are the one exception,
 //!   so that an unresponsive actor can be inspected.
 
+mod busy_links;
 mod clock;
 mod context;
 mod driver;
@@ -39,6 +40,7 @@ mod timings;
 mod trace;
 mod wire;
 
+pub use busy_links::BusyLinks;
 pub use clock::HybridClock;
 pub use context::{Actor, Context, InjectedCrash};
 pub use driver::{Driver, Effects, Ledger};

@@ -4,6 +4,7 @@
 use quorate_protocol::{Core, Message, Name, Never, Out};
 
 use crate::{
+    busy_links::DelayedTimers,
     context::{Actor, Context},
     driver::{Driver, Effects},
     mailbox::Inspection,
@@ -21,12 +22,13 @@ pub trait PlainCore:
 pub struct PlainActor<C: PlainCore, W> {
     driver: Driver<C>,
     wiring: W,
+    delayed: DelayedTimers<C::Timer>,
 }
 
 impl<C: PlainCore, W> PlainActor<C, W> {
     /// Drives `core`.
     pub fn new(core: C, wiring: W) -> Self {
-        PlainActor { driver: Driver::new(core), wiring }
+        PlainActor { driver: Driver::new(core), wiring, delayed: DelayedTimers::new() }
     }
 }
 
@@ -44,7 +46,9 @@ impl<C: PlainCore, W: Effects<C> + Unpin + 'static> Actor for PlainActor<C, W> {
     }
 
     fn on_timer(&mut self, timer: C::Timer, ctx: &mut Context<Self>) {
-        self.driver.step_plain(ctx, &mut self.wiring, |core, out| core.on_timer(timer, out));
+        if !self.delayed.delay(self.driver.core(), &timer, ctx) {
+            self.driver.step_plain(ctx, &mut self.wiring, |core, out| core.on_timer(timer, out));
+        }
     }
 
     fn inspect(&mut self, inspection: Inspection) {

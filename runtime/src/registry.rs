@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
+    busy_links::BusyLinks,
     clock::HybridClock,
     gate::Gate,
     mailbox::{Inspection, Sender},
@@ -121,6 +122,7 @@ struct Shared {
     /// The system clock, if the node uses one.
     clock: OnceLock<fn() -> u64>,
     hybrid_clock: Arc<HybridClock>,
+    busy_links: Arc<BusyLinks>,
     gate: Gate,
     seed: u64,
     limits: Limits,
@@ -156,6 +158,7 @@ impl Node {
             jumped_ms: AtomicI64::new(0),
             clock: OnceLock::new(),
             hybrid_clock: Arc::default(),
+            busy_links: Arc::default(),
             gate: Gate::default(),
             seed,
             limits,
@@ -194,6 +197,11 @@ impl Node {
     /// Moves the wall clock forward or back by `by_ms`.
     pub fn jump_clock(&self, by_ms: i64) {
         self.0.jumped_ms.fetch_add(by_ms, Relaxed);
+    }
+
+    /// The links that are carrying a long message.
+    pub fn busy_links(&self) -> &Arc<BusyLinks> {
+        &self.0.busy_links
     }
 
     /// The clock that orders events across nodes.

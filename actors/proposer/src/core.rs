@@ -529,6 +529,18 @@ impl Core for Proposer {
         }
     }
 
+    fn waits_for(&self, timer: &Timer, node: NodeId) -> bool {
+        let is_awaited = match (timer, &self.phase) {
+            (Timer::Retry, Phase::Following) => {
+                let is_leader = self.leader().is_some_and(|leader| leader.machine() == node);
+                is_leader && self.ready() && !self.retries.are_exhausted()
+            }
+            (Timer::Campaign, Phase::Campaigning(_)) | (Timer::Resend, Phase::Leading(_)) => true,
+            _ => false,
+        };
+        is_awaited && !self.is_down(node)
+    }
+
     fn on_drained(&mut self, out: &mut Out<Self>) {
         self.pursue(out);
         if let Phase::Leading(lead) = &mut self.phase {

@@ -28,6 +28,11 @@ impl Retries {
         self.attempts = u32::MAX;
     }
 
+    /// Whether the leader was given up on.
+    pub(crate) fn are_exhausted(&self) -> bool {
+        self.attempts == u32::MAX
+    }
+
     /// Returns the next of `voters` to ask for a campaign.
     pub(crate) fn next_appeal(&mut self, voters: &[NodeId]) -> Option<NodeId> {
         if voters.is_empty() {

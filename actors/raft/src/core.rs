@@ -616,6 +616,21 @@ impl Core for Peer {
         self.conclude(start, out);
     }
 
+    fn waits_for(&self, timer: &Timer, node: NodeId) -> bool {
+        let is_node = |member: &NodeId| member.machine() == node && !self.shared.is_down(*member);
+        match (timer, &self.role) {
+            // The follower delays only its own campaign, and still votes in those of others.
+            (Timer::Election, Role::Follower(follower)) => {
+                !follower.has_leader_contact && follower.leader.iter().any(is_node)
+            }
+            (Timer::Retry, Role::Follower(follower)) => follower.leader.iter().any(is_node),
+            (Timer::Quorum, Role::Leader(_)) => {
+                self.shared.configuration().members().iter().any(is_node)
+            }
+            _ => false,
+        }
+    }
+
     fn on_drained(&mut self, out: &mut Out<Self>) {
         let start = StepStart::of(&self.shared, self.leads(), out);
         match &self.role {

@@ -7,7 +7,7 @@ use quorate_runtime::{Actor, Context, Limits, Node, PendingActor};
 use tokio::task::LocalSet;
 
 #[derive(Clone, Debug)]
-struct Word(u64);
+pub(crate) struct Word(u64);
 
 impl std::fmt::Display for Word {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
