@@ -11,7 +11,7 @@ use quorate_protocol::{Core, FeatureLevel, GroupId, Name, Never, NodeId, Out};
 use quorate_rsm::{Answers, Outcome, StateChanged};
 use quorate_shardmaster::{Configuration, Message as ToMaster, ShardId};
 
-use crate::{configurations::Skip, messages::Message};
+use crate::{configurations::Skip, messages::Message, patience::Patience};
 
 /// Default approximate size of a chunk, in bytes.
 pub const CHUNK_BYTES: u32 = 256 * 1024;
@@ -114,8 +114,8 @@ pub(crate) struct Transfer {
     pub(crate) is_served: bool,
     /// The shard's size, if known.
     pub(crate) bytes: Option<u64>,
-    /// Whether the transfer has made no progress since the timer was set.
-    pub(crate) quiet: bool,
+    /// How often the timer has fired since the transfer's last progress.
+    pub(crate) quiet: u32,
 }
 
 /// A shard that was deferred because its source group had no chunk ready.
@@ -182,6 +182,7 @@ pub struct Migrator {
     pub(crate) awaiting: Option<u64>,
     pub(crate) master: usize,
     pub(crate) transfers: BTreeMap<ShardId, Transfer>,
+    pub(crate) patience: Patience,
     /// Size of the last transferred shard in bytes, used as an estimate for other shards.
     pub(crate) shard_bytes_estimate: u64,
     /// Shards that were deferred in favour of others.
@@ -220,6 +221,7 @@ impl Migrator {
             skip: None,
             awaiting: None,
             transfers: BTreeMap::new(),
+            patience: Patience::default(),
             shard_bytes_estimate: CHUNK_BYTES.into(),
             deferred: BTreeMap::new(),
             held: BTreeMap::new(),
@@ -340,7 +342,8 @@ impl Migrator {
                     // The timer will restart the transfer from the state in the log.
                     Purpose::Receive { shard, .. } => {
                         if let Some(transfer) = self.transfers.get_mut(&shard) {
-                            (transfer.next, transfer.quiet) = (None, true);
+                            transfer.submitted = transfer.submitted.saturating_sub(1);
+                            (transfer.next, transfer.quiet) = (None, u32::MAX);
                         }
                     }
                     Purpose::Look => self.view_query = None,
@@ -418,15 +421,7 @@ impl Migrator {
         let busy = self.is_busy();
         self.turn = self.turn.wrapping_add(1);
         self.quiet = self.quiet.saturating_add(1);
-        // An actor crash loses in-flight messages, so a reply may never arrive.
-        let silent: Vec<ShardId> =
-            self.transfers.iter().filter(|(_, t)| t.quiet).map(|(shard, _)| *shard).collect();
-        for shard in silent {
-            self.defer(shard, None);
-        }
-        for transfer in self.transfers.values_mut() {
-            transfer.quiet = true;
-        }
+        self.defer_silent();
         // Assume that a request pending for a full round was lost in an actor crash. Retrying a
         // merely slow request is harmless.
         let old = std::mem::replace(&mut self.marked, self.last);
@@ -502,6 +497,12 @@ impl Core for Migrator {
             Timer::Poll => self.on_poll(out),
             Timer::Skip => self.on_skip(out),
         }
+    }
+
+    /// A follower's migrator would repeat the transfer that the leader's is busy with.
+    fn waits_for(&self, timer: &Timer, node: NodeId) -> bool {
+        let is_leader = self.leader.is_some_and(|leader| leader.machine() == node);
+        *timer == Timer::Again && is_leader && !self.acts()
     }
 
     fn summary(&self) -> String {

@@ -29,6 +29,7 @@
 //! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
 //! MIGRATOR-5. A round is requested only after the previous round is applied. The source group
 //! therefore serves a shard until the destination has all earlier rounds.
+//! MIGRATOR-6. The timeout of a transfer doubles whenever a chunk proves slower than it.
 //!
 //! # Which migrator acts
 //! Normally the leader's migrator drives the transfers. Any migrator may do so if there is no
@@ -48,6 +49,7 @@ mod actor;
 mod configurations;
 mod core;
 mod messages;
+mod patience;
 mod pulls;
 mod serve;
 

@@ -60,7 +60,7 @@ impl Migrator {
                     submitted: 0,
                     is_served: false,
                     bytes: None,
-                    quiet: false,
+                    quiet: 0,
                 };
                 (moving.shard, transfer)
             })
@@ -98,6 +98,24 @@ impl Migrator {
         deferred.was_silent |= source.is_none();
     }
 
+    /// Defers the transfers that have timed out. An actor crash loses in-flight messages, so a reply
+    /// may never arrive.
+    pub(crate) fn defer_silent(&mut self) {
+        let (mut silent, mut is_log_slow) = (vec![], false);
+        for (shard, transfer) in &mut self.transfers {
+            if self.patience.is_over(transfer.quiet, transfer.submitted > 0) {
+                silent.push(*shard);
+                transfer.pending.into_iter().for_each(|question| self.patience.abandon(question));
+                is_log_slow |= transfer.submitted > 0;
+            }
+            transfer.quiet = transfer.quiet.saturating_add(1);
+        }
+        silent.into_iter().for_each(|shard| self.defer(shard, None));
+        if is_log_slow {
+            self.patience.on_slow_log();
+        }
+    }
+
     /// Requests the next chunk of a shard, unless enough chunks are in flight.
     pub(crate) fn pull(&mut self, shard: ShardId, out: &mut Out<Self>) {
         let question = (self.last + 1) | if self.has_growth() { TAKES_ROUNDS } else { 0 };
@@ -113,12 +131,14 @@ impl Migrator {
         }
         if transfer.is_bulk() && bulk >= self.config.pieces.div_ceil(2) {
             // Waiting for other shards does not count as a failure.
-            transfer.quiet &= transfer.submitted > 0;
+            if transfer.submitted == 0 {
+                transfer.quiet = 0;
+            }
             return;
         }
         self.last += 1;
         transfer.pending = Some(question);
-        transfer.quiet = false;
+        transfer.quiet = 0;
         let node = transfer.nodes[transfer.source % transfer.nodes.len()];
         let pull = Message::Pull { question, shard, number: transfer.number, after };
         out.send(Outbound::Migrator(transfer.from, node, pull));
@@ -134,7 +154,12 @@ impl Migrator {
     ) {
         // MIGRATOR-4.
         let pending = self.transfers.iter_mut().find(|(_, t)| t.pending == Some(question));
-        let Some((shard, transfer)) = pending else { return };
+        let Some((shard, transfer)) = pending else {
+            if chunk.is_some() {
+                self.patience.on_late_chunk(question);
+            }
+            return;
+        };
         let shard = *shard;
         transfer.pending = None;
         let right = chunk.filter(|chunk| crc32fast::hash(chunk) == crc);
@@ -163,7 +188,7 @@ impl Migrator {
             transfer.pausing = true;
             return out.set_timer(Timer::Soon, SOON, SOON * 2);
         };
-        transfer.quiet = false;
+        transfer.quiet = 0;
         transfer.submitted += 1;
         transfer.next = read.next;
         transfer.is_served = read.round.is_some_and(|round| !round.is_last);
@@ -220,10 +245,11 @@ impl Migrator {
             return self.query_view(out);
         }
         transfer.submitted = transfer.submitted.saturating_sub(1);
-        transfer.quiet = false;
+        transfer.quiet = 0;
         if last {
             let (from, nodes) = (transfer.from, transfer.nodes.clone());
             self.transfers.remove(&shard);
+            self.patience.on_arrival();
             // MIGRATOR-2. The last chunk is applied locally.
             self.tell_received(shard, number, from, &nodes, out);
             return self.query_view(out);

@@ -1,4 +1,4 @@
-//! Step-by-step tests of the migrator's inputs and outputs (MIGRATOR-1 to MIGRATOR-5).
+//! Step-by-step tests of the migrator's inputs and outputs (MIGRATOR-1 to MIGRATOR-6).
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -557,6 +557,52 @@ fn lagging_source_does_not_starve_other_transfers() {
         scene.run_out(Timer::Soon);
     }
     panic!("shard 9 has never had its turn");
+}
+
+/// MIGRATOR-6.
+#[test]
+fn chunk_that_takes_many_timeouts_still_arrives() {
+    const ROUNDS_FOR_A_CHUNK: usize = 10;
+    let moving = || view(vec![awaited(3, THEY)]);
+    let (mut scene, mut asked) = (Scene::new(moving()), BTreeMap::new());
+    let has_arrived = (0..8 * ROUNDS_FOR_A_CHUNK).any(|round| {
+        asked.insert(round + ROUNDS_FOR_A_CHUNK, scene.pulls());
+        for (from, node, question, ..) in asked.remove(&round).unwrap_or_default() {
+            scene.tell(migrator_of(from, node.0), pulled(question, &chunk(3, Cursor::Start, None)));
+        }
+        scene.run_out(Timer::Again);
+        scene.applied(moving());
+        scene.submitted().iter().any(|(_, command)| matches!(command, Command::Receive { .. }))
+    });
+    assert!(has_arrived);
+}
+
+/// MIGRATOR-6.
+#[test]
+fn stalled_log_gets_few_copies_of_a_chunk() {
+    let moving = || view(vec![awaited(3, THEY)]);
+    let (mut scene, mut copies) = (Scene::new(moving()), 0);
+    for _ in 0..100 {
+        for (from, node, question, ..) in scene.pulls() {
+            scene.tell(migrator_of(from, node.0), pulled(question, &chunk(3, Cursor::Start, None)));
+        }
+        copies += scene.submitted().len();
+        scene.run_out(Timer::Again);
+        scene.applied(moving());
+    }
+    assert!((2..=7).contains(&copies), "{copies} copies");
+}
+
+/// MIGRATOR-6.
+#[test]
+fn dead_source_does_not_lengthen_the_timeout() {
+    let moving = || view(vec![awaited(3, THEY)]);
+    let mut scene = Scene::new(moving());
+    for _ in 0..100 {
+        scene.run_out(Timer::Again);
+        scene.applied(moving());
+    }
+    assert!(scene.pulls().len() >= 50);
 }
 
 /// An rsm or a mailbox may crash and lose requests.
