@@ -9,7 +9,7 @@ use std::{
 
 use quorate_kvserver::VALUE_BYTES_MAX;
 
-use crate::common::{Cluster, now, wait_until};
+use crate::common::{Cluster, now, pause, wait_until};
 
 const TOO_LONG: &[u8] = b"-ERR string exceeds maximum allowed size (proto-max-bulk-len)\r\n";
 
@@ -32,6 +32,24 @@ fn resident(process: u32) -> usize {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("its memory");
     let kib: usize = line.trim().trim_end_matches(" kB").parse().expect("a number");
     kib * 1024
+}
+
+#[test]
+fn first_line_that_arrives_in_pieces_is_taken_for_http_or_for_a_command() {
+    let cluster = Cluster::started(1);
+    for (request, answer) in [
+        ("GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n", "HTTP/1.1 200"),
+        ("GET /healthz\r\n", "$-1\r\n"),
+        ("PING\r\n", "+PONG\r\n"),
+    ] {
+        let mut stream = client(&cluster);
+        stream.set_nodelay(true).expect("a socket option");
+        for byte in request.bytes() {
+            stream.write_all(&[byte]).expect("the node reads");
+            pause(2);
+        }
+        expect(&mut stream, answer.as_bytes());
+    }
 }
 
 /// Redis allows this, and many client libraries write a whole pipeline before they read.

@@ -35,9 +35,19 @@ pub struct KnownUsers {
     pub is_protected: bool,
 }
 
+const STARTS: [&[u8]; 3] = [b"GET /", b"HEAD /", b"POST /"];
+/// A longer first line is left to the parser of commands.
+const LINE_BYTES_MAX: usize = 16 * 1024;
+
+/// Whether a connection's first bytes may still become the first line of an HTTP request. They hold no whole command.
+pub(crate) fn is_undecided(first: &[u8]) -> bool {
+    let may_begin = |start: &&[u8]| start.iter().zip(first).all(|(one, other)| one == other);
+    STARTS.iter().any(may_begin) && first.len() < LINE_BYTES_MAX && !first.contains(&b'\n')
+}
+
 /// Whether a connection's first bytes have the first line of an HTTP request. No valid command looks like one.
 pub(crate) fn is_request(first: &[u8]) -> bool {
-    [&b"GET /"[..], b"HEAD /", b"POST /"].iter().any(|start| first.starts_with(start)) && {
+    STARTS.iter().any(|start| first.starts_with(start)) && {
         let line = first.split(|byte| *byte == b'\n').next().unwrap_or_default();
         line.ends_with(b" HTTP/1.1\r") || line.ends_with(b" HTTP/1.0\r")
     }

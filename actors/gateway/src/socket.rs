@@ -294,7 +294,8 @@ pub(crate) async fn read(
     }
     let mut http = socket.http.as_ref();
     loop {
-        if !bytes.is_empty() {
+        let is_undecided = http.is_some() && http::is_undecided(&bytes);
+        if !bytes.is_empty() && !is_undecided {
             if let Some(sink) = http.take().filter(|_| http::is_request(&bytes)) {
                 // A copy, so that the connection does not keep the shared buffer.
                 let _ = sink.try_send(HttpStream::new(socket.clone(), BytesMut::from(&bytes[..])));
@@ -317,7 +318,8 @@ pub(crate) async fn read(
         }
         match read_some(&socket, &buffer) {
             Ok(read) if read.is_empty() => break,
-            Ok(read) => bytes = read,
+            Ok(read) if bytes.is_empty() => bytes = read,
+            Ok(read) => bytes.extend_from_slice(&read),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => break,
         }
