@@ -260,9 +260,11 @@ impl<'a> Follower<'a> {
             }
             Err(Exception::SlotsFlushed(ranges)) => {
                 // After a migration, the new master has the keys. So they are copied, not removed.
-                for slot in ranges.into_iter().flatten() {
+                const SLOTS_PER_REQUEST: usize = 64;
+                for slots in Vec::from_iter(ranges.into_iter().flatten()).chunks(SLOTS_PER_REQUEST)
+                {
                     self.target
-                        .keys_in_slot(slot)?
+                        .keys_in_slots(slots)?
                         .into_iter()
                         .for_each(|key| self.changes.copy(key));
                 }

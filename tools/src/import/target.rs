@@ -115,11 +115,17 @@ impl Target {
         reply.map_or(0, |nodes| text(&nodes).lines().count() as u64)
     }
 
-    /// The keys of a hash slot in the first database, without the marker.
-    pub(super) fn keys_in_slot(&mut self, slot: u16) -> Result<Vec<Key>, Fatal> {
+    /// The keys of these hash slots in the first database, without the marker.
+    pub(super) fn keys_in_slots(&mut self, slots: &[u16]) -> Result<Vec<Key>, Fatal> {
         let mut batch = Batch::of(Mode::Plain, &[b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate"]);
-        let words = ["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &u32::MAX.to_string()];
-        batch.push(Mode::Plain, Database::FIRST, words.map(|word| word.to_owned().into()).into());
+        for slot in slots {
+            let words = ["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &u32::MAX.to_string()];
+            batch.push(
+                Mode::Plain,
+                Database::FIRST,
+                words.map(|word| word.to_owned().into()).into(),
+            );
+        }
         let replies = self.run(&batch)?;
         let keys = replies.iter().flat_map(array).map(bytes).filter(|key| key != MARKER);
         Ok(keys.map(|key| (Database::FIRST, key)).collect())
