@@ -252,14 +252,14 @@ struct AvailabilityCheck {
     is_stale: bool,
     /// When the cluster became available, while some nodes are still awaited.
     served: Option<Instant>,
-    /// The outage has been reported to the user.
-    is_reported: bool,
+    /// The outage as it was last reported to the user.
+    outage: Option<String>,
 }
 
 impl AvailabilityCheck {
     fn new(since: Instant) -> AvailabilityCheck {
         let next = Some(tokio::time::Instant::now());
-        AvailabilityCheck { since, next, is_stale: false, served: None, is_reported: false }
+        AvailabilityCheck { since, next, is_stale: false, served: None, outage: None }
     }
 }
 
@@ -436,12 +436,12 @@ impl<'a> Cluster<'a> {
         }
         if !view.serves() {
             pending_check.served = None;
-            if was_long && !std::mem::replace(&mut pending_check.is_reported, true) {
-                self.screen.note(&self.describe_outage(view, home));
+            if was_long {
+                self.report_outage(self.describe_outage(view, home));
             }
             return Ok(());
         }
-        let was_reported = pending_check.is_reported;
+        let was_reported = pending_check.outage.is_some();
         let served = *pending_check.served.get_or_insert_with(clock::now);
         if self.is_ready {
             self.screen.note(match was_reported {
@@ -459,6 +459,15 @@ impl<'a> Cluster<'a> {
         }
         self.pending_check = None;
         Ok(())
+    }
+
+    /// Shows an outage, and again whenever its description changes, as when a slow node has started.
+    fn report_outage(&mut self, outage: String) {
+        if let Some(check) = &mut self.pending_check
+            && check.outage.as_ref() != Some(&outage)
+        {
+            self.screen.note(check.outage.insert(outage));
+        }
     }
 
     /// Describes the nodes that do not answer although a majority does, with advice.

@@ -209,7 +209,9 @@ fn local_cluster_is_ready_with_a_majority_and_lists_the_missing_nodes() {
     let ready = local.ready();
     let absent = ready["absent"].as_array().unwrap();
     let named = absent.iter().any(|line| line.as_str().unwrap().starts_with("n4 at "));
-    assert!(named && absent.len() == 1, "{absent:?}");
+    let missing = absent.iter().filter(|line| line.to_string().contains("is a member too"));
+    assert!(named && missing.count() == 1, "{absent:?}");
+    (1..=3).for_each(|node| _ = get(resp(&dir, node), "k"));
     set(resp(&dir, 2), "k", "a");
     local.stop();
 }
@@ -224,15 +226,15 @@ fn local_cluster_reports_the_state_of_externally_started_nodes() {
     let mut local = Local::start(dir, &["--port", "0"]);
     let ready = local.ready();
     signal("-KILL", pid(&ready, 1));
-    local.note("the other nodes continue");
+    local.note("reads and writes are answered");
     let first = by_hand(&config_file(dir, 1));
-    wait_until("it is back", || connect(resp(dir, 1)).ok());
+    get(resp(dir, 1), "k");
     signal("-KILL", pid(&ready, 2));
-    local.note("the other nodes continue");
+    local.note("reads and writes are answered");
     set(resp(dir, 3), "k", "a");
     signal("-KILL", pid(&ready, 3));
-    let note = local.note("are not answered");
-    assert!(note.contains("n1 runs, n2 does not run, n3 does not run"), "{note}");
+    let note = local.note("n1 runs, n2 does not run, n3 does not run");
+    assert!(note.contains("are not answered"), "{note}");
     assert!(note.contains("quorate recover --help"), "{note}");
     let _third = by_hand(&config_file(dir, 3));
     local.note("answered again");
@@ -262,9 +264,8 @@ fn local_cluster_reports_a_lost_majority_and_stops_no_node() {
     fs::rename(dir.join("n1/data"), dir.join("elsewhere")).unwrap();
     fs::remove_dir_all(dir.join("n2/data")).unwrap();
     let mut local = Local::start(dir, &[]);
-    let note = local.note("are not answered");
-    let states = "n1 has an empty directory, n2 has an empty directory, n3 runs";
-    assert!(note.contains(states) && note.contains("quorate recover --help"), "{note}");
+    let note = local.note("n1 has an empty directory, n2 has an empty directory, n3 runs");
+    assert!(note.contains("are not answered") && note.contains("quorate recover --help"), "{note}");
     assert!(local.child.try_wait().unwrap().is_none(), "it goes on");
     local.stop();
     // Restore one of the lost directories.
