@@ -143,6 +143,9 @@ fn change(args: Args) -> Done {
         ask(&args.node, &[&["SHARDS"], words].concat())?;
         // Wait for the node's next survey, which shows the change.
         clock::pause(2 * LOOK);
+        if let [word @ ("PAUSE" | "RESUME")] = words {
+            await_paused(&args.node, *word == "PAUSE")?;
+        }
         status(&args, !args.no_wait && words != ["PAUSE"])
     };
     match args.what.as_ref().unwrap_or(&Action::Status { wait: false }) {
@@ -220,6 +223,21 @@ fn status(args: &Args, waits: bool) -> Done {
             .into(),
     };
     let _ = output::say(text.trim_end());
+    Ok(())
+}
+
+/// Waits until the node shows that the placement is paused, or that it is not. Somebody else may have changed that again, so
+/// the wait is bounded.
+fn await_paused(node: &str, is_paused: bool) -> Done {
+    let begun = clock::now();
+    let is_shown = || {
+        Ok::<_, Failure>(
+            placement::progress(node).map_err(failed)?.is_none_or(|now| now.paused == is_paused),
+        )
+    };
+    while !is_shown()? && begun.elapsed() < LIMIT {
+        clock::pause(LOOK);
+    }
     Ok(())
 }
 
