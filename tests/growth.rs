@@ -94,7 +94,8 @@ fn story(cluster: Cluster, name: &str) {
     // A connection to a leaving node would break, so the clients use the node that stays.
     let clients = clients(&load, CLIENTS, &[home], 45, BUSY_KEYS);
     wait_until("the clients write", || (load.acknowledged.load(SeqCst) > 200).then_some(()));
-    let bytes = status(cluster.debug(2)).unwrap()["groups"][0]["size"][1].clone();
+    let bytes =
+        wait_until("the status", || status(cluster.debug(2)))["groups"][0]["size"][1].clone();
     println!(
         "{name}: three nodes of {bytes} bytes; the longest operation took {} ms",
         longest_ms(&load, 0)

@@ -61,7 +61,9 @@ fn unresponsive_group_delays_only_the_commands_that_need_its_keys() {
             }
             let error = waiting.join().unwrap().unwrap_err();
             assert_eq!(error.code(), Some("TRYAGAIN"), "{error}");
-            assert!(longest < Duration::from_secs(1), "other keys have waited for {longest:?}");
+            // A command that waited for the frozen group would take three quarters of the deadline.
+            let most = Duration::from_millis(crate::common::REQUEST_DEADLINE_MS / 2);
+            assert!(longest < most, "other keys have waited for {longest:?}");
         });
         assert_eq!(first.get(&one), Ok(None::<String>), "the key is free again, and unchanged");
         cluster.freeze(2, false);

@@ -22,7 +22,7 @@ use crate::{
     backup::{backup, restore},
     chosen_keys::{call, calls},
     common::{
-        Cluster, NodeProcess, connect, http_get, metric, pause, quorate, run_within, wait_until,
+        Cluster, NodeProcess, connect, fetch, metric, pause, quorate, run_within, wait_until,
     },
     doctor::{examine, wrong},
     growth::await_level,
@@ -109,6 +109,8 @@ fn archived(flags: &str) -> (Cluster, Place) {
 
 fn files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    // A node may be writing a temporary file, or may have left one when it was killed.
+    let paths = paths.filter(|it| !it.file_name().unwrap().to_string_lossy().starts_with(".tmp-"));
     let mut all = Vec::from_iter(
         paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }),
     );
@@ -180,7 +182,7 @@ fn wrong_flush_is_found_in_the_log_and_undone() {
         "It has the moments from",
     );
 
-    let metrics = http_get(cluster.debug(2), "/metrics").unwrap();
+    let metrics = fetch(cluster.debug(2), "/metrics");
     assert!(
         metric(&metrics, "quorate_archive_newest_timestamp_seconds", "") * 1000.0
             >= first_ms as f64

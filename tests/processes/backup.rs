@@ -633,6 +633,8 @@ fn survivors_are_put_together(engine: Engine) {
     });
     let writes: Vec<_> = writes.collect();
     let other = (leader + 1) % 5;
+    // The majority now needs `other`, so its log has every acknowledged write.
+    cluster.kill((leader + 2) % 5);
     ask::<()>(&cluster, other, &["SET", "acknowledged", "2"]);
     (0..5).for_each(|i| cluster.kill(i));
     writes.into_iter().for_each(|write| write.join().expect("it ends with the node"));

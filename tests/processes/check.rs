@@ -189,7 +189,7 @@ fn history_recorded_by_bench_passes_the_check() {
     let node = cluster.resp(0).to_string();
     let bench = Command::new(env!("CARGO_BIN_EXE_quorate"))
         .args(["bench", "--node", &node, "--workload", "mixed", "--keys", "50", "--clients", "8"])
-        .args(["--seconds", "1", "--warmup", "0", "--json", "--history"])
+        .args(["--seconds", "3", "--warmup", "0", "--json", "--history"])
         .arg(&path)
         .output()
         .unwrap();

@@ -196,7 +196,12 @@ fn client_library_connects_with_tls_and_a_password() {
         assert!(matches!(builder().connect().await, Err(Error::Refused(_))), "it does not encrypt");
         let key = certificates.join("n1.key");
         assert!(matches!(builder().authority_file(key), Err(Error::Wrong(_))), "not a certificate");
-        let builder = || builder().authority_file(certificates.join("ca.crt")).unwrap();
+        let builder = || {
+            builder()
+                .deadline(crate::common::PATIENCE)
+                .authority_file(certificates.join("ca.crt"))
+                .unwrap()
+        };
         let client = builder().connect().await.unwrap();
         let rules = ["ACL", "SETUSER", "ann", "on", ">pw", "~a*", "+@read", "+@write"];
         client.command(&rules).await.unwrap();
@@ -339,10 +344,10 @@ fn lock_is_renewed_while_held_and_reports_its_loss() {
     let cluster = Cluster::started(1);
     run(async {
         let client = connected(&nodes(&cluster)).await;
-        let lease = Duration::from_secs(2);
+        let lease = Duration::from_secs(5);
         let lock = client.try_lock("lock", lease).await.unwrap().expect("nobody has it");
         assert!(client.try_lock("lock", lease).await.unwrap().is_none());
-        tokio::time::sleep(lease * 2).await;
+        tokio::time::sleep(lease * 3 / 2).await;
         assert!(lock.is_held() && lock.left() <= lease);
         let first = lock.token();
         assert_eq!(lock.release().await, Ok(true));

@@ -191,8 +191,8 @@ fn one_server_restarts(engine: Engine, loses_disk: bool) {
             pause(10);
             append(&mut disks, third);
         }
-        // The node must rejoin within this time, or the next failure loses the majority.
-        pause(2000);
+        // The node must rejoin first, or the next failure loses the majority.
+        wait_until("the node is a member in full", || is_whole(&disks.cluster, turn));
     }
     for via in 0..3 {
         assert_eq!((disks.get(via, "k1"), disks.get(via, "k2")), (k1.clone(), k2.clone()));
@@ -288,7 +288,7 @@ fn one_down_another_loses_disk(engine: Engine) {
         append(&mut disks, next);
         pause(10);
         append(&mut disks, other);
-        pause(2000);
+        wait_until("the node is a member in full", || is_whole(&disks.cluster, turn));
     }
     disks.cluster.start(0);
     disks.put(1, "k2", "a");
@@ -342,6 +342,7 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
         false => Disks::new(engine, 3),
     };
     let more = if unreliable { 5000 } else { 0 };
+    disks.put(0, "k", "");
     let stop = Arc::new(AtomicBool::new(false));
     let addresses: Vec<_> = (0..3).map(|i| disks.cluster.resp(i)).collect();
     let clients: Vec<thread::JoinHandle<Elements>> = (0..5)
@@ -372,6 +373,7 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
             disks.cluster.start(turn);
             // The labs allow this long for a blank node to rejoin.
             pause(3000 + more);
+            wait_until("the node is a member in full", || is_whole(&disks.cluster, turn));
             if unreliable {
                 set_unreliable(&disks.cluster, 0..);
             }

@@ -17,6 +17,19 @@ pub(crate) fn examine(cluster: &Cluster, i: usize) -> (Option<i32>, Vec<Json>) {
     (code, answer["findings"].as_array().expect("a list").clone())
 }
 
+/// Runs the doctor until its findings are as expected. It reports a starved node as hanging.
+fn examine_until(
+    cluster: &Cluster,
+    i: usize,
+    is_expected: impl Fn(&[Json]) -> bool,
+) -> (Option<i32>, Vec<Json>) {
+    wait_until("the expected findings", || {
+        let (code, findings) = examine(cluster, i);
+        println!("{:?}", wrong(&findings));
+        is_expected(&findings).then_some((code, findings))
+    })
+}
+
 /// Returns the failed checks, each as `about: text`.
 pub(crate) fn wrong(findings: &[Json]) -> Vec<String> {
     let wrong = findings.iter().filter(|finding| finding["state"] == "wrong");
@@ -46,8 +59,9 @@ fn doctor_reports_real_problems_and_no_false_ones() {
         wrong.retain(|text| !of_machine.iter().any(|about| text.starts_with(about)));
         wrong
     };
-    let (_, findings) = examine(&cluster, 0);
-    assert_eq!(of_quorate(&findings), Vec::<String>::new());
+    let (_, findings) = examine_until(&cluster, 0, |all| {
+        of_quorate(all).is_empty() && all.iter().any(|it| it["text"] == "3 of 3 nodes are up")
+    });
     let text = |about: &str| {
         let found = findings.iter().find(|finding| finding["about"] == about);
         found.map_or("", |finding| finding["text"].as_str().unwrap_or_default())
@@ -56,19 +70,21 @@ fn doctor_reports_real_problems_and_no_false_ones() {
     assert_eq!(text("nodes"), "reached from here: n2, n3");
     assert_eq!(text("majority"), "3 of 3 nodes are up");
     // The state is spelled out, so it is readable on any terminal.
-    let shown = run(quorate().args(["doctor", "--config"]).arg(cluster.config_file(0))).1;
-    assert!(shown.contains("✓ ok     majority: 3 of 3"), "{shown}");
+    wait_until("the state in words", || {
+        let shown = run(quorate().args(["doctor", "--config"]).arg(cluster.config_file(0))).1;
+        shown.contains("✓ ok     majority: 3 of 3").then_some(())
+    });
 
     cluster.kill(0);
-    let (code, findings) = examine(&cluster, 0);
+    let (code, findings) = examine_until(&cluster, 0, |all| of_quorate(all).len() == 1);
     assert_eq!((code, of_quorate(&findings)), (Some(1), vec!["node: it does not run".into()]));
     let down = format!("nodes: n1 does not answer at {}", cluster.configs[0].listen_peer);
-    let (code, findings) = examine(&cluster, 1);
+    let (code, findings) = examine_until(&cluster, 1, |all| of_quorate(all).len() == 1);
     let found = of_quorate(&findings);
     assert!(code == Some(1) && found.len() == 1 && found[0].starts_with(&down), "{found:?}");
 
     cluster.wipe(0);
-    let (code, findings) = examine(&cluster, 0);
+    let (code, findings) = examine_until(&cluster, 0, |all| of_quorate(all).len() == 2);
     let dir = cluster.configs[0].dir.display();
     let missing = format!("data: {dir} is not there, though the cluster is formed");
     assert_eq!(code, Some(1));
@@ -107,7 +123,8 @@ fn json_log_file_is_parseable_and_reopened_on_sighup() {
     cluster.config_file(0);
     let id = cluster.running[0].as_ref().expect("it runs").child.id().to_string();
     assert!(Command::new("kill").args(["-HUP", &id]).status().unwrap().success());
-    let told = wait_until("the new file", || lines(&log).into_iter().next());
+    let is_told = |line: &Json| line["fields"]["message"].to_string().contains("SIGHUP");
+    let told = wait_until("the new file", || lines(&log).into_iter().find(is_told));
     let said = told["fields"]["message"].as_str().unwrap_or_default();
     assert!(said.starts_with("SIGHUP: ") && said.ends_with("and has quorate=debug"), "{said}");
     assert!(!lines(&renamed).is_empty());

@@ -173,6 +173,8 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     pause(1000);
     let rest = load.micros();
     pause(moves.as_millis() as u64 / 4);
+    let is_served = |since| (latencies(&load, since, load.micros()).2 > 500).then_some(());
+    wait_until("clients are served at rest", || is_served(rest));
     let begun = load.micros();
     // Move shards without killing nodes.
     let stop = Arc::new(AtomicBool::new(false));
@@ -193,6 +195,7 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
         })
     };
     pause(moves.as_millis() as u64 / 4);
+    wait_until("clients are served while shards move", || is_served(begun));
     let killing = load.micros();
     let (end, mut kills) = (now() + moves, 0);
     while now() < end {

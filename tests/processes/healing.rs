@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, ask, ask_many, dir_bytes, http_get, http_post, is_whole, metric, wait_until,
+    Cluster, ask, ask_many, dir_bytes, fetch, http_get, http_post, is_whole, metric, wait_until,
 };
 use quorate_node::config::Engine;
 
@@ -75,7 +75,7 @@ fn heals(mut cluster: Cluster, file: &Path) {
     assert_eq!(fs::read(aside.join("identity")).unwrap(), identity, "the directory is kept");
     cluster.start(VICTIM);
     wait_until("it is a member in full", || is_whole(&cluster, VICTIM));
-    let status = http_get(cluster.debug(VICTIM), "/debug/status").expect("it answers");
+    let status = fetch(cluster.debug(VICTIM), "/debug/status");
     assert!(status.contains(r#""me":"n2.1""#), "in another generation: {status}");
     // Acknowledged data survives the loss of another node.
     cluster.kill(0);

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::common::{
-    Cluster, ask, http_get, http_post,
+    Cluster, ask, fetch, http_get, http_post,
     load::{Load, clients},
     now, on_each_engine, quorate, run, run_within, wait_until,
 };
@@ -120,7 +120,7 @@ fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
             ("n3/g1/membership", Some("injected crash"))
         );
         assert!(
-            http_get(cluster.debug(2), "/metrics").unwrap().contains("n3/g1/steward"),
+            fetch(cluster.debug(2), "/metrics").contains("n3/g1/steward"),
             "a released label stays"
         );
         for (node, number) in all::<Mailboxes>(via, "mailboxes?last=3").iter().zip(1..) {
@@ -168,7 +168,7 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
         });
         println!("top says: {line}");
     });
-    let others = http_get(cluster.debug(0), "/debug/v1/nodes").unwrap();
+    let others = fetch(cluster.debug(0), "/debug/v1/nodes");
     assert!(others.contains("n2 has not answered for"), "{others}");
 }
 

@@ -303,8 +303,13 @@ fn invalid_membership_changes_are_refused_with_a_reason(engine: Engine) {
     change(via, &["remove", "3"]);
     assert_eq!(voters(via), ["n1", "n2"]);
     cluster.kill(1);
-    let (code, said) = members(via, &["remove", "2"]);
-    assert!(code == Some(1) && said.contains("nothing was changed"), "{said}");
+    // The refusal takes nearly as long as the command waits, which may therefore end with an unknown outcome.
+    let said = wait_until("the removal is refused", || {
+        let (code, said) = members(via, &["remove", "2"]);
+        assert!(matches!(code, Some(1 | 3)), "{said}");
+        (code == Some(1)).then_some(said)
+    });
+    assert!(said.contains("nothing was changed"), "{said}");
     cluster.start(1);
     change(via, &["remove", "2"]);
     ended(&mut cluster, 1);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::{
-    common::{Cluster, http_get, http_post, metric, wait_until},
+    common::{Cluster, http_post, metric, wait_until},
     encryption::{certify, tls},
 };
 
@@ -22,7 +22,7 @@ const GROUPINGS: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "
 const OPERATORS: [&str; 5] = ["and", "or", "unless", "bool", "offset"];
 
 fn scrape(cluster: &Cluster, i: usize) -> String {
-    wait_until("metrics", || http_get(cluster.debug(i), "/metrics"))
+    crate::common::scrape(cluster.debug(i))
 }
 
 /// The samples of a scrape: the values of each label, by metric.
@@ -243,7 +243,8 @@ fn query_check_rejects_unknown_metrics_and_labels() {
 #[test]
 fn each_stage_of_a_write_is_measured() {
     const PUTS: u32 = 100;
-    let cluster = Cluster::new(3).fixed("one group's metrics").ready();
+    // With more nodes, a write need not pass every stage at the first.
+    let cluster = Cluster::new(1).fixed("one group's metrics").ready();
     let mut connection = cluster.connect(0);
     for i in 0..PUTS {
         redis::cmd("SET").arg("k").arg(i).exec(&mut connection).unwrap();

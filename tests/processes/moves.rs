@@ -96,7 +96,7 @@ fn large_collections_move_once_while_they_are_written() {
         }
         let (begun, mut written, mut longest) = (now(), 0, Duration::ZERO);
         ask::<u64>(&cluster, 1, &["SHARDS", "MOVE", "s0", "g2"]);
-        while status(&cluster, 2).expect("it runs")["shards"]["serving"] != 1 {
+        while wait_until("the status", || status(&cluster, 2))["shards"]["serving"] != 1 {
             for _ in 0..20 {
                 // Each collection gets up to 1,000 writes a second. A busy machine must not let the pipeline grow.
                 let due = (begun.elapsed().as_millis() as u64).min(written + 10);

@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, connect, http_get, http_post, http_post_json, is_whole,
+    Cluster, connect, fetch, http_post, http_post_json, is_whole,
     load::{Load, clients, judge},
     now, pause,
     tellers::Tellers,
@@ -253,7 +253,7 @@ fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
             refused(i).expect("it is refused for as long as there is no room");
             assert_eq!(get(i), before);
         }
-        let status = http_get(cluster.debug(2), "/debug/status").expect("it answers");
+        let status = fetch(cluster.debug(2), "/debug/status");
         assert!(status.contains(r#""full":true"#), "{status}");
         [0, 1].iter().for_each(|i| set_disk(&cluster, *i, false));
         for i in [0, 1, 2] {

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use quorate_node::config::Engine;
 
 use crate::{
-    common::{Cluster, ask, connect, http_get, metric, quorate, run, wait_until},
-    growth::{await_level, check_stock, fill, join, operate, settled},
+    common::{Cluster, ask, connect, metric, quorate, run, scrape, wait_until},
+    growth::{await_level, check_stock, fill, join, operate, progress, settled},
 };
 
 const LIMIT: u64 = 2_000_000;
@@ -24,7 +24,7 @@ fn limited(engine: Engine, policy: &str) -> Cluster {
 
 /// The bytes that count towards the limit on a node.
 fn used(debug: SocketAddr) -> u64 {
-    metric(&http_get(debug, "/metrics").unwrap(), "quorate_store_memory_bytes", "") as u64
+    metric(&scrape(debug), "quorate_store_memory_bytes", "") as u64
 }
 
 /// Sends the commands for 0, 1, ... until one gets `OOM`, and returns how many succeeded.
@@ -84,6 +84,10 @@ fn memory_limit_allows_one_huge_key_and_blocks_a_removal_that_would_exceed_it() 
     // Four nodes hold 4/3 of the limit. Writes in flight when a node fills up may exceed it.
     let stored = until_full(home, set);
     assert!((220..500).contains(&stored), "four nodes took {stored} values of 10 kB");
+    wait_until("the placement knows that the nodes are full", || {
+        progress(home)
+            .filter(|now| now.memory_bytes > LIMIT && now.nodes.iter().all(|one| one.live))
+    });
     let remove = ["members", "remove", "1", "--node", &home.to_string()];
     let (code, _, said) = run(quorate().args(remove));
     assert!(code == Some(1) && said.contains("maxmemory is 2000000"), "{said}");

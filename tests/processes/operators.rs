@@ -106,8 +106,8 @@ fn paused_clients_wait_and_then_resume() {
     writer.join().expect("it ends").unwrap();
     assert!(begun.elapsed() < Duration::from_secs(30));
     assert_eq!(ask::<u64>(&mut operator, "GET a").unwrap(), 2);
-    ask::<()>(&mut operator, "CLIENT PAUSE 300").unwrap();
     let begun = now();
+    ask::<()>(&mut operator, "CLIENT PAUSE 300").unwrap();
     assert_eq!(ask::<u64>(&mut operator, "GET a").unwrap(), 2);
     assert!(
         begun.elapsed() >= Duration::from_millis(250),

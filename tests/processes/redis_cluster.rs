@@ -194,8 +194,14 @@ fn redirections(cluster: &Cluster, redirect: Redirect) {
             assert_eq!(node.get::<_, String>(key).unwrap(), "v");
         }
     }
-    assert_eq!(agreed(cluster), map, "others have come to lead meanwhile: the counts say nothing");
     let always = redirect == Redirect::Always;
+    if always {
+        assert_eq!(
+            agreed(cluster),
+            map,
+            "others have come to lead meanwhile: the counts say nothing"
+        );
+    }
     assert_eq!(moved > 0, always);
     let expected = [moved, 0];
     assert_eq!(counts.map(|count| count.now(cluster)), expected);

@@ -55,6 +55,7 @@ fn the_last_node_cannot_leave_and_removals_can_be_cancelled() {
     await_level(cluster.debug(0));
     operate(home, &["shards", "divide"]);
     operate(home, &["shards", "pause"]);
+    (0..3).for_each(|node| _ = settled(cluster.resp(node), 3));
     // Each node is asked for its own removal, and all at the same time.
     let remove = |node: usize| {
         let reply =

@@ -12,7 +12,8 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 use crate::common::{
-    NodeProcess, free_address, http_get, joiner::status, on_each_engine, quorate, run, wait_until,
+    NodeProcess, fetch, free_address, http_get, joiner::status, on_each_engine, quorate, run,
+    wait_until,
 };
 
 /// A machine of a cluster.
@@ -145,9 +146,21 @@ fn one_command_on_each_machine_makes_a_store_that_all_tools_reach_by_one_url() {
     {
         assert!(nodes.contains(&2.into()) && nodes.contains(&3.into()), "{placement}");
     }
-    assert_eq!(store.json("status")["nodes"].as_array().unwrap().len(), 4);
-    assert_eq!(store.json("top")["nodes"]["nodes"][3]["frozen"], false);
-    assert!(store.ok("doctor").contains("zone a has at least half of the nodes"));
+    // The tools give each node half a second to answer.
+    let output = |line: &str| {
+        let (code, said) = store.with(&store.url, line);
+        (code == 0).then_some(said)
+    };
+    let json = |line: &str| serde_json::from_str::<Json>(&output(line)?).ok();
+    wait_until("status shows four nodes", || {
+        (json("status --json")?["nodes"].as_array()?.len() == 4).then_some(())
+    });
+    wait_until("top shows n4", || {
+        (json("top --json")?["nodes"]["nodes"][3]["frozen"] == false).then_some(())
+    });
+    wait_until("the doctor names zone a", || {
+        output("doctor").filter(|said| said.contains("zone a has at least half of the nodes"))
+    });
     store.ok("trace --seconds 1");
     assert_eq!(store.json("backup --out all.backup")["keys"], 1);
     store.ok(&format!("export --node {}", store.machines[3].resp()));
@@ -222,7 +235,7 @@ fn tools_have_the_rights_of_their_user() {
         );
     }
     let port = store.machines[0].listens[0];
-    assert!(http_get(port, "/readyz").is_some());
+    fetch(port, "/readyz");
     for path in ["/", "/metrics", "/debug/backup", "/debug/%62ackup", "/readyz/../debug/backup"] {
         assert_eq!(http_get(port, path), None, "{path}");
     }
@@ -318,11 +331,14 @@ fn stopping_leader_hands_over_and_then_no_other_node_may_stop() {
         let log = store.machines[first as usize - 1].log();
         assert!(log.contains("other nodes lead all groups"), "{log}");
         let via = store.machines[first as usize % 3].resp();
-        let (code, said) = store.with(&store.url, &format!("may-stop --node {via}"));
-        // A node that has joined is named with its generation, as `n2.1`.
-        let names_it = said.replace(".1", "").contains(&format!("n{first} is down"));
-        assert!(code == 1 && names_it, "{said}");
-        store.ok(&format!("may-stop n{first} --node {via}"));
+        wait_until("the refusal names only the stopped node", || {
+            let (code, said) = store.with(&store.url, &format!("may-stop --node {via}"));
+            assert_ne!(code, 0, "{said}");
+            // A node that has joined is named with its generation, as `n2.1`.
+            let names_it = said.replace(".1", "").contains(&format!("n{first} is down"));
+            (code == 1 && names_it).then_some(())
+        });
+        store.ok(&format!("may-stop n{first} --wait --node {via}"));
     });
 }
 

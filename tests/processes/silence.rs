@@ -64,16 +64,21 @@ fn idle_raft_group_sends_only_heartbeats_and_writes_nothing() {
         redis::cmd("SET").arg(i).arg("v").exec(&mut connection).unwrap();
     }
     let quiet = |counted: (f64, f64, f64, f64)| (counted.1, counted.2, counted.3);
-    wait_until("no more writing", || {
-        let before = quiet(counted(&cluster));
+    // A starved leader causes an election, which is not idleness.
+    let campaigns = || handled(&cluster, "raft", "RequestVote");
+    let (before, after, seconds) = wait_until("10 s without a campaign", || {
+        let (earlier, written) = (campaigns(), quiet(counted(&cluster)));
         pause(2500);
-        (quiet(counted(&cluster)) == before).then_some(())
+        // Heartbeats go on while the nodes are asked in turn, so that time counts.
+        let (begin, before) = (now(), counted(&cluster));
+        if quiet(before) != written {
+            return None;
+        }
+        pause(10_000);
+        let after = counted(&cluster);
+        let seconds = begin.elapsed().as_secs_f64();
+        (campaigns() == earlier).then_some((before, after, seconds))
     });
-    // Heartbeats go on while the nodes are asked in turn, so that time counts.
-    let (begin, before) = (now(), counted(&cluster));
-    pause(10_000);
-    let after = counted(&cluster);
-    let seconds = begin.elapsed().as_secs_f64();
     assert_eq!(quiet(after), quiet(before), "syncs, bytes, files in 10 s of idleness");
     let envelopes = after.0 - before.0;
     println!("{envelopes} parcels in {seconds:.1} s of idleness");

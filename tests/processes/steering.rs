@@ -2,13 +2,13 @@
 
 use crate::{
     common::{
-        Cluster, connect, http_get, http_post,
+        Cluster, connect, fetch, http_post,
         joiner::{REMOVED, status},
         on_each_engine, quorate,
         released::copy_of,
         run, wait_until,
     },
-    growth::{await_level, check_stock, fill, join, operate, saved_keys, settled},
+    growth::{await_level, check_stock, fill, join, operate, progress, saved_keys, settled},
 };
 
 /// A store whose `node.toml` names its groups also accepts a new node, and keeps its shards in
@@ -37,6 +37,7 @@ fn upgraded_sharded_store_adds_and_removes_a_node() {
     assert!(now.groups.iter().all(|group| group.nodes.contains(&4)), "{now:#?}");
     assert_eq!((count(), owners()), (keys, before));
     assert!(operate(home, &["shards", "resume"]).contains("nothing moves"));
+    wait_until("the placement is automatic", || progress(home).filter(|now| !now.manual));
     assert_eq!((settled(home, 3).groups.len(), count()), (1, keys));
 }
 
@@ -51,9 +52,12 @@ fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
         await_level(debug);
         fill(home, 2000);
         assert!(operate(home, &["shards"]).contains("quorate shards divide"));
-        assert_eq!(http_get(debug, "/debug/placement").as_deref().map(str::trim), Some("null"));
+        assert_eq!(fetch(debug, "/debug/placement").trim(), "null");
         assert!(operate(home, &["shards", "divide"]).contains("64 shards, 3 replicas"));
-        http_post(debug, "/debug/placement?paused=true").unwrap();
+        wait_until("the moves are paused", || {
+            http_post(debug, "/debug/placement?paused=true")?;
+            progress(home).filter(|now| now.paused)
+        });
         let paused = operate(home, &["shards", "set", "groups", "9"]);
         assert!(paused.contains("paused") && !paused.contains("g2"), "{paused}");
         let (code, _, said) =

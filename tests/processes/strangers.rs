@@ -20,7 +20,7 @@ use quorate_tls::{Credentials, Tls, client_config, server_name};
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 
 use crate::{
-    common::{Cluster, PATIENCE, connect, http_get, metric, wait_until},
+    common::{Cluster, PATIENCE, connect, fetch, metric, wait_until},
     encryption::{certify, tls},
 };
 
@@ -185,10 +185,8 @@ fn log_in(cluster: &Cluster, i: usize) -> redis::Connection {
 fn state(cluster: &Cluster, client: &mut redis::Connection) -> Vec<String> {
     let mut state: Vec<String> = ask(client, "ACL LIST");
     state.extend([ask(client, "GET secret"), ask::<u64>(client, "DBSIZE").to_string()]);
-    state.extend(
-        ["/debug/disk", "/debug/faults"].map(|path| http_get(cluster.debug(0), path).unwrap()),
-    );
-    let metrics = http_get(cluster.debug(0), "/metrics").unwrap();
+    state.extend(["/debug/disk", "/debug/faults"].map(|path| fetch(cluster.debug(0), path)));
+    let metrics = fetch(cluster.debug(0), "/metrics");
     for (name, label) in [
         ("quorate_actor_restarts_total", ""),
         ("quorate_actor_messages_handled_total", "kind=\"TakeCheckpoint\""),

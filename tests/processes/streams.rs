@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use crate::common::{Cluster, ask, on_each_engine};
+use crate::common::{Cluster, PATIENCE, ask, on_each_engine};
 
 const JOBS: usize = 1000;
 
@@ -54,6 +54,8 @@ fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
             let workers: Vec<_> = (0..6)
                 .map(|number| {
                     let mut connection = cluster.connect(number % 3);
+                    // The nodes race for each entry, so a slow node's workers may get none until the end.
+                    connection.set_read_timeout(Some(10 * PATIENCE)).expect("a connection");
                     scope.spawn(move || {
                         let (name, mut done) = (number.to_string(), vec![]);
                         loop {

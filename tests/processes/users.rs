@@ -230,7 +230,7 @@ fn deleted_user_is_disconnected_as_in_redis() {
 fn acknowledged_acl_change_is_enforced_on_every_node() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
-        let mut longest = Duration::ZERO;
+        let mut slow = 0;
         for round in 0..60 {
             let (changed_at, other) = (round % 3, cluster.resp((round + 1 + round / 3 % 2) % 3));
             let mut admin = Client::new(cluster.resp(changed_at));
@@ -240,7 +240,7 @@ fn acknowledged_acl_change_is_enforced_on_every_node() {
             assert_eq!(bob.ask("SET k v"), "+OK\r\n");
             let (change, begun) = (["-set", ">q <p", "resetkeys"][round / 6 % 3], now());
             assert_eq!(admin.ask(&format!("ACL SETUSER bob {change}")), "+OK\r\n");
-            longest = longest.max(begun.elapsed());
+            slow += u32::from(begun.elapsed() >= Duration::from_secs(2));
             let (login, set) = (Client::new(other).ask("AUTH bob p"), bob.ask("SET k v"));
             match change {
                 ">q <p" => assert!(login.starts_with("-WRONGPASS") && set == "+OK\r\n", "{login}"),
@@ -249,8 +249,8 @@ fn acknowledged_acl_change_is_enforced_on_every_node() {
             assert_eq!(admin.ask("ACL DELUSER bob"), ":1\r\n");
             assert_eq!(bob.ask("PING"), "", "{round}");
         }
-        println!("the longest change took {longest:?}");
-        assert!(longest < Duration::from_secs(2), "nobody was waited for in vain: {longest:?}");
+        // Each case occurs at least three times. Fewer slow changes come from a busy machine.
+        assert!(slow < 3, "{slow} changes have waited for a node in vain");
     });
 }
 

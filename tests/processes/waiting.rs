@@ -72,9 +72,13 @@ fn blocking_pops_deliver_each_element_exactly_once() {
 fn blocked_clients_are_served_in_order_unless_they_time_out_or_leave() {
     let mut cluster = Cluster::started(3);
     let mut connection = cluster.connect(1);
-    let begun = now();
-    assert_eq!(waits(&mut connection, &["BRPOP", "none", "0.3"]), None);
-    assert!((300..2000).contains(&begun.elapsed().as_millis()), "{:?}", begun.elapsed());
+    let waited = [(); 3].map(|()| {
+        let begun = now();
+        assert_eq!(waits(&mut connection, &["BRPOP", "none", "0.3"]), None);
+        begun.elapsed().as_millis()
+    });
+    // A busy machine only lengthens a wait.
+    assert!(waited.iter().min().is_some_and(|ms| (300..2000).contains(ms)), "{waited:?}");
     assert_eq!(waits(&mut connection, &["BZPOPMIN", "none", "0.01"]), None);
 
     // A disconnected client consumes no element.

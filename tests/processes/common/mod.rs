@@ -357,7 +357,7 @@ impl Cluster {
 
     /// The number of log entries that a node has applied, in all its groups.
     pub fn entries(&self, i: usize) -> usize {
-        let status = http_get(self.debug(i), "/debug/status").unwrap();
+        let status = fetch(self.debug(i), "/debug/status");
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
         status["groups"]
             .as_array()
@@ -477,6 +477,21 @@ pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
     let answer = http(address, &format!("GET {path} HTTP/1.1"))?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.to_string())
+}
+
+/// Like `http_get`, and waits for a 200. A node that is starved of CPU for a second answers 503.
+pub fn fetch(address: SocketAddr, path: &str) -> String {
+    wait_until(&format!("{path} of {address}"), || http_get(address, path))
+}
+
+/// Returns all metrics of a node. A starved one omits those of its replicas and its host.
+pub fn scrape(address: SocketAddr) -> String {
+    wait_until("complete metrics", || {
+        http_get(address, "/metrics").filter(|text| {
+            metric(text, "quorate_rsm_answered", "") == 1.0
+                && metric(text, "quorate_process_memory_bytes", "") > 0.0
+        })
+    })
 }
 
 /// Sends an HTTP POST. Returns the whole response, including the status line.
