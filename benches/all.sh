@@ -112,6 +112,8 @@ writes() {
     run python3 benches/writes.py "${builds[@]}"
     run python3 benches/writes.py "${builds[@]}" --nodes 1 --megabytes 5000
     run python3 benches/writes.py "$new" --nodes 4 --megabytes 1000
+    run python3 benches/writes.py "$new" --clients 64 --value-bytes 256 --megabytes 1000
+    run python3 benches/writes.py "$new" --clients 64 --nodes 4 --megabytes 100
 }
 
 failed=()

@@ -9,10 +9,12 @@ import argparse
 import contextlib
 import importlib
 import itertools
+import json
 import os
 import random
 import signal
 import statistics
+import subprocess
 import tempfile
 import time
 from collections.abc import Iterable
@@ -46,7 +48,7 @@ class Store:
         """Writes these keys in one pipeline."""
         value, hashes = random.randbytes(self.args.value_bytes), self.args.hashes
         commands = [
-            encode(*((b"HSET", b"%d" % (key % hashes)) if hashes else (b"SET",)), b"%016d" % key, value) for key in keys
+            encode(*((b"HSET", b"%d" % (key % hashes)) if hashes else (b"SET",)), b"key%013d" % key, value) for key in keys
         ]
         self.stream.write(b"".join(commands))
         self.stream.flush()
@@ -58,14 +60,36 @@ class Store:
         """Reads a figure of each node from /proc."""
         return [int(Path(f"/proc/{node['pid']}/{file}").read_text().split(name)[1].split()[0]) for node in self.nodes]
 
+    def send_pipelines(self, rate: float) -> int:
+        """Has one client send this many writes a second. Returns their number."""
+        sent, begin = 0, time.monotonic()
+        while (passed := time.monotonic() - begin) < self.args.seconds:
+            time.sleep(max(0, sent / rate - passed))
+            self.write(random.randrange(self.keys) for _ in range(self.args.pipeline))
+            sent += self.args.pipeline
+        return sent
+
+    def send_singly(self, rate: float) -> int:
+        """Like `send_pipelines`, with many clients that each wait for every reply."""
+        options = {
+            "node": ",".join(node["resp"] for node in self.nodes),
+            "keys": self.keys,
+            "value-size": self.args.value_bytes,
+            "clients": self.args.clients,
+            "rate": round(rate),
+            "seconds": self.args.seconds,
+            "warmup": 0,
+        }
+        command = [self.binary, "bench", "--json", *(f"--{name}={value}" for name, value in options.items())]
+        return int(json.loads(subprocess.run(command, check=True, capture_output=True).stdout)["ops"])
+
     def measure(self) -> str:
         """Returns the cells for the rate, and for the worst node's writes, files and peak memory."""
-        step, sent = self.args.pipeline * (KEY_BYTES + self.args.value_bytes), 0
         before, begin = self.counters("io", "\nwrite_bytes:"), time.monotonic()
-        while (passed := time.monotonic() - begin) < self.args.seconds:
-            time.sleep(max(0, sent / self.args.rate / 10**6 - passed))
-            self.write(random.randrange(self.keys) for _ in range(self.args.pipeline))
-            sent += step
+        size = KEY_BYTES + self.args.value_bytes
+        send = self.send_singly if self.args.clients else self.send_pipelines
+        sent = size * send(self.args.rate * 10**6 / size)
+        passed = time.monotonic() - begin
         written = max(now - then for now, then in zip(self.counters("io", "\nwrite_bytes:"), before, strict=True))
         stored, peak = 0, max(self.counters("status", "VmHWM:")) * 1024
         for path in self.folder.glob("n1/**/*"):
@@ -99,6 +123,7 @@ def main() -> None:
     parser.add_argument("--hashes", type=int, default=0, help="write the fields of this many hashes instead of strings")
     parser.add_argument("--rate", type=float, default=2, help="in MB a second")
     parser.add_argument("--pipeline", type=int, default=20)
+    parser.add_argument("--clients", type=int, default=0, help="send single commands from this many clients instead")
     parser.add_argument("--seconds", type=float, default=600)
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
