@@ -3,7 +3,9 @@
 //! A single group with pending records commits to its own journal. If several groups have pending
 //! records, they commit to the shared journal with one write and one sync for all.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    any::Any, collections::BTreeMap, ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use quorate_protocol::{
@@ -16,7 +18,7 @@ use crate::{
     disk::Disk,
     extent::{self, Extent, Owner},
     journal::{JournalError, JournalOptions},
-    messages::{JournalEvent, JournalMessage, Room},
+    messages::{JournalEvent, JournalMessage, ReuseSegments, Room},
     shared::{SharedJournal, Tail},
     subscribers::JournalSubscribers,
     tracked::{Marked, TrackedJournal},
@@ -51,7 +53,7 @@ pub enum JournalTimer {
     Sync(GroupId),
     /// Retries a group's write that failed on a full disk.
     Again(GroupId),
-    /// Checks whether the free space exceeds the reserve again.
+    /// Checks whether the free space exceeds the reserve again, and whether kept files are still needed.
     Look,
     /// Syncs the shared journal's written block.
     SyncShared,
@@ -315,6 +317,9 @@ impl JournalActor {
     /// Begins the next commits. A real disk completes them at once, a simulated one after a delay.
     fn write(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let delay = self.disk.sync_delay();
+        if self.subscribers.may_reuse() {
+            self.journals().for_each(TrackedJournal::allow_reuse);
+        }
         if self.subscribers.may_share() {
             // Appends accumulate during a simulated sync, as they do during a real one.
             if self.streams.values().any(|stream| stream.written.is_some()) {
@@ -390,7 +395,7 @@ impl JournalActor {
         let mut bytes_max = usual;
         while let Some(shared) = &mut self.shared {
             shared.trim()?;
-            let is_large = shared.journal.bytes_on_disk() > bytes_max;
+            let is_large = shared.journal.bytes_in_use() > bytes_max;
             let Some(group) = shared.oldest().filter(|_| is_large) else { break };
             if !self.move_tail(group, ctx)? {
                 break;
@@ -516,6 +521,23 @@ impl JournalActor {
         Ok(())
     }
 
+    fn journals(&mut self) -> impl Iterator<Item = &mut TrackedJournal> {
+        let shared = self.shared.as_mut().map(|shared| &mut shared.journal);
+        self.streams.values_mut().map(|stream| &mut stream.journal).chain(shared)
+    }
+
+    /// Removes the files that quiet journals keep for reuse.
+    fn free_kept(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
+        for journal in self.journals().filter(|journal| journal.keeps_files()) {
+            if journal.is_quiet(ctx.node().uptime()) {
+                journal.free_kept()?;
+            } else if !ctx.timer_is_set(&JournalTimer::Look) {
+                ctx.set_timer(JournalTimer::Look, SPACE_CHECK_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the free space if a check is due, and notifies the watchers.
     fn check_free_space(&mut self, ctx: &mut Context<Self>) -> Result<(), Failure> {
         let (now, bytes) = (ctx.node().uptime(), self.subscribers.bytes());
@@ -532,6 +554,12 @@ impl JournalActor {
             return Ok(());
         }
         (self.space_check, self.space_check_bytes) = (Some(now), bytes);
+        // Kept files go well before writes would be refused.
+        if self.journals().any(|journal| journal.keeps_files())
+            && self.disk.available_bytes(&self.home).map_err(JournalError::from)? < 2 * reserve
+        {
+            self.journals().try_for_each(TrackedJournal::free_kept)?;
+        }
         let mut short = false;
         for (group, stream) in &mut self.streams {
             // The journal's directory exists only after the first commit.
@@ -598,11 +626,18 @@ impl Actor for JournalActor {
         self.attempt(ctx, |actor, ctx| actor.on_message(message, ctx));
     }
 
+    fn receive_aside(&mut self, message: Box<dyn Any + Send>, _: &mut Context<Self>) {
+        if message.is::<ReuseSegments>() {
+            self.subscribers.allow_reuse();
+        }
+    }
+
     fn flush(&mut self, ctx: &mut Context<Self>) {
         self.attempt(ctx, |actor, ctx| {
             actor.write(ctx)?;
             actor.continue_trims(ctx)?;
-            actor.check_free_space(ctx)
+            actor.check_free_space(ctx)?;
+            actor.free_kept(ctx)
         });
     }
 

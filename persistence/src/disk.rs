@@ -18,6 +18,8 @@
 //!     system that loses a name and continues is unsupported.
 //! DISK-6. If opening a file fails for lack of file descriptors or memory, the disk retries for a
 //!     few seconds before it returns [`DiskError::Exhausted`].
+//! DISK-7. An error or the end of the process cuts `write_sectors` only between two sectors, or
+//!     beyond the former end of the file.
 
 use std::fmt;
 use std::io;
@@ -95,6 +97,11 @@ pub trait DiskFile: Send {
     /// durable after `sync_data`. When it fails, any part of `bytes` may have been written.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
+    /// Like `write_at`, for whole sectors (DISK-7). The disk may write only these, and not their pages.
+    fn write_sectors(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
+        self.write_at(offset, sectors)
+    }
+
     /// Hints that this range will be synced soon. The disk may start writeback, which shortens
     /// `sync_data`.
     fn begin_sync(&self, _offset: u64, _len: usize) {}
@@ -107,6 +114,11 @@ pub trait DiskFile: Send {
 
     /// Length in bytes, as readers see it.
     fn len(&self) -> Result<u64, DiskError>;
+
+    /// Returns whether the file has further hard links, or may have.
+    fn has_other_names(&self) -> bool {
+        false
+    }
 
     /// Returns whether the file is empty.
     fn is_empty(&self) -> Result<bool, DiskError> {

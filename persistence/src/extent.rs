@@ -24,7 +24,7 @@ use std::sync::Arc;
 use quorate_protocol::GroupId;
 
 use crate::disk::{Disk, DiskError};
-use crate::journal::{JournalError, commits, segment_name, sequence_of};
+use crate::journal::{JournalError, commits, is_kept, segment_name, sequence_of};
 
 /// First and last segment, by their first sequence numbers. A last of 0 means none.
 type Segments = (u64, u64);
@@ -145,8 +145,8 @@ impl Extent {
             Err(error) if error.is_not_found() => vec![],
             names => names?,
         };
-        for name in names.iter().filter(|name| sequence_of(name).is_some_and(|first| first < next))
-        {
+        let is_old = |name: &str| sequence_of(name).is_some_and(|first| first < next);
+        for name in names.iter().filter(|name| is_old(name) || is_kept(name)) {
             // Sync each removal, because out-of-order removals would leave a gap.
             self.disk.remove(&dir.join(name))?;
             self.disk.sync_dir(dir)?;

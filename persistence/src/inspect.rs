@@ -146,6 +146,8 @@ fn directory(
                 continue;
             }
             directory(disk, &path, found, read)?;
+        } else if journal::is_kept(&name) {
+            found.note(&path, "kept for a later segment of the journal; the node removes it");
         } else if name.starts_with(TEMP_PREFIX) {
             found.note(&path, "left over from a write that was interrupted; the node removes it");
         } else if matches!(

@@ -14,12 +14,14 @@
 //! JOURNAL-1. Block sequence numbers start at 1 and increase by one over the journal's lifetime.
 //! JOURNAL-2. A block is written only after the previous one was synced. At most one block is
 //!     unsynced.
-//! JOURNAL-3. A block is written only over zeros or past the end of the file. Nothing is appended
-//!     to a segment that existed at `open`.
+//! JOURNAL-3. A block is written only over what reads as zeros, or past the end of the file.
+//!     Nothing is appended to a segment that existed at `open`.
 //! JOURNAL-4. A segment gets its name only after its header (and zero fill) is durable, and its
 //!     first block only after its name is durable. The name is that block's sequence number.
 //! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record
 //!     is the preamble. Segments are dropped one at a time, oldest first.
+//! JOURNAL-6. A file is used again only if it holds nothing but zeros and sealed sectors, and its
+//!     old name is durably gone.
 //!
 //! # Recovery
 //! `open` reads blocks in order. An invalid block has one of two causes:
@@ -36,7 +38,7 @@
 //! Under DISK-1 to DISK-3 (see [`disk`](crate::disk)) this distinction is exact: a torn tail is
 //! never mistaken for damage, nor flipped bits for a torn tail, even in the last block. User data
 //! cannot mislead recovery, because every checksum is salted per segment and bound to its position.
-//! The only undetectable fault is a disk that zeroes the last synced sectors. A caller that
+//! The only undetectable fault is a disk that loses the last synced sectors. A caller that
 //! maintains the `extent`, as `JournalActor` does, also detects whole segments missing from either
 //! end.
 //!
@@ -48,7 +50,9 @@ mod allocation;
 mod error;
 mod look;
 mod recovery;
+mod reuse;
 mod scan;
+mod sectors;
 mod segment;
 
 use std::collections::VecDeque;
@@ -62,10 +66,11 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 use crate::disk::{Disk, DiskError, DiskFile};
 pub use error::JournalError;
 pub use look::{JournalSummary, Torn, commits, look};
+pub(crate) use reuse::is_kept;
 use scan::Segment;
 pub(crate) use scan::verify;
 pub use segment::COMMIT_BYTES_MAX;
-use segment::{FRAME_BYTES, HEADER_BYTES};
+use segment::{FRAME_BYTES, HEADER_BYTES, SegmentHeader};
 pub(crate) use segment::{put_record, records, segment_name, sequence_of};
 
 /// The former name of [`JournalSummary`].
@@ -96,7 +101,7 @@ pub struct Committed {
 /// Journal statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalStats {
-    /// Total size of all segment files, including zeros and the segment being preallocated.
+    /// Total size of all segment files, including zeros and the files for later segments.
     pub bytes_on_disk: u64,
     /// Number of segment files.
     pub segments: usize,
@@ -116,6 +121,10 @@ pub struct Journal {
     segments: VecDeque<Segment>,
     current: Option<Current>,
     spare: Option<Spare>,
+    /// See [`Journal::allow_reuse`].
+    may_reuse: bool,
+    /// The files of dropped segments that later ones will use.
+    kept: Vec<PathBuf>,
     /// Whether the next segment is short.
     begins_short: bool,
     /// See [`Journal::set_busy`].
@@ -134,12 +143,18 @@ pub struct Journal {
 /// The last segment, open for writing.
 struct Current {
     file: Box<dyn DiskFile>,
-    salt: u64,
-    /// Where the next block begins.
+    header: SegmentHeader,
+    /// Where the next block begins in the file.
     end: usize,
     capacity: usize,
     /// The number of small blocks since the last larger one.
     small_run: usize,
+}
+
+impl Current {
+    fn is_empty(&self) -> bool {
+        self.end == self.header.format.first_block()
+    }
 }
 
 /// The file that becomes the next segment, while zeros are written to it.
@@ -152,6 +167,7 @@ struct Spare {
 /// The block between `write` and `sync`.
 struct Unsynced {
     bytes: usize,
+    payload: usize,
     mark: u64,
 }
 
@@ -174,6 +190,8 @@ impl Journal {
             segments: VecDeque::new(),
             current: None,
             spare: None,
+            may_reuse: false,
+            kept: Vec::new(),
             begins_short: false,
             is_busy: false,
             sequence_next: 1,
@@ -267,7 +285,7 @@ impl Journal {
         }
         match self.write_buffer(preamble) {
             Ok(bytes) => {
-                self.unsynced = Some(Unsynced { bytes, mark: self.buffer_mark });
+                self.unsynced = Some(Unsynced { bytes, payload, mark: self.buffer_mark });
                 self.clear_buffer();
                 Ok(Committed { bytes: bytes as u64 })
             }
@@ -311,7 +329,7 @@ impl Journal {
         current.small_run =
             if unsynced.bytes <= scan::SMALL_BLOCK_BYTES { current.small_run + 1 } else { 0 };
         segment.len = segment.len.max(current.end as u64);
-        segment.count_block(unsynced.bytes);
+        segment.count_block(unsynced.bytes, unsynced.payload);
         segment.mark = match is_planted(Bug::TrimByLastMark) {
             true => unsynced.mark,
             false => segment.mark.max(unsynced.mark),
@@ -347,12 +365,7 @@ impl Journal {
             && front.mark <= through
             && next.live > 0
         {
-            // Sync each removal, because out-of-order removals would leave a gap.
-            let path = self.dir.join(segment_name(front.first_sequence));
-            let gone = self.disk.remove(&path).and_then(|()| self.disk.sync_dir(&self.dir));
-            gone.map_err(|error| self.poisoned_by(error))?;
-            self.counts.syncs += 1;
-            self.segments.pop_front();
+            self.drop_first().map_err(|error| self.poisoned_by(error))?;
             dropped += 1;
         }
         self.bytes_since_trim = 0;
@@ -384,7 +397,7 @@ impl Journal {
     pub fn stats(&self) -> JournalStats {
         let spare = self.spare.as_ref().map_or(0, |spare| spare.filled as u64);
         let segments: u64 = self.segments.iter().map(|segment| segment.len).sum();
-        let bytes_on_disk = segments + spare;
+        let bytes_on_disk = segments + spare + self.kept_bytes();
         JournalStats { bytes_on_disk, segments: self.segments.len(), ..self.counts }
     }
 
@@ -427,18 +440,17 @@ impl Journal {
             false => payload + FRAME_BYTES + preamble.len(),
         };
         let fits = self.current.as_ref().is_some_and(|current| {
-            let first = current.end == HEADER_BYTES;
-            let payload = if first { first_payload } else { payload };
-            current.end + segment::block_bytes(payload) <= current.capacity
+            let payload = if current.is_empty() { first_payload } else { payload };
+            current.end + current.header.format.block_bytes(payload) <= current.capacity
         });
         if !fits {
-            self.begin_segment(HEADER_BYTES + segment::block_bytes(first_payload))?;
+            self.begin_segment(first_payload)?;
         }
         let Some(current) = &mut self.current else {
             unreachable!("there is room in the current segment");
         };
         let mut first_block;
-        let block = match current.end == HEADER_BYTES && !preamble.is_empty() {
+        let block = match current.is_empty() && !preamble.is_empty() {
             true => {
                 first_block = vec![0; HEADER_BYTES];
                 segment::put_record(&mut first_block, preamble, 0);
@@ -447,11 +459,11 @@ impl Journal {
             }
             false => &mut self.buffer,
         };
-        segment::seal_block(block, current.salt, current.end, self.sequence_next);
-        let bytes = block.len();
+        segment::finish_block(block, &current.header, current.end, self.sequence_next);
+        let bytes = current.header.format.in_file(block.len());
         self.counts.writes += 1;
         self.counts.bytes_written += bytes as u64;
-        if let Err(error) = current.file.write_at(current.end as u64, block) {
+        if let Err(error) = current.header.write(current.file.as_mut(), current.end, block) {
             return Err(self.on_write_error(error));
         }
         Ok(bytes)

@@ -9,7 +9,7 @@
 //!
 //! ```text
 //!   layout    the identity and layout of the data directory
-//!   journal   ordered records, group commit, torn tails; relies only on DISK-1 to DISK-5
+//!   journal   ordered records, group commit, torn tails; relies only on DISK-1 to DISK-5, and DISK-7
 //!   extent    the journal segments that must exist
 //!   tracked   a journal together with its extent
 //!   shared    the journal in which several groups commit with one write and one sync
@@ -22,8 +22,8 @@
 //! ```
 //!
 //! # Invariants
-//! [`disk`] defines the disk guarantees DISK-1 to DISK-6. [`journal`] defines JOURNAL-1 to
-//! JOURNAL-5, `extent` defines EXTENT-1 to EXTENT-3, and `shared` defines SHARED-1 to SHARED-4.
+//! [`disk`] defines the disk guarantees DISK-1 to DISK-7. [`journal`] defines JOURNAL-1 to
+//! JOURNAL-6, `extent` defines EXTENT-1 to EXTENT-3, and `shared` defines SHARED-1 to SHARED-4.
 //!
 //! # Non-goals
 //! - Retries. After a failed write or sync the journal rejects all calls, and the node exits. Only
@@ -66,8 +66,8 @@ pub use inspect::{Inspection, Peek, inspect, peek};
 pub use journal::{Committed, Journal, JournalError, JournalOptions, JournalStats};
 pub use layout::{DataDir, Expected, Identity, LayoutError, Numbered};
 pub use messages::{
-    Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader, Room,
-    Writer,
+    Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader,
+    ReuseSegments, Room, Writer,
 };
 pub use pins::{PINS_FORMAT, encode_pins, read_pins};
 pub use quarantine::{PROTECTED, set_aside, was_set_aside};

@@ -67,6 +67,14 @@ pub enum JournalMessage {
     },
 }
 
+/// From a replica whose group has reached [`FeatureLevel::ONE_STORE`](quorate_protocol::FeatureLevel::ONE_STORE): older
+/// versions can no longer run this node, so its journals may [reuse their files](crate::Journal::allow_reuse).
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ReuseSegments;
+
+impl quorate_runtime::AsideTo<JournalMessage> for ReuseSegments {}
+
 quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Watch, Look });
 
 impl fmt::Display for JournalMessage {

@@ -1,5 +1,7 @@
 //! The disk of this machine: `std::fs`, temporary files by `tempfile`, locks by `fs4`.
 
+mod direct;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt};
@@ -12,6 +14,7 @@ use fs4::fs_std::FileExt;
 use tempfile::NamedTempFile;
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};
+use direct::Direct;
 
 /// The name of the lock file in a locked directory. The file remains after the lock is released.
 pub const LOCK_FILE: &str = "lock";
@@ -173,7 +176,7 @@ impl Disk for RealDisk {
 
     fn open_existing(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let file = opening("open", path, || OpenOptions::new().write(true).open(path))?;
-        Ok(Box::new(NamedFile { file, path: path.to_path_buf(), cut: false }))
+        Ok(Box::new(NamedFile::new(file, path)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
@@ -219,6 +222,13 @@ struct NamedFile {
     path: PathBuf,
     /// Whether the length was set since the last sync. If so, the metadata must be synced too.
     cut: bool,
+    direct: Direct,
+}
+
+impl NamedFile {
+    fn new(file: File, path: &Path) -> NamedFile {
+        NamedFile { file, path: path.to_path_buf(), cut: false, direct: Direct::default() }
+    }
 }
 
 /// A file that is removed on drop.
@@ -230,7 +240,12 @@ fn write_all_at(file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<(
 
 impl DiskFile for NamedFile {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        with_context("write", &self.path, self.direct.switch_off(&self.file))?;
         write_all_at(&self.file, &self.path, offset, bytes)
+    }
+
+    fn write_sectors(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
+        with_context("write", &self.path, self.direct.write(&self.file, offset, sectors))
     }
 
     #[cfg(target_os = "linux")]
@@ -254,6 +269,10 @@ impl DiskFile for NamedFile {
 
     fn len(&self) -> Result<u64, DiskError> {
         Ok(with_context("look at", &self.path, self.file.metadata())?.len())
+    }
+
+    fn has_other_names(&self) -> bool {
+        !self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 1)
     }
 
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
@@ -283,6 +302,6 @@ impl DiskFile for TempFile {
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         let file = self.0.persist(target).map_err(|failed| failed.error);
         let file = with_context("rename a temporary file to", target, file)?;
-        Ok(Box::new(NamedFile { file, path: target.to_path_buf(), cut: false }))
+        Ok(Box::new(NamedFile::new(file, target)))
     }
 }

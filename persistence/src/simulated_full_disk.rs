@@ -123,12 +123,25 @@ struct SwitchableFile {
     full_disk: FullDiskSwitch,
 }
 
-impl DiskFile for SwitchableFile {
-    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        if self.full_disk.is_full() && offset + bytes.len() as u64 > self.file.len()? {
+impl SwitchableFile {
+    /// Fails if the disk is full and the file would grow to `len`.
+    fn check_room(&self, len: u64) -> Result<(), DiskError> {
+        if self.full_disk.is_full() && len > self.file.len()? {
             self.full_disk.check(&self.path)?;
         }
+        Ok(())
+    }
+}
+
+impl DiskFile for SwitchableFile {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.check_room(offset + bytes.len() as u64)?;
         self.file.write_at(offset, bytes)
+    }
+
+    fn write_sectors(&mut self, offset: u64, sectors: &[u8]) -> Result<(), DiskError> {
+        self.check_room(offset + sectors.len() as u64)?;
+        self.file.write_sectors(offset, sectors)
     }
 
     fn sync_data(&mut self) -> Result<(), DiskError> {
@@ -136,14 +149,16 @@ impl DiskFile for SwitchableFile {
     }
 
     fn truncate(&mut self, len: u64) -> Result<(), DiskError> {
-        if self.full_disk.is_full() && len > self.file.len()? {
-            self.full_disk.check(&self.path)?;
-        }
+        self.check_room(len)?;
         self.file.truncate(len)
     }
 
     fn len(&self) -> Result<u64, DiskError> {
         self.file.len()
+    }
+
+    fn has_other_names(&self) -> bool {
+        self.file.has_other_names()
     }
 
     fn persist(self: Box<Self>, target: &Path) -> Result<Box<dyn DiskFile>, DiskError> {

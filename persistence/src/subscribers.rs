@@ -30,6 +30,8 @@ pub struct JournalSubscribers {
     commits_total: Arc<AtomicU64>,
     /// Whether groups may share commits. See [`JournalMessage::Share`](crate::JournalMessage::Share).
     may_share: Arc<AtomicBool>,
+    /// See [`ReuseSegments`](crate::ReuseSegments).
+    may_reuse: Arc<AtomicBool>,
     bytes: Arc<AtomicU64>,
     records: Arc<AtomicU64>,
     sync_timings: Arc<Timings>,
@@ -100,6 +102,14 @@ impl JournalSubscribers {
 
     pub(crate) fn may_share(&self) -> bool {
         self.may_share.load(Relaxed)
+    }
+
+    pub(crate) fn allow_reuse(&self) {
+        self.may_reuse.store(true, Relaxed);
+    }
+
+    pub(crate) fn may_reuse(&self) -> bool {
+        self.may_reuse.load(Relaxed)
     }
 
     /// Records a completed write.

@@ -22,6 +22,10 @@ const PREPARE_SYNC_MAX: Duration = Duration::from_millis(10);
 const BUSY_BYTES: u64 = 3 << 20;
 const BUSY_TIME: Duration = Duration::from_secs(1);
 
+/// A journal is quiet if it has not written this part of a segment within [`QUIET_TIME`].
+const QUIET_PART: u64 = 32;
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
 /// The segments that one step of a trim drops. Each costs a sync, for which all commits wait. A
 /// commit adds at most one segment, so trimming keeps up.
 const TRIM_SEGMENTS: usize = 2;
@@ -37,6 +41,9 @@ pub(crate) struct TrackedJournal {
     trims_below: Option<u64>,
     /// When it was last judged whether the journal is busy, and the bytes written by then.
     judged: (Duration, u64),
+    /// When the journal last proved not to be quiet, and the bytes written by then.
+    active: (Duration, u64),
+    segment_bytes: u64,
 }
 
 impl TrackedJournal {
@@ -51,16 +58,41 @@ impl TrackedJournal {
         let extent = Extent::open(disk.clone(), home, owner, dir)?;
         let (mut journal, records) = Journal::open(disk.clone(), dir, options)?;
         journal.continue_at(extent.sequence_min());
-        let judged = (Duration::ZERO, 0);
-        Ok((TrackedJournal { journal, extent, trims_below: None, judged }, records))
+        let (judged, active) = Default::default();
+        let (trims_below, segment_bytes) = (None, options.segment_bytes);
+        Ok((
+            TrackedJournal { journal, extent, trims_below, judged, active, segment_bytes },
+            records,
+        ))
     }
 
     pub(crate) fn commits(&self) -> u64 {
         self.journal.commits()
     }
 
-    pub(crate) fn bytes_on_disk(&self) -> u64 {
-        self.journal.stats().bytes_on_disk
+    /// The size of its files, without those that are kept for reuse.
+    pub(crate) fn bytes_in_use(&self) -> u64 {
+        self.journal.stats().bytes_on_disk - self.journal.kept_bytes()
+    }
+
+    /// See [`Journal::allow_reuse`].
+    pub(crate) fn allow_reuse(&mut self) {
+        self.journal.allow_reuse();
+    }
+
+    /// Whether it keeps files for reuse.
+    pub(crate) fn keeps_files(&self) -> bool {
+        self.journal.kept_bytes() > 0
+    }
+
+    /// Whether it writes too little to need those files soon.
+    pub(crate) fn is_quiet(&self, now: Duration) -> bool {
+        now > self.active.0 + QUIET_TIME
+    }
+
+    /// See [`Journal::free_kept`].
+    pub(crate) fn free_kept(&mut self) -> Result<(), JournalError> {
+        self.journal.free_kept()
     }
 
     /// See [`Journal::begin_short`].
@@ -100,6 +132,9 @@ impl TrackedJournal {
         if is_late || written - before >= BUSY_BYTES {
             self.journal.set_busy(!is_late);
             self.judged = (begun, written);
+        }
+        if written - self.active.1 >= self.segment_bytes / QUIET_PART {
+            self.active = (begun + took, written);
         }
         if took < PREPARE_SYNC_MAX { self.journal.prepare(PREPARE_BYTES) } else { Ok(()) }
     }

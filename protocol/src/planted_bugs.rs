@@ -354,6 +354,13 @@ bugs! {
     NeededBaseExpired = "needed-base-expired",
     /// A restore takes all of the timeline that a bridge continues, also the entries after the moment.
     BridgeIgnoresMoment = "bridge-ignores-moment",
+
+    // Reused segments.
+
+    /// The journal reads the sectors that a file has from its earlier use.
+    OldSectorRead = "old-sector-read",
+    /// The journal names a reused file before its new header is durable.
+    ReusedBeforeSync = "reused-before-sync",
 }
 
 impl fmt::Display for Bug {

@@ -38,14 +38,21 @@ fn open(disk: &SimDisk) -> Result<Vec<Bytes>, JournalError> {
     Ok(records)
 }
 
-/// Corrupts the first or the last segment of a journal.
-pub(super) fn journal(begins: bool) -> Target {
+/// Corrupts the first or the last segment of a journal, in format 1 or with sealed sectors.
+pub(super) fn journal(begins: bool, is_sealed: bool) -> Target {
     let disk = SimDisk::new(1);
+    let sealed = JournalOptions { segment_bytes: 3072, zero_fill: true, ..OPTIONS };
+    // Only larger records get sealed sectors.
+    let (options, least) = if is_sealed { (sealed, 300) } else { (OPTIONS, 0) };
     let (mut journal, _) =
-        Journal::open(Arc::new(disk.clone()), Path::new(JOURNAL), OPTIONS).unwrap();
+        Journal::open(Arc::new(disk.clone()), Path::new(JOURNAL), options).unwrap();
+    journal.allow_reuse();
     for slot in 1..=12_u64 {
         journal
-            .append(format!("record {slot} {}", "x".repeat(20 * slot as usize)).as_bytes(), slot)
+            .append(
+                format!("record {slot} {}", "x".repeat(least + 20 * slot as usize)).as_bytes(),
+                slot,
+            )
             .unwrap();
         journal.commit(b"preamble").unwrap();
     }
@@ -59,6 +66,7 @@ pub(super) fn journal(begins: bool) -> Target {
     let written = open(&disk).unwrap();
     let file = if begins { segments.first() } else { segments.last() }.unwrap().clone();
     let sample = disk.peek(&file).unwrap();
+    assert_eq!(sample[4], 1 + u8::from(is_sealed), "the format");
     let words: &[&[u8]] = &[b"QRJS", b"QRJB", b"End."];
     Target::new(vec![sample], words, Bound { base: 1 << 20, per_byte: 40 }, move |input, _| {
         let disk = disk.fork();

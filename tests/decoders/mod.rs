@@ -19,7 +19,7 @@ macro_rules! for_all {
             requests answers connections dumps rdb_files append_only_files
             frames acceptors proposers learners rafts memberships snapshots kvservers clerks monitors placements
             known_votes known_logs
-            votes terms pins lineages rosters journal_begins journal_ends atomic_files identities machines
+            votes terms pins lineages rosters journal_begins journal_ends journal_sealed atomic_files identities machines
             checkpoints images deltas backups
             archive_files archive_names segments archivers
             configurations histories names faults scripts users
@@ -63,8 +63,9 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "pins" => disk::pins(),
         "lineages" => disk::lineages(),
         "rosters" => disk::rosters(),
-        "journal_begins" => disk::journal(true),
-        "journal_ends" => disk::journal(false),
+        "journal_begins" => disk::journal(true, false),
+        "journal_ends" => disk::journal(false, false),
+        "journal_sealed" => disk::journal(false, true),
         "atomic_files" => disk::atomic_files(),
         "identities" => disk::identities(),
         "machines" => disk::machines(),

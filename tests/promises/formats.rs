@@ -44,6 +44,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Current format numbers that have no public `u32` constant.
 const JOURNAL_FORMAT: u32 = 1;
+const JOURNAL_FORMAT_SEALED: u32 = 2;
 const IMAGE_FORMAT: u32 = FORMAT as u32;
 
 const DIR: &str = "/data";
@@ -68,7 +69,7 @@ struct Kind {
     newer: fn(&[u8]) -> Vec<u8>,
 }
 
-const KINDS: [Kind; 12] = [
+const KINDS: [Kind; 13] = [
     Kind {
         name: "lineage",
         format: LINEAGE_FORMAT,
@@ -122,6 +123,14 @@ const KINDS: [Kind; 12] = [
         format: JOURNAL_FORMAT,
         written: terms,
         read: read_journal::<Term>,
+        path: SEGMENT,
+        newer: newer_header,
+    },
+    Kind {
+        name: "journal-sealed",
+        format: JOURNAL_FORMAT_SEALED,
+        written: sealed,
+        read: read_journal::<String>,
         path: SEGMENT,
         newer: newer_header,
     },
@@ -300,10 +309,24 @@ fn position() -> Position {
 }
 
 fn journal(hard_state: &impl Serialize, records: &[impl Serialize]) -> Vec<u8> {
+    journal_with(OPTIONS, hard_state, records)
+}
+
+fn sealed() -> Vec<u8> {
+    let options = JournalOptions { segment_bytes: 3072, zero_fill: true, ..OPTIONS };
+    journal_with(options, &"hard state", &["one sector".to_string(), "two sectors ".repeat(50)])
+}
+
+fn journal_with(
+    options: JournalOptions,
+    hard_state: &impl Serialize,
+    records: &[impl Serialize],
+) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let path = Path::new(SEGMENT);
     let dir = path.parent().unwrap();
-    let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir, OPTIONS).unwrap();
+    let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir, options).unwrap();
+    journal.allow_reuse();
     for (record, mark) in records.iter().zip(1..) {
         journal.append(&encode(record), mark).unwrap();
         journal.commit(&encode(hard_state)).unwrap();

@@ -28,7 +28,7 @@ use crate::{
     group::{
         config::{Engine, GroupConfig, NamedInboxes},
         engine::engine,
-        journal::share_from_growth,
+        journal::follow_level,
     },
     members::reachable::Reachable,
 };
@@ -115,7 +115,7 @@ fn replica<M: ReplicatedMachine>(
         engine(node, config, transport, journal, events);
     let (raised, shared) = (rsm.clone(), journal.clone());
     let raise = Sender::from_fn(move |from, (to, reply)| {
-        let reply = share_from_growth(shared.clone(), reply);
+        let reply = follow_level(shared.clone(), reply);
         raised.send(from, ToRsm::Raise { to, reply });
     });
     let replica = Replica { engine: proposals.clone(), room: rsm.sender(), raise };

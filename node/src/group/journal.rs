@@ -1,7 +1,7 @@
 //! The engine actors' interface to the node's journal.
 
 use bytes::Bytes;
-use quorate_persistence::{JournalEvent, JournalMessage};
+use quorate_persistence::{JournalEvent, JournalMessage, ReuseSegments};
 use quorate_protocol::{FeatureLevel, GroupId, Name};
 use quorate_runtime::{Durability, JournalLink, Mailbox, Sender};
 
@@ -47,15 +47,18 @@ impl JournalLink for GroupJournal {
     }
 }
 
-/// Forwards a group's feature level reports to `to`. Enables the shared journal once the level
-/// excludes older versions, which cannot read it.
-pub(crate) fn share_from_growth(
+/// Forwards a group's feature level reports to `to`. Enables each feature of the journal once the
+/// level excludes the versions that cannot read it.
+pub(crate) fn follow_level(
     journal: Mailbox<JournalMessage>,
     to: Sender<FeatureLevel>,
 ) -> Sender<FeatureLevel> {
     Sender::from_fn(move |from, level| {
         if level >= FeatureLevel::GROWTH {
             journal.send(from, JournalMessage::Share);
+        }
+        if level >= FeatureLevel::ONE_STORE {
+            journal.send_aside(ReuseSegments::default());
         }
         to.send(from, level);
     })

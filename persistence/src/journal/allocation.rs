@@ -6,7 +6,7 @@ use super::{
     Current, Journal, Spare,
     error::JournalError,
     scan::Segment,
-    segment::{HEADER_BYTES, SegmentHeader, salt_of, segment_name},
+    segment::{Format, HEADER_BYTES, SegmentHeader, salt_of, segment_name},
 };
 use crate::disk::{DiskError, DiskFile};
 
@@ -22,6 +22,9 @@ static ZEROS: [u8; 4096] = [0; 4096];
 
 /// A busy journal gets zeros while its blocks have at most this size on average.
 const BUSY_BLOCK_BYTES: u64 = 32 * 1024;
+
+/// Segments are sealed only if their payloads have this size on average. Tinier ones would fill the disk with padding.
+const SEALED_PAYLOAD_BYTES: u64 = 256;
 
 /// After this many small blocks in a row, a segment that began without zeros gets them.
 const SMALL_RUN: usize = 32;
@@ -53,7 +56,8 @@ impl Journal {
             _ => {}
         }
         let half_full = |current: &Current| 2 * current.end >= current.capacity;
-        if !self.wants_zeros() || !self.current.as_ref().is_some_and(half_full) {
+        let is_due = self.kept.is_empty() && self.current.as_ref().is_some_and(half_full);
+        if !is_due || !self.wants_zeros() {
             return Ok(());
         }
         match self.fill_spare(bytes_max) {
@@ -86,10 +90,21 @@ impl Journal {
     /// every block, which pays only for small ones, and for medium ones in a busy journal.
     fn wants_zeros(&self) -> bool {
         let pays = |last: &Segment| {
-            let blocks = self.sequence_next.saturating_sub(last.first_sequence);
-            last.has_small_blocks() || self.is_busy && last.live <= blocks * BUSY_BLOCK_BYTES
+            let is_medium = last.live <= self.blocks_of(last) * BUSY_BLOCK_BYTES;
+            last.has_small_blocks() || self.is_busy && is_medium
         };
         self.options.zero_fill && self.segments.back().is_none_or(pays)
+    }
+
+    /// Whether the next segment has sealed sectors, judging by the blocks of the last one.
+    fn wants_seals(&self) -> bool {
+        let pays = |last: &Segment| last.payload >= self.blocks_of(last) * SEALED_PAYLOAD_BYTES;
+        let has_file = self.wants_zeros() || !self.kept.is_empty();
+        self.may_reuse && has_file && self.segments.back().is_none_or(pays)
+    }
+
+    fn blocks_of(&self, last: &Segment) -> u64 {
+        self.sequence_next.saturating_sub(last.first_sequence)
     }
 
     fn fill_spare(&mut self, bytes_max: usize) -> Result<(), DiskError> {
@@ -109,29 +124,39 @@ impl Journal {
         Ok(())
     }
 
-    /// Creates a segment of at least `bytes_min` bytes for the next block (JOURNAL-4).
-    pub(super) fn begin_segment(&mut self, bytes_min: usize) -> Result<(), JournalError> {
+    /// Creates a segment for the next block, which has a payload of this size (JOURNAL-4).
+    pub(super) fn begin_segment(&mut self, payload: usize) -> Result<(), JournalError> {
         let first_sequence = self.sequence_next;
         let usual = self.options.segment_bytes as usize;
         // For large blocks, zero-filling saves little and takes as long as the blocks themselves.
         // Each new segment also costs several syncs.
-        let is_bulk = self.options.zero_fill && bytes_min > BULK_BYTES;
+        let is_bulk = self.options.zero_fill && payload > BULK_BYTES;
+        let format = if !is_bulk && self.wants_seals() { Format::Sealed } else { Format::Plain };
+        let is_filled = format == Format::Sealed || !is_bulk && self.wants_zeros();
+        if format == Format::Plain {
+            self.free_kept()?;
+        }
+        let bytes_min = format.first_block() + format.block_bytes(payload);
         let capacity = match is_bulk {
             true => (BULK_BLOCKS * bytes_min).min(BULK_BLOCKS * usual).max(bytes_min).max(usual),
             false if self.begins_short => bytes_min.max(usual.min(SHORT_BYTES)),
             false => bytes_min.max(usual),
         };
-        let zeros = self.wants_zeros() && !is_bulk;
         let salt = salt_of(self.options.seed, first_sequence);
+        let header = SegmentHeader { format, salt, first_sequence };
         self.current = None;
         // A last segment without blocks has the same name, so replace it.
         let unused = match self.segments.back() {
             Some(last) if last.first_sequence == first_sequence => self.segments.pop_back(),
             _ => None,
         };
-        let file = match self
-            .make_segment(SegmentHeader { salt, first_sequence }, zeros.then_some(capacity))
-        {
+        let reused = self
+            .kept
+            .pop_if(|_| capacity == usual)
+            .and_then(|kept| self.reuse(&kept, header).transpose());
+        let made =
+            reused.unwrap_or_else(|| self.make_segment(header, is_filled.then_some(capacity)));
+        let file = match made {
             Ok(file) => file,
             Err(error) => {
                 self.segments.extend(unused);
@@ -142,9 +167,12 @@ impl Journal {
             }
         };
         self.begins_short = false;
-        let len = if zeros { capacity } else { HEADER_BYTES } as u64;
-        self.segments.push_back(Segment::new(first_sequence, len));
-        self.current = Some(Current { file, salt, end: HEADER_BYTES, capacity, small_run: 0 });
+        let end = format.first_block();
+        let mut segment =
+            Segment::new(first_sequence, if is_filled { capacity } else { end } as u64);
+        segment.is_reusable = format == Format::Sealed;
+        self.segments.push_back(segment);
+        self.current = Some(Current { file, header, end, capacity, small_run: 0 });
         if !is_planted(Bug::SegmentNameNotSynced) {
             self.disk.sync_dir(&self.dir).map_err(|error| self.poisoned_by(error))?;
         }
@@ -164,9 +192,9 @@ impl Journal {
             Some(Spare { file, filled }) => (file, filled),
             None => (self.disk.create_temp(&self.dir)?, HEADER_BYTES),
         };
-        file.write_at(0, &header.encode())?;
+        header.write(file.as_mut(), 0, &header.encode())?;
         if let Some(end) = zeros_until {
-            write_zeros(file.as_mut(), filled, end)?;
+            write_zeros(file.as_mut(), filled.max(header.format.first_block()), end)?;
         }
         self.counts.syncs += 1;
         file.sync_data()?;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::{
     Journal,
     error::JournalError,
+    reuse::is_kept,
     scan::{SegmentScan, scan},
     segment::{segment_name, sequence_of},
 };
@@ -40,6 +41,9 @@ impl Journal {
             {
                 last.len = scanned.end;
             }
+        }
+        for name in names.iter().filter(|name| is_kept(name)) {
+            self.disk.remove(&self.dir.join(name))?;
         }
         self.disk.sync_dir(&self.dir)?;
         self.counts.syncs += 1;

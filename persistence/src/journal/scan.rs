@@ -21,18 +21,23 @@ pub(super) struct Segment {
     pub(super) live: u64,
     /// The part of `live` that is in small blocks.
     small: u64,
+    /// The part of `live` that is payload.
+    pub(super) payload: u64,
     /// Highest mark of any record in it.
     pub(super) mark: u64,
+    /// Whether this process has made the file, and it holds only zeros and sealed sectors (JOURNAL-6).
+    pub(super) is_reusable: bool,
 }
 
 impl Segment {
     /// Describes a file of `len` bytes without blocks.
     pub(super) fn new(first_sequence: u64, len: u64) -> Segment {
-        Segment { first_sequence, len, live: 0, small: 0, mark: 0 }
+        Segment { first_sequence, len, live: 0, small: 0, payload: 0, mark: 0, is_reusable: false }
     }
 
-    pub(super) fn count_block(&mut self, bytes: usize) {
+    pub(super) fn count_block(&mut self, bytes: usize, payload: usize) {
         self.live += bytes as u64;
+        self.payload += payload as u64;
         self.small += if bytes <= SMALL_BLOCK_BYTES { bytes as u64 } else { 0 };
     }
 
@@ -60,32 +65,38 @@ pub(super) struct SegmentScan {
 /// whole or in part, if a failed sync also lost the truncation meant to undo it.
 pub(super) fn scan(
     file: &Path,
-    content: &[u8],
+    bytes: &[u8],
     first_sequence: u64,
     below: Option<u64>,
     mut records: Option<&mut Vec<Bytes>>,
 ) -> Result<SegmentScan, JournalError> {
-    let corrupt = |offset: usize, what| JournalError::Corrupt {
+    let corrupt_at = |offset: usize, what| JournalError::Corrupt {
         file: file.to_path_buf(),
         offset: offset as u64,
         what,
     };
-    let header = SegmentHeader::decode(content).map_err(|bad| match bad {
-        BadHeader::Damaged => corrupt(0, "the header of the segment is damaged"),
+    let damaged_header = || corrupt_at(0, "the header of the segment is damaged");
+    let header = SegmentHeader::decode(bytes).map_err(|bad| match bad {
+        BadHeader::Damaged => damaged_header(),
         BadHeader::Newer(found) => {
             JournalError::NewerFormat { file: file.to_path_buf(), found, known: segment::FORMAT }
         }
     })?;
+    let (format, content) = (header.format, &*header.content(bytes));
+    let corrupt = |offset, what| corrupt_at(format.in_file(offset), what);
+    if !content.starts_with(&bytes[..HEADER_BYTES]) {
+        return Err(damaged_header());
+    }
     if header.first_sequence != first_sequence {
         return Err(corrupt(0, "the segment's name does not match its header"));
     }
-    let (mut offset, mut sequence) = (HEADER_BYTES, first_sequence);
-    let mut segment = Segment::new(first_sequence, content.len() as u64);
+    let (mut offset, mut sequence) = (format.unit(), first_sequence);
+    let mut segment = Segment::new(first_sequence, bytes.len() as u64);
     let torn = loop {
         if Some(sequence) == below {
             break false;
         }
-        match segment::read_block(content, offset, header.salt, sequence) {
+        match segment::read_block(content, offset, &header, sequence) {
             BlockScan::Block { payload, end } => {
                 let payload = &content[payload];
                 let frames = segment::records(payload)
@@ -99,7 +110,7 @@ pub(super) fn scan(
                     }
                     segment.mark = mark.max(segment.mark);
                 }
-                segment.count_block(end - offset);
+                segment.count_block(format.in_file(end - offset), payload.len());
                 (offset, sequence) = (end, sequence + 1);
             }
             BlockScan::End => break false,
@@ -109,14 +120,14 @@ pub(super) fn scan(
             }
             BlockScan::Torn => {
                 let above = sequence.saturating_sub(1);
-                match segment::later_block(content, offset, header.salt, above) {
+                match segment::later_block(content, offset, &header, above) {
                     Some(_) => return Err(corrupt(offset, "a bad block before a good one")),
                     None => break true,
                 }
             }
         }
     };
-    Ok(SegmentScan { segment, sequence_next: sequence, end: offset as u64, torn })
+    Ok(SegmentScan { segment, sequence_next: sequence, end: format.in_file(offset) as u64, torn })
 }
 
 /// Verifies a closed segment whose successor starts with block `below`. Returns its size in bytes.

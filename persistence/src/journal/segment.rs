@@ -12,6 +12,10 @@
 //! never see. A block header's checksum also covers its offset. Client data, even a copy of a
 //! journal, is therefore never mistaken for blocks. A body's checksum includes its padding.
 //!
+//! In format 1, the file holds these bytes as they are. In format 2, they are the content of its
+//! [sealed sectors](super::sectors), and the header and each block are padded to whole sectors. A
+//! sector that the segment has not written then reads as zeros, whatever the file holds there.
+//!
 //! # Torn or damaged
 //! A block is written only over zeros or past the end of the file. An interrupted write therefore
 //! leaves *zeros in place of data*: in whole sectors or, if only the process died, from some byte
@@ -24,19 +28,20 @@
 //!
 //! These rules cannot detect a disk that zeroes synced sectors.
 
-use std::ops::Range;
+use std::{borrow::Cow, ops::Range};
 
 use crc32fast::Hasher;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use crate::disk::SECTOR_BYTES;
+use super::sectors;
+use crate::disk::{DiskError, DiskFile, SECTOR_BYTES};
 
 /// Maximum size of one commit's records, including frames: 1 GiB.
 pub const COMMIT_BYTES_MAX: usize = 1 << 30;
 
-/// The format that this version writes, and the newest that it reads.
-pub(crate) const FORMAT: u32 = 1;
-/// The size of a segment header and of a block header. Block lengths are multiples of it.
+/// The newest format that this version reads.
+pub(crate) const FORMAT: u32 = Format::Sealed as u32;
+/// The size of a segment header and of a block header.
 pub(crate) const HEADER_BYTES: usize = 32;
 /// The size of a record header.
 pub(crate) const FRAME_BYTES: usize = 12;
@@ -46,9 +51,60 @@ const BLOCK_MAGIC: [u8; 4] = *b"QRJB";
 const HEADER_END: [u8; 4] = *b"End.";
 const BODY_END: u8 = b'.';
 
+/// How a segment's content lies in its file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Plain = 1,
+    Sealed = 2,
+}
+
+impl Format {
+    /// Blocks begin at multiples of this in the content, after one such unit for the header.
+    pub(crate) fn unit(self) -> usize {
+        match self {
+            Format::Plain => HEADER_BYTES,
+            Format::Sealed => sectors::CONTENT_BYTES,
+        }
+    }
+
+    /// The content of one sector, in bytes.
+    fn sector(self) -> usize {
+        match self {
+            Format::Plain => SECTOR_BYTES as usize,
+            Format::Sealed => sectors::CONTENT_BYTES,
+        }
+    }
+
+    /// Converts a multiple of the unit from bytes of content to bytes of the file.
+    pub(crate) fn in_file(self, content: usize) -> usize {
+        content / self.sector() * SECTOR_BYTES as usize + content % self.sector()
+    }
+
+    /// The inverse of [`Format::in_file`].
+    fn in_content(self, file: usize) -> usize {
+        file / SECTOR_BYTES as usize * self.sector() + file % SECTOR_BYTES as usize
+    }
+
+    /// The content of a block with this payload, in bytes.
+    fn block_content(self, payload: usize) -> usize {
+        (HEADER_BYTES + payload + 1).next_multiple_of(self.unit())
+    }
+
+    /// The bytes that a block with this payload takes in the file.
+    pub(crate) fn block_bytes(self, payload: usize) -> usize {
+        self.in_file(self.block_content(payload))
+    }
+
+    /// The offset of the first block in the file.
+    pub(crate) fn first_block(self) -> usize {
+        self.in_file(self.unit())
+    }
+}
+
 /// The beginning of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
+    pub(crate) format: Format,
     pub(crate) salt: u64,
     pub(crate) first_sequence: u64,
 }
@@ -76,7 +132,7 @@ impl SegmentHeader {
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0..4].copy_from_slice(&SEGMENT_MAGIC);
-        bytes[4..8].copy_from_slice(&FORMAT.to_le_bytes());
+        bytes[4..8].copy_from_slice(&(self.format as u32).to_le_bytes());
         bytes[8..16].copy_from_slice(&self.salt.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.first_sequence.to_le_bytes());
         let crc = crc32fast::hash(&bytes[..24]);
@@ -86,22 +142,42 @@ impl SegmentHeader {
 
     pub(crate) fn decode(segment: &[u8]) -> Result<SegmentHeader, BadHeader> {
         let bytes = segment.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
-        let header = SegmentHeader { salt: u64_at(bytes, 8), first_sequence: u64_at(bytes, 16) };
-        let format = u32_at(bytes, 4);
+        let number = u32_at(bytes, 4);
+        let format = if number == Format::Sealed as u32 { Format::Sealed } else { Format::Plain };
+        let (salt, first_sequence) = (u64_at(bytes, 8), u64_at(bytes, 16));
+        let header = SegmentHeader { format, salt, first_sequence };
         // All formats keep the checksum at this offset, so damage is not mistaken for a newer
         // version.
         let is_whole = crc32fast::hash(&bytes[..24]) == u32_at(bytes, 24);
         match bytes[..4] == SEGMENT_MAGIC && is_whole {
             true if bytes == header.encode() => Ok(header),
-            true if format > FORMAT => Err(BadHeader::Newer(format)),
+            true if number > FORMAT => Err(BadHeader::Newer(number)),
             _ => Err(BadHeader::Damaged),
         }
     }
-}
 
-/// Bytes that a block with a payload of `payload` bytes takes in a segment.
-pub(crate) fn block_bytes(payload: usize) -> usize {
-    HEADER_BYTES + (payload + 1).next_multiple_of(HEADER_BYTES)
+    /// Returns the content of this segment's file.
+    pub(crate) fn content<'a>(&self, file: &'a [u8]) -> Cow<'a, [u8]> {
+        match self.format {
+            Format::Plain => file.into(),
+            Format::Sealed => sectors::unseal(file, self.first_sequence).into(),
+        }
+    }
+
+    /// Writes the header or a block to this segment's file, at `offset` of the file.
+    pub(crate) fn write(
+        &self,
+        file: &mut dyn DiskFile,
+        offset: usize,
+        content: &[u8],
+    ) -> Result<(), DiskError> {
+        match self.format {
+            Format::Plain => file.write_at(offset as u64, content),
+            Format::Sealed => {
+                file.write_sectors(offset as u64, &sectors::seal(content, self.first_sequence))
+            }
+        }
+    }
 }
 
 /// Appends a record to a payload.
@@ -128,8 +204,8 @@ fn header_crc(salt: u64, offset: usize, header: &[u8]) -> u32 {
 }
 
 /// Splits `block`, located at `offset`, at sector boundaries and counts the all-zero parts.
-fn zero_sectors(offset: usize, block: &[u8]) -> u32 {
-    let sector = SECTOR_BYTES as usize;
+fn zero_sectors(format: Format, offset: usize, block: &[u8]) -> u32 {
+    let sector = format.sector();
     let head = block.len().min(sector - offset % sector);
     let (head, rest) = block.split_at(head);
     let shares = std::iter::once(head).chain(rest.chunks(sector));
@@ -137,10 +213,11 @@ fn zero_sectors(offset: usize, block: &[u8]) -> u32 {
 }
 
 /// Pads `block` and fills in its header. It must hold [`HEADER_BYTES`] of reserved space followed
-/// by the payload.
-pub(crate) fn seal_block(block: &mut Vec<u8>, salt: u64, offset: usize, sequence: u64) {
-    let payload = block.len() - HEADER_BYTES;
-    block.resize(block_bytes(payload), 0);
+/// by the payload. `offset` is its place in the file.
+pub(crate) fn finish_block(block: &mut Vec<u8>, of: &SegmentHeader, offset: usize, sequence: u64) {
+    let (format, salt) = (of.format, of.salt);
+    let (offset, payload) = (format.in_content(offset), block.len() - HEADER_BYTES);
+    block.resize(format.block_content(payload), 0);
     if let Some(last) = block.last_mut() {
         *last = BODY_END;
     }
@@ -150,7 +227,7 @@ pub(crate) fn seal_block(block: &mut Vec<u8>, salt: u64, offset: usize, sequence
     block[8..16].copy_from_slice(&sequence.to_le_bytes());
     block[16..20].copy_from_slice(&body_crc.to_le_bytes());
     block[28..32].copy_from_slice(&HEADER_END);
-    let zero_sectors = zero_sectors(offset, block);
+    let zero_sectors = zero_sectors(format, offset, block);
     block[20..24].copy_from_slice(&zero_sectors.to_le_bytes());
     let header_crc = header_crc(salt, offset, block);
     block[24..28].copy_from_slice(&header_crc.to_le_bytes());
@@ -178,9 +255,14 @@ fn block_header(segment: &[u8], offset: usize, salt: u64) -> Option<(usize, u64)
     good.then(|| (u32_at(header, 4) as usize, u64_at(header, 8)))
 }
 
-/// Reads the block at `offset`, which should have the number `sequence`.
-pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64) -> BlockScan {
-    let rest = &segment[offset..];
+/// Reads the block at `offset` of a segment's content, which should have the number `sequence`.
+pub(crate) fn read_block(
+    segment: &[u8],
+    offset: usize,
+    of: &SegmentHeader,
+    sequence: u64,
+) -> BlockScan {
+    let (format, salt, rest) = (of.format, of.salt, &segment[offset..]);
     if rest.len() < HEADER_BYTES || rest[HEADER_BYTES - 1] == 0 {
         return if is_zero(rest) { BlockScan::End } else { BlockScan::Torn };
     }
@@ -192,7 +274,7 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
     }
     // The length is untrusted, so check the bounds before using it.
     let planted = is_planted(Bug::TornTailTaken);
-    let block = match rest.get(..block_bytes(payload)) {
+    let block = match rest.get(..format.block_content(payload)) {
         Some(block) => block,
         None if planted => rest,
         None => return BlockScan::Torn,
@@ -205,7 +287,7 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
         let (from, end) = (offset + HEADER_BYTES, offset + block.len());
         return BlockScan::Block { payload: from..end.min(from + payload), end };
     }
-    match zero_sectors(offset, block) > u32_at(block, 20) {
+    match zero_sectors(format, offset, block) > u32_at(block, 20) {
         true => BlockScan::Torn,
         false => BlockScan::Damaged("the content of a block is damaged"),
     }
@@ -215,13 +297,13 @@ pub(crate) fn read_block(segment: &[u8], offset: usize, salt: u64, sequence: u64
 pub(crate) fn later_block(
     segment: &[u8],
     offset: usize,
-    salt: u64,
+    of: &SegmentHeader,
     sequence: u64,
 ) -> Option<usize> {
-    let places = (offset + HEADER_BYTES..segment.len()).step_by(HEADER_BYTES);
-    places.into_iter().find(|place| match block_header(segment, *place, salt) {
+    let mut places = (offset..segment.len()).step_by(of.format.unit()).skip(1);
+    places.find(|place| match block_header(segment, *place, of.salt) {
         Some((_, found)) if found > sequence => {
-            matches!(read_block(segment, *place, salt, found), BlockScan::Block { .. })
+            matches!(read_block(segment, *place, of, found), BlockScan::Block { .. })
         }
         _ => false,
     })
@@ -263,15 +345,14 @@ pub(super) fn salt_of(seed: u64, first_sequence: u64) -> u64 {
 mod tests {
     use super::*;
 
-    const SALT: u64 = 77;
+    const OF: SegmentHeader = SegmentHeader { format: Format::Plain, salt: 77, first_sequence: 1 };
 
     fn segment(payloads: &[&[u8]]) -> Vec<u8> {
-        let header = SegmentHeader { salt: SALT, first_sequence: 1 };
-        let mut segment = header.encode().to_vec();
+        let mut segment = OF.encode().to_vec();
         for (index, payload) in payloads.iter().enumerate() {
             let mut block = vec![0; HEADER_BYTES];
             block.extend_from_slice(payload);
-            seal_block(&mut block, SALT, segment.len(), index as u64 + 1);
+            finish_block(&mut block, &OF, segment.len(), index as u64 + 1);
             segment.extend_from_slice(&block);
         }
         segment
@@ -282,9 +363,9 @@ mod tests {
         let mut segment = segment(&[b"payload"]);
         let header = &mut segment[HEADER_BYTES..2 * HEADER_BYTES];
         header[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
-        let crc = header_crc(SALT, HEADER_BYTES, header);
+        let crc = header_crc(OF.salt, HEADER_BYTES, header);
         header[24..28].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(read_block(&segment, HEADER_BYTES, SALT, 1), BlockScan::Torn);
+        assert_eq!(read_block(&segment, HEADER_BYTES, &OF, 1), BlockScan::Torn);
     }
 
     #[test]
@@ -303,15 +384,15 @@ mod tests {
         let copy = segment[HEADER_BYTES..].to_vec();
         let at = segment.len();
         segment.extend_from_slice(&copy);
-        assert!(matches!(read_block(&segment, at, SALT, 1), BlockScan::Damaged(_)));
-        assert_eq!(later_block(&segment, at - HEADER_BYTES, SALT, 0), None);
-        assert_eq!(later_block(&segment, 0, SALT, 1), Some(HEADER_BYTES + 64));
-        assert_eq!(later_block(&segment, 0, SALT + 1, 0), None);
+        assert!(matches!(read_block(&segment, at, &OF, 1), BlockScan::Damaged(_)));
+        assert_eq!(later_block(&segment, at - HEADER_BYTES, &OF, 0), None);
+        assert_eq!(later_block(&segment, 0, &OF, 1), Some(HEADER_BYTES + 64));
+        assert_eq!(later_block(&segment, 0, &SegmentHeader { salt: 78, ..OF }, 0), None);
     }
 
     #[test]
     fn newer_segment_format_is_distinguished_from_a_flipped_bit() {
-        let header = SegmentHeader { salt: SALT, first_sequence: 5 };
+        let header = SegmentHeader { first_sequence: 5, ..OF };
         let mut bytes = header.encode();
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header));
         bytes[4] = 3;

@@ -11,7 +11,7 @@ use quorate_persistence::{
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::{OPTIONS, ZERO_FILLED, dir, open_with, segments};
+use crate::{OPTIONS, REUSED, ZERO_FILLED, dir, open_with, segments};
 
 /// Number of random outcomes tested per crash point.
 const SEEDS: u64 = 24;
@@ -247,6 +247,13 @@ fn crash_at_any_operation_on_zero_filled_segments_loses_no_commit() {
     assert!(points > 600, "{points} crash points are too few to mean anything");
 }
 
+#[test]
+#[ignore = "long"]
+fn crash_at_any_operation_on_reused_segments_loses_no_commit() {
+    let points = crash_points(REUSED, 6..9);
+    assert!(points > 600, "{points} crash points are too few to mean anything");
+}
+
 /// The zeros that follow a bulk load are written into the segment in use, and are synced only by the next commit.
 #[test]
 fn crash_while_a_segment_in_use_gets_its_zeros_loses_no_commit() {
@@ -286,10 +293,10 @@ fn crash_while_a_segment_in_use_gets_its_zeros_loses_no_commit() {
 /// Interrupts many runs on one disk at random points, including during recovery.
 #[test]
 fn repeated_random_crashes_lose_nothing_committed() {
-    for seed in 0..150 {
+    for seed in 0..210 {
         let mut script = ChaCha8Rng::seed_from_u64(1000 + seed);
         let (disk, mut owner) = (SimDisk::new(seed), Owner::default());
-        let options = [OPTIONS, ZERO_FILLED][script.random_range(0..2)];
+        let options = [OPTIONS, ZERO_FILLED, REUSED][script.random_range(0..3)];
         for _ in 0..25 {
             disk.crash_after(script.random_range(0..90));
             let _ = owner.run(&disk, options, &mut script, 12);

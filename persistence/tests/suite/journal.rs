@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use quorate_persistence::{Journal, JournalError, JournalOptions, SimDisk};
 
-use crate::{OPTIONS, ZERO_FILLED, open, open_with, segments};
+use crate::{OPTIONS, REUSED, ZERO_FILLED, open, open_with, segments};
 
 fn commit(journal: &mut Journal, record: &[u8], mark: u64) -> Result<u64, JournalError> {
     journal.append(record, mark)?;
@@ -31,7 +31,7 @@ fn one_commit_is_one_write_and_one_sync() {
 
 #[test]
 fn records_come_back_in_order_with_the_preamble_first_in_each_segment() {
-    for options in [OPTIONS, ZERO_FILLED] {
+    for options in [OPTIONS, ZERO_FILLED, REUSED] {
         let disk = SimDisk::new(1);
         let (mut journal, records) = open_with(&disk, options).unwrap();
         assert!(records.is_empty());
@@ -55,7 +55,7 @@ fn records_come_back_in_order_with_the_preamble_first_in_each_segment() {
 /// Only the last segment is rewritten, with unchanged content.
 #[test]
 fn an_idle_restart_writes_nothing_new() {
-    for options in [OPTIONS, ZERO_FILLED] {
+    for options in [OPTIONS, ZERO_FILLED, REUSED] {
         let disk = SimDisk::new(1);
         let (mut journal, _) = open_with(&disk, options).unwrap();
         commit(&mut journal, &[1; 100], 1).unwrap();
@@ -193,7 +193,7 @@ fn rolling_the_segment_lets_a_trim_drop_all_earlier_records() {
 
 #[test]
 fn record_larger_than_a_segment_gets_its_own_segment() {
-    for options in [OPTIONS, ZERO_FILLED] {
+    for options in [OPTIONS, ZERO_FILLED, REUSED] {
         let disk = SimDisk::new(1);
         let (mut journal, _) = open_with(&disk, options).unwrap();
         let large = vec![5; 10_000];
@@ -202,7 +202,7 @@ fn record_larger_than_a_segment_gets_its_own_segment() {
         commit(&mut journal, b"small", 3).unwrap();
         assert_eq!(segments(&disk).len(), 3);
         let len = disk.peek(&segments(&disk)[1]).unwrap().len();
-        assert!(len < 10_000 + 128, "{len}");
+        assert!(len <= if options == REUSED { 21 * 512 } else { 10_000 + 128 }, "{len}");
         let (_, records) = open_with(&disk, options).unwrap();
         let hard = &b"hard"[..];
         assert_eq!(records, [hard, b"small", hard, &large, hard, b"small"]);
@@ -275,7 +275,7 @@ fn failed_sync_poisons_the_journal_and_is_never_retried() {
 
 #[test]
 fn any_failed_operation_of_a_commit_poisons_the_journal() {
-    for options in [OPTIONS, ZERO_FILLED] {
+    for options in [OPTIONS, ZERO_FILLED, REUSED] {
         for operation in 0.. {
             let disk = SimDisk::new(1);
             let (mut journal, _) = open_with(&disk, options).unwrap();
@@ -296,11 +296,13 @@ fn any_failed_operation_of_a_commit_poisons_the_journal() {
 
 #[test]
 fn commit_fails_on_a_full_disk_and_succeeds_once_space_is_free() {
-    for options in [OPTIONS, ZERO_FILLED] {
-        for room in 0..4000 {
+    for options in [OPTIONS, ZERO_FILLED, REUSED] {
+        // The next commit does not fit into this one's segment.
+        let large = vec![1; options.segment_bytes as usize - 848];
+        for room in 0..5000 {
             let disk = SimDisk::new(room);
             let (mut journal, _) = open_with(&disk, options).unwrap();
-            commit(&mut journal, &[1; 1200], 1).unwrap();
+            commit(&mut journal, &large, 1).unwrap();
             disk.set_bytes_max(Some(disk.counters().bytes_stored + room));
             journal.append(&[2; 900], 2).unwrap();
             journal.append(&[3; 50], 3).unwrap();
@@ -320,7 +322,7 @@ fn commit_fails_on_a_full_disk_and_succeeds_once_space_is_free() {
             disk.crash();
             disk.restart();
             let hard = &b"hard"[..];
-            let expected = [hard, &[1; 1200], hard, &[2; 900], &[3; 50]];
+            let expected = [hard, &large, hard, &[2; 900], &[3; 50]];
             assert_eq!(open_with(&disk, options).unwrap().1, expected);
         }
     }

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use quorate_persistence::{
     DataDir, Disk, Expected, JournalActor, JournalEvent, JournalMessage, JournalOptions,
-    JournalSubscribers, SimDisk,
+    JournalSubscribers, ReuseSegments, SimDisk,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
@@ -90,6 +90,10 @@ impl Journals {
         if self.replies().fatals.is_empty() {
             self.actor.send(Name::of_node(NodeId(1), Role::Outside), message);
         }
+    }
+
+    pub(crate) fn allow_reuse(&self) {
+        self.actor.send_aside(ReuseSegments::default());
     }
 
     pub(crate) fn open(&self, group: u32) {

@@ -12,6 +12,7 @@ mod journal;
 mod journal_harness;
 mod layout;
 mod real;
+mod reuse;
 mod scripts;
 mod scrub;
 mod shared;
@@ -26,6 +27,8 @@ use quorate_persistence::{Journal, JournalError, JournalOptions, SimDisk};
 /// Small segments, so that a short script fills many.
 const OPTIONS: JournalOptions = JournalOptions { segment_bytes: 2048, zero_fill: false, seed: 9 };
 const ZERO_FILLED: JournalOptions = JournalOptions { zero_fill: true, ..OPTIONS };
+/// With these options, `open_with` allows the reuse of files.
+const REUSED: JournalOptions = JournalOptions { segment_bytes: 4096, ..ZERO_FILLED };
 
 fn dir() -> &'static Path {
     Path::new("/data/journal")
@@ -35,7 +38,11 @@ fn open_with(
     disk: &SimDisk,
     options: JournalOptions,
 ) -> Result<(Journal, Vec<Bytes>), JournalError> {
-    Journal::open(Arc::new(disk.clone()), dir(), options)
+    let (mut journal, records) = Journal::open(Arc::new(disk.clone()), dir(), options)?;
+    if options == REUSED {
+        journal.allow_reuse();
+    }
+    Ok((journal, records))
 }
 
 fn open(disk: &SimDisk) -> Result<(Journal, Vec<Bytes>), JournalError> {

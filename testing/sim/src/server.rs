@@ -192,7 +192,8 @@ impl World {
         let journal = pending.mailbox();
         let (disk, owners): (Arc<dyn Disk>, _) = (Arc::new(self.disk(ctx.id())), owners.clone());
         let segment_bytes = (self.options.log_bytes_max / 2).clamp(1024, 4 * 1024 * 1024);
-        let options = JournalOptions { segment_bytes, zero_fill: false, seed: self.seed };
+        let zero_fill = self.fills_segments.get();
+        let options = JournalOptions { segment_bytes, zero_fill, seed: self.seed };
         let mut restarted = false;
         aborts.push(pending.spawn(move |_| {
             let again = std::mem::replace(&mut restarted, true);

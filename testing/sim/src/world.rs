@@ -53,6 +53,8 @@ pub struct World {
     pub(crate) lost: Rc<RefCell<BTreeMap<NodeId, u64>>>,
     /// Whether a growing store may still depend on a lost disk.
     pub(crate) is_recovering: Rc<std::cell::Cell<bool>>,
+    /// Whether the journals fill their segments with zeros, and reuse them from level 5.
+    pub(crate) fills_segments: Rc<std::cell::Cell<bool>>,
     /// Which feature level the version of each server supports.
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,
     /// The zone and memory of n1, n2, ..., as far as they have any.
@@ -178,6 +180,7 @@ impl World {
             disks: Rc::default(),
             lost: Rc::default(),
             is_recovering: Rc::default(),
+            fills_segments: Rc::default(),
             versions: Rc::default(),
             excused: Arc::default(),
             struck: Arc::default(),

@@ -21,7 +21,7 @@ use quorate_persistence::{JournalError, JournalOptions, SimDisk};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use crate::{OPTIONS, ZERO_FILLED, open_with};
+use crate::{OPTIONS, REUSED, ZERO_FILLED, open_with};
 use model::Model;
 use play::{Op, drawn, made_by_hand, play};
 
@@ -187,7 +187,7 @@ fn failure_of_any_scripted_operation_loses_nothing_acknowledged() {
     ];
     let (mut figures, mut ended) = (Figures::default(), 0);
     for (kind, fail) in fail.iter().enumerate() {
-        for options in [OPTIONS, ZERO_FILLED] {
+        for options in [OPTIONS, ZERO_FILLED, REUSED] {
             for at in 0.. {
                 let disk = SimDisk::new(at);
                 fail(&disk, at);

@@ -135,6 +135,7 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
     let played = quietly(|| {
         judge(schedule.seed, options, async |world| {
             *own.borrow_mut() = Some(world.clone());
+            world.fills_segments.set(schedule.seed.is_multiple_of(5));
             let player = Player::new(&world, schedule);
             let played = tokio::select! {
                 biased;
