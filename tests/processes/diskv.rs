@@ -16,8 +16,8 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, ask, connect, is_whole, load::certainly_not, on_each_engine, pause, set_unreliable,
-    wait_until,
+    Cluster, ask, connect, http_get, is_whole, load::certainly_not, metric, on_each_engine, pause,
+    set_unreliable, wait_until,
 };
 use quorate_node::config::{Engine, NodeConfig};
 use rand::{Rng, SeedableRng, rngs::StdRng};
@@ -519,8 +519,7 @@ fn resumes_correctly_after_disk_loss(engine: Engine) {
 }
 
 /// The withdrawn scenario "replica continues correctly after disk loss". Node 1 has reached both
-/// peers, but at different times. The labs let it continue with the live one. Here a majority must
-/// be up at the same time to admit it, so the group waits and loses nothing.
+/// peers, but at different times. It relays the testimony of the first, so the second can continue alone.
 fn continues_correctly_after_disk_loss(engine: Engine) {
     let mut disks = Disks::new(engine, 3);
     disks.append(0, "k", "x");
@@ -534,6 +533,11 @@ fn continues_correctly_after_disk_loss(engine: Engine) {
     disks.cluster.start(1);
     let waiting: Vec<Waiting> = (0..2).map(|i| disks.get_in_background(i, "k")).collect();
     pause(SILENCE_MS);
+    wait_until("the blank node has a testimony", || {
+        let text = http_get(disks.cluster.debug(1), "/metrics")?;
+        let heard = metric(&text, "quorate_actor_messages_handled_total", "kind=\"Testimony\"");
+        (heard > 0.0).then_some(())
+    });
     assert!(waiting.iter().all(Waiting::is_silent), "one of three is intact, and somebody answers");
     disks.cluster.kill(0);
     disks.cluster.start(2);
