@@ -348,10 +348,11 @@ fn truncated_or_corrupt_backup_is_rejected_with_the_offset() {
 
 /// Requests shard changes until `stop` is set, and counts the successful ones.
 fn change(
-    nodes: Vec<std::net::SocketAddr>,
+    cluster: &Cluster,
     stop: Arc<AtomicBool>,
     made: Arc<AtomicU64>,
 ) -> thread::JoinHandle<()> {
+    let (nodes, debugs) = ([0, 1, 2].map(|i| cluster.resp(i)), [0, 1, 2].map(|i| cluster.debug(i)));
     thread::spawn(move || {
         for turn in 0_usize.. {
             if stop.load(SeqCst) {
@@ -363,8 +364,12 @@ fn change(
             let (node, begun) = (nodes[turn % nodes.len()], now());
             let done = connect(node).and_then(|mut open| command.query::<u64>(&mut open));
             made.fetch_add(u64::from(done.is_ok()), SeqCst);
-            // On a slow machine, the groups need proportionally longer to catch up.
-            pause(150 + (10 * begun.elapsed().as_millis() as u64).min(1000));
+            // On a slow machine, the groups need longer to catch up.
+            let rest = 150 + (10 * begun.elapsed().as_millis() as u64).min(1000);
+            if let Ok(number) = done {
+                crate::groups::await_configuration(&debugs, number);
+            }
+            pause(rest);
         }
     })
 }
@@ -379,7 +384,7 @@ fn a_sharded_store_is_saved_once_while_its_shards_move(engine: Engine) {
         (0..6).map(|client| count(old.resp(client % 3), format!("{{c{client}}}"), stop.clone()));
     let clients: Vec<_> = clients.collect();
     let made = Arc::new(AtomicU64::new(0));
-    let changes = change((0..3).map(|i| old.resp(i)).collect(), stop.clone(), made.clone());
+    let changes = change(&old, stop.clone(), made.clone());
     let mut reader = old.connect(1);
     let mut sources = std::collections::BTreeSet::new();
     for round in 0.. {
@@ -537,9 +542,9 @@ fn what_one_survivor_has_serves_again(engine: Engine, sharded: bool) {
     old.start_all();
     fill(&old);
     settled(&old);
-    // Put some data in a checkpoint and some in the log, too little to trigger another checkpoint.
+    // Put some data in a checkpoint and some in the log, too little for another checkpoint even if the group is idle.
     checkpointed(&old, 2);
-    let rounds = 20;
+    let rounds = 3;
     for at in (0..rounds).flat_map(|_| 0..3) {
         ask::<u64>(&old, 0, &["INCR", &format!("c.{at}")]);
     }

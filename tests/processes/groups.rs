@@ -127,7 +127,7 @@ fn adopted(debug: SocketAddr) -> Option<u64> {
 }
 
 /// Waits until the groups of some node have adopted a configuration.
-fn await_configuration(debugs: &[SocketAddr], number: u64) {
+pub(crate) fn await_configuration(debugs: &[SocketAddr], number: u64) {
     wait_until("the groups follow the configurations", || {
         debugs.iter().copied().filter_map(adopted).find(|at| *at >= number)
     });
