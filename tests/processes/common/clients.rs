@@ -9,7 +9,7 @@ use std::{
 
 use quorate_test_support::tools::{installed, skip};
 
-use super::{run, run_within};
+use super::run_within;
 
 /// The Python packages under test.
 const PYTHON: [&str; 20] = [
@@ -72,21 +72,9 @@ pub fn faketime() -> Option<PathBuf> {
     found
 }
 
-/// Runs a program that must succeed, and returns its output.
+/// Runs a program that must succeed, and returns its output. It may fetch packages, or wait for many events in turn.
 pub fn output_of(command: &mut Command) -> String {
-    must_succeed(command, run)
-}
-
-/// Runs a program that fetches packages: a registry may be slow.
-fn install(command: &mut Command) {
-    must_succeed(command, |command| run_within(Duration::from_secs(600), command));
-}
-
-fn must_succeed(
-    command: &mut Command,
-    run: impl FnOnce(&mut Command) -> (Option<i32>, String, String),
-) -> String {
-    let (code, out, err) = run(command);
+    let (code, out, err) = run_within(Duration::from_secs(600), command);
     assert_eq!(code, Some(0), "{command:?}\n{out}\n{err}");
     out
 }
@@ -123,7 +111,7 @@ pub fn python() -> Option<PathBuf> {
     }
     let made = made_once("python", &PYTHON, |venv| {
         output_of(Command::new("python3").args(["-m", "venv"]).arg(venv));
-        install(Command::new(venv.join("bin/python")).args(PIP).args(PYTHON));
+        output_of(Command::new(venv.join("bin/python")).args(PIP).args(PYTHON));
     });
     Some(made.join("bin/python"))
 }
@@ -131,14 +119,14 @@ pub fn python() -> Option<PathBuf> {
 /// Returns a directory with the `ARQ` packages, for the search path of `python`.
 pub fn arq(python: &Path) -> PathBuf {
     made_once("arq", &ARQ, |dir| {
-        install(Command::new(python).args(PIP).arg("--target").arg(dir).args(ARQ));
+        output_of(Command::new(python).args(PIP).arg("--target").arg(dir).args(ARQ));
     })
 }
 
 /// Like [`arq`], for Valkey's own client.
 pub fn glide(python: &Path) -> PathBuf {
     made_once("glide", &GLIDE, |dir| {
-        install(Command::new(python).args(PIP).arg("--target").arg(dir).args(GLIDE));
+        output_of(Command::new(python).args(PIP).arg("--target").arg(dir).args(GLIDE));
     })
 }
 
@@ -153,7 +141,7 @@ pub fn node_js() -> Option<PathBuf> {
 fn packages(name: &str, packages: &[&str]) -> PathBuf {
     made_once(name, packages, |modules| {
         let npm = ["install", "--silent", "--no-audit", "--no-fund", "--prefix"];
-        install(Command::new("npm").args(npm).arg(modules).args(packages));
+        output_of(Command::new("npm").args(npm).arg(modules).args(packages));
     })
 }
 

@@ -92,7 +92,12 @@ fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
         ] {
             call::<Value>(source, line);
         }
-        let id = version.number.starts_with('8').then(|| repeated(source));
+        let id = version.number.starts_with('8').then(|| {
+            // By default, a stream forgets its messages after 100 s.
+            call::<Value>(source, "XADD once 1 a 0");
+            call::<Value>(source, "XCFGSET once IDMP-DURATION 9000");
+            repeated(source)
+        });
         let is_whole = |store: &mut Connection| {
             assert_eq!(id.as_ref().map(|_| repeated(store)), id);
             assert_eq!(call::<u64>(store, "FCALL seven 0"), 7);
