@@ -4,7 +4,7 @@
 
 use std::{thread, time::Duration};
 
-use crate::common::{Cluster, ask, joiner::status, now, pause, set_unreliable, wait_until};
+use crate::common::{Cluster, ask, now, pause, set_unreliable, wait_until};
 use quorate_kvserver::HashSlot;
 use quorate_node::config::{Engine, GroupSpec, Sharding};
 use quorate_shardmaster::ShardId;
@@ -56,21 +56,6 @@ impl Lab {
 
     fn change(&self, words: &[&str]) {
         self.shards(words);
-    }
-
-    /// Makes a change, and waits until all running replicas have finished its moves.
-    fn change_fully(&self, words: &[&str]) {
-        let number: u64 = ask(&self.cluster, 0, &[&["SHARDS"], words].concat());
-        let is_done = |i: usize| {
-            let status = status(self.cluster.debug(i))?;
-            let shards = status["groups"].as_array()?.iter().find_map(|it| it.get("shards"))?;
-            let is_current = shards["configuration"].as_u64()? >= number;
-            (is_current && shards["moving"].as_array()?.is_empty()).then_some(())
-        };
-        wait_until("the shards have moved", || {
-            let nodes = MASTERS..self.cluster.configs.len();
-            nodes.filter(|i| self.cluster.running[*i].is_some()).try_for_each(is_done)
-        });
     }
 
     fn put(&self, key: &str, value: &str) {
@@ -132,7 +117,8 @@ fn shards_really_move(engine: Engine) {
     let mut lab = Lab::new(engine, false);
     let keys: Vec<String> = (0..SHARDS).map(|shard| key(shard, "")).collect();
     keys.iter().for_each(|key| lab.put(key, key));
-    lab.change_fully(&["JOIN", "g2"]);
+    lab.change(&["JOIN", "g2"]);
+    pause(5000);
     keys.iter().for_each(|key| assert_eq!(lab.get(key), *key));
     lab.kill_group(1);
     let gets: Vec<_> = keys
@@ -152,7 +138,7 @@ fn shards_really_move(engine: Engine) {
     assert!(answered > 3 && answered < 6, "{answered} of 10 shards are answered");
 }
 
-/// DK-03: Reconfiguration with some dead replicas: after a Leave, every shard is durable at its new
+/// DK-03: Reconfiguration with some dead replicas: 2 s after a Leave, every shard is durable at its new
 /// owner, which has two of three replicas.
 fn reconfiguration_with_some_dead_replicas(engine: Engine) {
     let mut lab = Lab::new(engine, false);
@@ -169,7 +155,8 @@ fn reconfiguration_with_some_dead_replicas(engine: Engine) {
         lab.get_and_put(&mut pairs);
     }
     for group in [1, 2] {
-        lab.change_fully(&["LEAVE", &format!("g{group}")]);
+        lab.change(&["LEAVE", &format!("g{group}")]);
+        pause(2000);
         lab.kill_group(group);
         lab.get_and_put(&mut pairs);
     }
