@@ -18,6 +18,7 @@ use quorate_placement::{Message as ToPlacement, Placer, Progress};
 use quorate_protocol::{
     Address, Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Protocol,
 };
+use quorate_rsm::Status;
 use quorate_runtime::{Directory, Mailbox, Sender};
 use quorate_shardmaster::{Command, Plan, Refusal, Reply};
 use quorate_tls::Tls;
@@ -258,10 +259,10 @@ impl AdminService {
         };
         match has_level && machines.iter().all(is_new) {
             true => Ok(true),
-            false => Err(Managed::Refused(format!(
+            false => Err(self.refuse_for_level(format!(
                 "this needs feature level {} in all groups: upgrade all nodes, and see `quorate status`",
                 FeatureLevel::GROWTH
-            ))),
+            )).await),
         }
     }
 
@@ -279,12 +280,28 @@ impl AdminService {
                 sleep(LOOK).await;
             }
         };
-        timeout(PREPARATION, risen).await.map_err(|_| {
-            Managed::Refused(format!(
+        if timeout(PREPARATION, risen).await.is_ok() {
+            return Ok(());
+        }
+        Err(self
+            .refuse_for_level(format!(
                 "a further node needs feature level {}: upgrade and start all nodes, and see `quorate status`. \
                  `quorate members add` adds a node with all keys instead",
                 FeatureLevel::GROWTH
             ))
+            .await)
+    }
+
+    /// Refuses with `why`. A replica that has just lost its disk does not know its group's level, which is said first.
+    async fn refuse_for_level(&self, why: String) -> Managed {
+        let groups = status::collect(&self.replicas, self.me).await.unwrap_or_default();
+        let is_blind = |status: &Status| status.applied == 0 || status.fetched.is_some();
+        Managed::Refused(match groups.iter().any(|group| is_blind(&group.status)) {
+            true => format!(
+                "{} may not have caught up yet: ask another node, or try again later. Otherwise {why}",
+                self.me.node
+            ),
+            false => why,
         })
     }
 

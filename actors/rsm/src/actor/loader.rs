@@ -94,7 +94,9 @@ impl<M: ReplicatedMachine> Loader<M> {
 
     /// Fetches a checkpoint that covers `index`, once no other is being read.
     pub(crate) fn fetch(&mut self, from: NodeId, index: Index, ports: &Ports) {
-        self.behind = Some((from, index));
+        if self.behind.replace((from, index)).is_none() {
+            tracing::info!(group = %ports.me.group, %index, "the log is too far ahead: fetching a snapshot of {from}");
+        }
         if self.reading == Reading::Nothing {
             ports.snapshots(ToSnapshots::Fetch { from, index });
         }
