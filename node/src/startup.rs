@@ -264,6 +264,7 @@ impl<'a> Wiring<'a> {
             listener,
             site: site(&resources.extras),
             archiver: Some(self.archiver.mailbox.clone()),
+            cold: host.cold.clone(),
         };
         let Hosted { replicas, placement } = hosting::spawn_in_node(services, config, list, state)?;
         let awaited = replicas.awaited();
@@ -457,6 +458,7 @@ impl<'a> Frontend<'a> {
         members.tell(wiring.name);
         let (sources, mut extras) = (self.sources(exchange)?, Extras::default());
         (extras.zone, extras.client_port) = (resources.extras.zone.clone(), Some(self.client_port));
+        extras.values_on_disk = resources.extras.values_on_disk;
         let archiver = wiring.archiver.clone();
         extras.archive = Some(Arc::new(move || archiver.status()));
         let listener = duplicate(&wiring.ports.debug)?;

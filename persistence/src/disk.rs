@@ -23,6 +23,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -77,6 +78,9 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Says that the first `bytes` of a file will be read soon. It does not wait for them, and ignores errors.
     fn read_ahead(&self, _path: &Path, _bytes: u64) {}
+
+    /// Like `read_ahead`, for a range of a file.
+    fn read_ahead_at(&self, _path: &Path, _range: Range<u64>) {}
 
     /// Locks `dir` until the guard is dropped or the process exits.
     ///

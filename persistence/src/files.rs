@@ -15,9 +15,11 @@
 //! two files with equal length and sum are identical. Format 1 has no sum. Nothing may follow the
 //! trailer. A reader holds one chunk at a time, so an image need not fit in memory.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crc32fast::Hasher;
+use quorate_protocol::cold::Block;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use crate::disk::{Disk, DiskError, DiskFile};
@@ -217,6 +219,35 @@ pub fn read_atomic(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, File
         content.extend_from_slice(&chunk);
     }
     Ok(Some(content))
+}
+
+/// Where a block is in its file. Every chunk but the last one is full.
+pub(crate) fn range_of(block: Block) -> Range<u64> {
+    let frames = |at: u64| (at / CHUNK_BYTES as u64 + 1) * FRAME_BYTES as u64;
+    let place = |at: u64| HEADER_BYTES as u64 + frames(at) + at;
+    place(block.offset)..place(block.offset + u64::from(block.bytes.max(1)) - 1) + 1
+}
+
+/// Reads a block of the atomic file `path`. It is checked by its own checksum, so the rest of its chunks stays unread.
+pub(crate) fn read_block(disk: &dyn Disk, path: &Path, block: Block) -> Result<Vec<u8>, FileError> {
+    let range = range_of(block);
+    let mut bytes = disk.read_at(path, range.start, (range.end - range.start) as usize)?;
+    // Close the gaps that the frames of further chunks leave.
+    let first = CHUNK_BYTES - (block.offset % CHUNK_BYTES as u64) as usize;
+    let mut end = first.min(bytes.len());
+    for from in (first + FRAME_BYTES..bytes.len()).step_by(CHUNK_BYTES + FRAME_BYTES) {
+        let to = bytes.len().min(from + CHUNK_BYTES);
+        bytes.copy_within(from..to, end);
+        end += to - from;
+    }
+    bytes.truncate(end);
+    match bytes.len() == block.bytes as usize && crc32fast::hash(&bytes) == block.crc {
+        true => Ok(bytes),
+        false => {
+            let (file, what) = (path.into(), "a value has a wrong checksum");
+            Err(FileError::Corrupt { file, offset: range.start, what })
+        }
+    }
 }
 
 /// Durably removes the atomic file `path`, if it exists.

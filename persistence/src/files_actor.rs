@@ -15,6 +15,7 @@ use quorate_protocol::{
 use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
+    cold::ColdTier,
     disk::{Disk, DiskError},
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
@@ -101,6 +102,7 @@ pub struct FilesActor {
     scrub: Option<Scrub>,
     /// The journal on the same disk, and its sync count at the previous step.
     journal: Option<(JournalSubscribers, u64)>,
+    cold: Option<ColdTier>,
 }
 
 /// The files actor's timers.
@@ -117,8 +119,8 @@ impl FilesActor {
     /// `save_pause` is [`SAVE_PAUSE`], or zero in simulated time.
     pub fn new(disk: Arc<dyn Disk>, step_bytes: u64, save_pause: Duration) -> Self {
         let (jobs, awaited, written) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
-        let (scrub, journal) = (None, None);
-        FilesActor { disk, step_bytes, save_pause, jobs, awaited, written, scrub, journal }
+        let (scrub, journal, cold) = (None, None, None);
+        FilesActor { disk, step_bytes, save_pause, jobs, awaited, written, scrub, journal, cold }
     }
 
     /// Makes the actor write checkpoints faster while `journal` is idle.
@@ -130,6 +132,11 @@ impl FilesActor {
     /// whether other nodes have the data.
     pub fn scrubbing(self, scrub: Scrub) -> Self {
         FilesActor { scrub: Some(scrub), ..self }
+    }
+
+    /// Makes sweeps keep the images that hold cold values.
+    pub fn keeping(self, cold: Option<ColdTier>) -> Self {
+        FilesActor { cold, ..self }
     }
 
     fn wake_for_scrub(&self, ctx: &mut Context<Self>) {
@@ -308,14 +315,15 @@ impl FilesActor {
         Some(Work::Checksum { writer, sum, reply })
     }
 
-    /// Returns the images in `dir` that in-progress checkpoints will reference.
+    /// Returns the images in `dir` that in-progress checkpoints will reference, or that hold cold values.
     fn busy(&self, dir: &Path) -> BTreeSet<Numbered> {
         let saving = self.jobs.iter().filter(|job| dir_of(&job.path) == dir);
         let saving = saving.filter_map(|job| match &job.work {
             Work::Checkpoint(saving) => Some(saving.as_ref()),
             _ => None,
         });
-        saving.flat_map(CheckpointWriter::names).collect()
+        let cold = self.cold.iter().flat_map(|cold| cold.in_use(dir));
+        saving.flat_map(CheckpointWriter::names).chain(cold).collect()
     }
 
     fn read(
@@ -569,6 +577,7 @@ impl FilesActor {
     fn clear(&mut self, dir: &Path) -> Result<(), FileError> {
         self.jobs.retain(|job| !job.path.starts_with(dir));
         self.written.retain(|path| !path.starts_with(dir));
+        self.cold.iter().for_each(|cold| cold.close(dir));
         let names = match self.disk.list(dir) {
             Err(error) if error.is_not_found() => return Ok(()),
             names => names?,

@@ -15,6 +15,7 @@
 //!   shared    the journal in which several groups commit with one write and one sync
 //!   files     atomic, streamed files; relies only on DISK-1 to DISK-5
 //!   images    checkpoints: images of parts of a state, and the manifest that references them
+//!   cold      single values, read from those images and cached
 //!   inspect   read-only verification of a directory that is not in use
 //!   scrub     background verification of rarely read files
 //!   disk      the only access to files: trait `Disk`
@@ -33,6 +34,7 @@
 //!   merge.
 
 mod actor;
+mod cold;
 mod deprecated;
 pub mod disk;
 mod extent;
@@ -55,6 +57,7 @@ mod subscribers;
 mod tracked;
 
 pub use actor::{JournalActor, JournalTimer, RESERVE_SEGMENTS, WAITING_BYTES_MAX};
+pub use cold::ColdTier;
 pub use disk::{DirLock, Disk, DiskError, DiskFile, Kind, remove_leftovers};
 pub use files::{
     AtomicReader, Cursor, FileError, Sink, Stamp, read_atomic, remove_atomic, stamp, write_atomic,

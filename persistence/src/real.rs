@@ -158,13 +158,17 @@ impl Disk for RealDisk {
         Ok(bytes)
     }
 
-    #[cfg(target_os = "linux")]
     fn read_ahead(&self, path: &Path, bytes: u64) {
+        self.read_ahead_at(path, 0..bytes);
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_ahead_at(&self, path: &Path, range: std::ops::Range<u64>) {
         // Linux may cut a request off at this size.
         const REQUEST_BYTES: usize = 128 * 1024;
         let Ok(file) = File::open(path) else { return };
-        let len = std::num::NonZeroU64::new(REQUEST_BYTES as u64);
-        for offset in (0..bytes).step_by(REQUEST_BYTES) {
+        for offset in range.clone().step_by(REQUEST_BYTES) {
+            let len = std::num::NonZeroU64::new((range.end - offset).min(REQUEST_BYTES as u64));
             let _ = rustix::fs::fadvise(&file, offset, len, rustix::fs::Advice::WillNeed);
         }
     }

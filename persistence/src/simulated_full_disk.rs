@@ -108,6 +108,10 @@ impl Disk for SwitchableDisk {
         self.disk.read_ahead(path, bytes);
     }
 
+    fn read_ahead_at(&self, path: &Path, range: std::ops::Range<u64>) {
+        self.disk.read_ahead_at(path, range);
+    }
+
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError> {
         self.disk.lock(dir)
     }

@@ -3,6 +3,7 @@
 //! This crate does not use actix, tokio, clocks, disks or randomness.
 
 mod adaptive_timeout;
+pub mod cold;
 mod configuration;
 mod core;
 mod decode;

@@ -96,6 +96,7 @@ impl fmt::Display for Role {
 }
 
 const ARCHIVER: &str = "archiver";
+const FETCHER: &str = "fetcher";
 
 /// An actor's name, such as `n2/g1/acceptor`, or `n2/gateway` for an actor without a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -124,6 +125,11 @@ impl Name {
         Name { node, group: GroupId(u32::MAX), role: Role::Monitor }
     }
 
+    /// The name of the actor that reads a node's cold values. It is formed like [`Name::archiver`].
+    pub fn fetcher(node: NodeId) -> Self {
+        Name { role: Role::Files, ..Name::archiver(node) }
+    }
+
     /// The same role in the same group, on another node.
     pub fn on(self, node: NodeId) -> Self {
         Name { node, ..self }
@@ -144,6 +150,8 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if *self == Name::archiver(self.node) {
             write!(f, "{}/{ARCHIVER}", self.node)
+        } else if *self == Name::fetcher(self.node) {
+            write!(f, "{}/{FETCHER}", self.node)
         } else if self.group == GroupId(0) {
             write!(f, "{}/{}", self.node, self.role)
         } else {
@@ -173,6 +181,7 @@ impl FromStr for Name {
         let parts: Vec<&str> = text.split('/').collect();
         let (node, group, role_text) = match parts[..] {
             [node, ARCHIVER] => return node_of(node).map(Name::archiver).ok_or_else(bad),
+            [node, FETCHER] => return node_of(node).map(Name::fetcher).ok_or_else(bad),
             [node, role] => (node, "g0", role),
             [node, group, role] => (node, group, role),
             _ => return Err(bad()),

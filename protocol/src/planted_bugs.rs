@@ -361,6 +361,13 @@ bugs! {
     OldSectorRead = "old-sector-read",
     /// The journal names a reused file before its new header is durable.
     ReusedBeforeSync = "reused-before-sync",
+
+    // Values on disk.
+
+    /// A key that has changed during a checkpoint gets the value that the checkpoint wrote.
+    StaleColdValue = "stale-cold-value",
+    /// A replica drops values from memory before their files are durable.
+    DroppedBeforeDurable = "dropped-before-durable",
 }
 
 impl fmt::Display for Bug {

@@ -18,7 +18,7 @@ use quorate_test_support::servers::Version;
 
 use self::shared::{Options, Server, compare, setting};
 use crate::{
-    common::{Cluster, PATIENCE, redis_server::Redis, shape::Shape},
+    common::{Cluster, PATIENCE, metric, redis_server::Redis, scrape, shape::Shape},
     growth::{await_level, operate},
 };
 
@@ -79,8 +79,12 @@ impl Server for Sockets {
 }
 
 fn matches(version: Version, engine: Engine, first_seed: u64) {
-    let Some(redis) = Redis::of(version, &[]) else { return };
-    let cluster = Cluster::started_on(engine, 3);
+    if let Some(redis) = Redis::of(version, &[]) {
+        compare_with(&redis, version, &Cluster::started_on(engine, 3), first_seed);
+    }
+}
+
+fn compare_with(redis: &Redis, version: Version, cluster: &Cluster, first_seed: u64) {
     (0..2).for_each(|node| await_level(cluster.debug(node)));
     if cluster.shape == Shape::Grown {
         // Pause moves, because a seed cannot replay moves that the load triggers. The growing store
@@ -132,4 +136,15 @@ fn replies_to_two_clients_match_redis_on_raft() {
 #[ignore = "long"]
 fn replies_to_its_own_commands_match_valkey() {
     matches(Version::VALKEY, Engine::Raft, 2000);
+}
+
+#[test]
+#[ignore = "long"]
+fn replies_match_redis_while_the_nodes_cache_no_value() {
+    let Some(redis) = Redis::of(Version::REDIS, &[]) else { return };
+    let cluster = Cluster::of(Engine::Raft, 3).with_values_on_disk(1).ready();
+    compare_with(&redis, Version::REDIS, &cluster, 3000);
+    let count = |name| metric(&scrape(cluster.debug(0)), name, "");
+    assert!(count("quorate_store_cache_misses_total") > 0.0, "no command has read the disk");
+    assert_eq!(count("quorate_store_cache_hits_total"), 0.0);
 }

@@ -11,6 +11,7 @@ mod check;
 mod chosen_keys;
 mod client;
 mod cluster;
+mod cold;
 mod common;
 mod connections;
 mod copies;

@@ -5,6 +5,7 @@
 mod actors;
 mod archive;
 mod chaos;
+mod cold;
 mod conformance;
 mod determinism;
 mod disks;

@@ -6,6 +6,7 @@
 
 mod archive;
 mod certificates;
+mod cold;
 mod directory;
 mod finding;
 mod links;

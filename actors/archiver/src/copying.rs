@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -379,8 +379,9 @@ impl Archiver {
             let has_room = self.room_check();
             self.jobs.start(Task::Base, ctx, move || {
                 has_room()?;
-                let (bytes, is_complete) =
-                    writer.lock().unwrap_or_else(PoisonError::into_inner).step(&archive)?;
+                // A step that has unwound, for want of a cold value, has skipped that value.
+                let mut writer = writer.lock().map_err(|_| ArchiveError::Unsealable)?;
+                let (bytes, is_complete) = writer.step(&archive)?;
                 Ok(Outcome::Part(bytes, is_complete))
             });
         }

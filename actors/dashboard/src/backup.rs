@@ -209,16 +209,19 @@ impl Body {
     pub(crate) fn next_block(&self) -> Option<io::Result<Bytes>> {
         let mut stream = self.shared.stream();
         self.shared.steps.fetch_add(1, Ordering::Relaxed);
-        match stream.as_mut() {
-            Some(blocks) => blocks.next().map(Ok),
-            None => Some(Err(io::Error::other(StallError))),
-        }
+        // If this unwinds, for want of a cold value, the stream is gone and cannot go on without that value.
+        let Some(mut blocks) = stream.take() else {
+            return Some(Err(io::Error::other(StallError)));
+        };
+        let block = blocks.next();
+        *stream = Some(blocks);
+        block.map(Ok)
     }
 }
 
-/// The reader was too slow.
+/// The reader was too slow, or the backup's replica has left the node and taken its cold values along.
 #[derive(Debug, thiserror::Error)]
-#[error("the backup was not read for {BACKUP_STALL:?}")]
+#[error("the backup was not read for {BACKUP_STALL:?}, or its replica has moved")]
 pub(crate) struct StallError;
 
 impl MessageBody for Body {

@@ -94,9 +94,12 @@ async fn cluster(state: SharedState) -> Answer {
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
     })?;
     let (node, cluster) = (state.sources.node.id(), &state.sources.backup.cluster_id);
-    Ok(json(
-        json!({ "node": node, "cluster": cluster, "nodes": nodes, "archive": state.archive() }),
-    ))
+    let mut answer =
+        json!({ "node": node, "cluster": cluster, "nodes": nodes, "archive": state.archive() });
+    if let Some(figures) = state.cold_figures().await {
+        answer["values_on_disk"] = json!(figures);
+    }
+    Ok(json(answer))
 }
 
 /// Reports each node's share of a sharded store, and the moves under way.

@@ -111,6 +111,8 @@ pub struct Extras {
     pub zone: Option<String>,
     /// Serves the endpoints on the client port too.
     pub client_port: Option<ClientPort>,
+    /// Whether the node keeps values on disk.
+    pub values_on_disk: bool,
     /// Describes the store's archive.
     pub archive: Option<Arc<dyn Fn() -> quorate_archive::Status + Send + Sync>>,
 }

@@ -1,6 +1,9 @@
 //! The state that all handlers share.
 
-use std::sync::{Mutex, MutexGuard};
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+};
 
 use actix_web::{HttpRequest, http::StatusCode, web};
 use quorate_cluster::Faults;
@@ -68,6 +71,22 @@ impl AppState {
 
     pub(crate) fn archive(&self) -> quorate_archive::Status {
         self.extras.archive.as_ref().map(|status| status()).unwrap_or_default()
+    }
+
+    /// The statistics of this node's values on disk, if it has any and its replicas answer.
+    pub(crate) async fn cold_figures(&self) -> Option<BTreeMap<&'static str, u64>> {
+        if !self.extras.values_on_disk {
+            return None;
+        }
+        let groups = self.status().await.ok()?.groups;
+        let each = |name: &'static str| {
+            groups.iter().filter_map(move |group| group.status.figures.get(name).copied())
+        };
+        let summed = ["cold_keys", "cold_bytes", "resident_bytes", "cache_hits", "cache_misses"];
+        let mut figures = BTreeMap::from(summed.map(|name| (name, each(name).sum::<u64>())));
+        // The replicas share the cache.
+        figures.insert("cache_bytes", each("cache_bytes").max().unwrap_or_default());
+        Some(figures)
     }
 
     pub(crate) async fn status(&self) -> Result<NodeStatus, Refusal> {

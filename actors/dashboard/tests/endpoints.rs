@@ -383,6 +383,11 @@ fn the_metrics_have_names_and_types() {
         ("store_memory_max_bytes", "gauge"),
         ("store_expired_keys", "counter"),
         ("store_evicted_keys", "counter"),
+        ("store_cold_keys", "gauge"),
+        ("store_cold_bytes", "gauge"),
+        ("store_cache_bytes", "gauge"),
+        ("store_cache_hits", "counter"),
+        ("store_cache_misses", "counter"),
         ("store_lent_keys", "gauge"),
         ("store_deferred_operations", "gauge"),
         ("journal_syncs", "counter"),
@@ -407,7 +412,7 @@ fn the_metrics_have_names_and_types() {
     ] {
         assert_eq!(shown.types[&format!("quorate_{family}")], kind, "{family}");
     }
-    assert_eq!(shown.types.len(), 32 + 31 + 7);
+    assert_eq!(shown.types.len(), 32 + 36 + 7);
     let labels = "{node=\"n1\",actor=\"n1/g1/acceptor\",kind=\"Ping\"}";
     let ping = |what| format!("quorate_actor_messages_{what}_total{labels}");
     assert_eq!(shown.samples[&ping("enqueued")], 1.0);

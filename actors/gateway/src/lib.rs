@@ -86,7 +86,8 @@ pub use counters::{Counters, Errors, Rates};
 pub use http::{HttpSink, HttpStream, KnownUsers};
 pub use load::{LOAD_INTERVAL, LoadInterval};
 pub use messages::{
-    ClusterStatus, ConnectionId, Feed, GroupSummary, Keys, KeyspaceStats, Message, Persistence,
+    ClusterStatus, ColdStats, ConnectionId, Feed, GroupSummary, Keys, KeyspaceStats, Message,
+    Persistence,
 };
 pub use node::{
     AccessControl, ClientGauges, Member, NodeInfo, Program, Redirect, ReplicaSummary, Topology,

@@ -143,7 +143,7 @@ pub struct ClusterStatus {
 pub struct GroupSummary {
     /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Bytes of the keys and values in the replica.
+    /// Bytes of the keys and values that the replica has in memory.
     pub bytes: u64,
     /// Whether the replica has recovered.
     pub ready: bool,
@@ -156,6 +156,28 @@ pub struct GroupSummary {
     pub held: KeyspaceStats,
     /// Its log and snapshot statistics.
     pub persistence: Persistence,
+    /// `Some` if the node keeps values on disk.
+    pub cold: Option<ColdStats>,
+}
+
+/// Statistics of the values that a node's replicas keep on disk, for INFO.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ColdStats {
+    /// The number of those values.
+    pub keys: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// The memory of the keys and the other values, as of the last snapshot.
+    pub resident_bytes: u64,
+    /// The memory that the node has for them and the cache.
+    pub resident_bytes_max: u64,
+    /// The memory that the cache takes. All replicas of a node share it.
+    pub cache_bytes: u64,
+    /// The values that commands have found in the cache since the replica started.
+    pub hits: u64,
+    /// Those that were fetched from disk.
+    pub misses: u64,
 }
 
 /// The key counts of a database.

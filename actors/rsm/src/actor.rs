@@ -5,6 +5,7 @@ mod backlog;
 mod checkpoints;
 mod checksums;
 pub(crate) mod config;
+mod fetching;
 mod idle;
 mod loader;
 pub(crate) mod mailbox;
@@ -15,7 +16,7 @@ pub(crate) mod stages;
 
 use std::{any::Any, time::Duration};
 
-use quorate_persistence::{FileEvent, FilesMessage};
+use quorate_persistence::{ColdTier, FileEvent, FilesMessage};
 use quorate_protocol::{
     Core, Name, NodeId, Out,
     log::{Chosen, Event, Index, Request as ToEngine},
@@ -29,6 +30,7 @@ use self::{
     checkpoints::Checkpoints,
     checksums::Checksums,
     config::{Config, Empty, Wiring},
+    fetching::HeldEvents,
     idle::IdleWatch,
     loader::Loader,
     mailbox::{Message, Submit},
@@ -57,6 +59,7 @@ pub struct RsmActor<M: ReplicatedMachine> {
     backlog: Option<Backlog<M>>,
     /// Receives all applied entries.
     follower: Option<Sender<Vec<Chosen>>>,
+    held: HeldEvents,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -82,9 +85,18 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             idle: IdleWatch::new(config.log_bytes_max),
             backlog: Some(Backlog::new(config.waiting_max)),
             follower: None,
+            held: HeldEvents::default(),
             shell: Shell {
                 node: ctx.node().clone(),
-                ports: Ports { me, config, files, snapshots, log, reply: mailbox.sender() },
+                ports: Ports {
+                    me,
+                    config,
+                    files,
+                    snapshots,
+                    log,
+                    reply: mailbox.sender(),
+                    cold: None,
+                },
                 proposals,
                 watcher,
                 outbox,
@@ -97,6 +109,18 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         }
     }
 
+    /// Lets the machine leave its values on disk, if there is a tier.
+    #[must_use]
+    pub fn with_cold_tier(mut self, tier: Option<ColdTier>) -> Self {
+        if let Some(tier) = &tier {
+            tier.set_resident(&self.shell.ports.config.checkpoints, 0);
+            self.driver.core_mut().use_cold_tier();
+        }
+        self.shell.ports.cold = tier;
+        self.idle = IdleWatch::new(self.shell.ports.log_bytes_max());
+        self
+    }
+
     fn step(
         &mut self,
         ctx: &mut Context<Self>,
@@ -106,7 +130,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
         self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
+        let pace = self.shell.checkpoints.pace(ctx.uptime(), &self.shell.ports);
+        self.driver.core_mut().set_pace(pace);
         self.driver.step_plain(ctx, &mut self.shell, step);
+        self.fetch_for_reads();
         if std::mem::take(&mut self.shell.has_notified) {
             ctx.observe(self.driver.core().machine());
         }
@@ -227,7 +254,11 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             }
             FileEvent::Checkpointed { id, images, bytes } => {
                 checkpoints.on_saved(Index(id), (images, bytes), ctx.uptime(), ports);
-                self.save_if_needed(ctx);
+                self.unload(ctx);
+                if self.shell.ports.cold.is_some() {
+                    // The next step ends the pace.
+                    ctx.request_flush();
+                }
             }
             // Replies arrive in order, so a request that is neither running nor answered was lost.
             FileEvent::Asked { id, under_way: false } if checkpoints.abandon(Index(id)) => {
@@ -245,6 +276,11 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             }
             // The disk is full. The log is kept until a retry succeeds.
             FileEvent::Failed { id, .. } if checkpoints.abandon(Index(id)) => {
+                if let Some(values) = self.driver.core_mut().cold_values() {
+                    // The journal needs the space of the images that were written.
+                    values.abandon_unloading();
+                    ports.files(FilesMessage::Sweep { dir: ports.config.checkpoints.clone() });
+                }
                 ctx.set_timer(Timer::Save, SAVE_AGAIN)
             }
             _ => {}
@@ -267,7 +303,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             return ctx.fatal(error.to_string());
         }
         if self.backlog.is_some() {
-            checkpoints.on_recovered(position, images, ports.config.log_bytes_max);
+            checkpoints.on_recovered(position, images, ports.log_bytes_max());
             self.watch_idleness(ctx);
         } else {
             self.loader.on_installed(position.index, ports);
@@ -275,6 +311,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             checkpoints.on_installed(position, images);
         }
         self.deliver(Inbound::Install(state), ctx);
+        // The cache makes room for the new state.
+        self.shell.checkpoints.unload(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.resume(ctx);
     }
 
@@ -329,7 +367,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let core = self.driver.core();
         match self.backlog {
             Some(_) => Status { full: core.is_full(), ..Status::default() },
-            None => self.loader.report(self.shell.checkpoints.report(core.status())),
+            None => {
+                let mut status = self.loader.report(self.shell.checkpoints.report(core.status()));
+                let Ports { cold, config, .. } = &self.shell.ports;
+                let figures = cold.iter().flat_map(|tier| tier.figures(&config.checkpoints));
+                status.figures.extend(figures.map(|(name, figure)| (name.into(), figure)));
+                status
+            }
         }
     }
 }
@@ -357,7 +401,11 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
                 let answer = |(token, command)| (token, Outcome::Done(core.peek(&command, now)));
                 reply.send(me, commands.into_iter().map(answer).collect());
             }
-            Message::Engine(event) => self.on_engine(event, ctx),
+            Message::Engine(event) => {
+                if let Some(event) = self.hold(event) {
+                    self.on_engine(event, ctx);
+                }
+            }
             Message::File(event) => self.on_file(event, ctx),
             Message::Restored(state) => self.on_restored(state, ctx),
             Message::Snapshots(event) => self.on_snapshots(event, ctx),
@@ -389,13 +437,17 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
     }
 
     fn receive_aside(&mut self, message: Box<dyn Any + Send>, ctx: &mut Context<Self>) {
-        if let Ok(message) = message.downcast() {
+        if let Some(Ok(message)) = self.on_fetched(message, ctx).map(|other| other.downcast()) {
             self.on_archiving(*message, ctx);
         }
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
         self.step(ctx, RsmCore::on_drained);
+        if self.shell.checkpoints.is_unloading() {
+            self.unload(ctx);
+            self.watch_files(ctx);
+        }
     }
 
     fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {

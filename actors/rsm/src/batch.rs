@@ -38,13 +38,19 @@ pub struct Batch<C> {
     /// The proposer's hybrid clock when it made the batch; 0 for none. Only an archive reads it. Requires feature level 5.
     #[serde(default)]
     pub(crate) stamp_ms: u64,
+    /// The bytes a second to which its proposer asks the others to slow their writes. Requires feature level 5.
+    #[serde(default)]
+    pub(crate) pace: Option<u64>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl<C: Serialize> Serialize for Batch<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms } = self;
-        if *stamp_ms > 0 {
+        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, pace } = self;
+        if pace.is_some() {
+            (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, pace)
+                .serialize(serializer)
+        } else if *stamp_ms > 0 {
             (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms).serialize(serializer)
         } else if sets_time_at.is_some() {
             (time_ms, once, requests, level, checksum, sets_time_at).serialize(serializer)
@@ -70,6 +76,7 @@ impl<C> Batch<C> {
             checksum: false,
             sets_time_at: None,
             stamp_ms: 0,
+            pace: None,
         }
     }
 

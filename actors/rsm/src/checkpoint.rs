@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     batch_sources::Origins,
-    machine::{self, Decoder, ReplicatedMachine, RestoreError},
+    machine::{self, Decoder, OpenImage, ReplicatedMachine, RestoreError},
     replica::{Replica, Restored},
     sessions::{Scopes, Session, Sessions},
 };
@@ -52,7 +52,7 @@ enum CheckpointError {
 impl<M: ReplicatedMachine> Restored<M> {
     /// Returns a reader that decodes a checkpoint and sends the state to `to`.
     pub fn reader(to: Sender<Restored<M>>) -> Box<dyn Reader> {
-        Box::new(CheckpointReader::<M>::new(to))
+        Box::new(CheckpointReader::<M>::new(to, None))
     }
 
     /// Returns a writer that encodes this state as a single-file checkpoint.
@@ -154,14 +154,16 @@ pub(crate) struct CheckpointReader<M: ReplicatedMachine> {
     /// The images listed in the manifest, and the number requested so far.
     images: Vec<Image>,
     asked: usize,
+    /// `Some` if values may stay in the images.
+    open: Option<OpenImage>,
     to: Sender<Restored<M>>,
 }
 
 impl<M: ReplicatedMachine> CheckpointReader<M> {
-    pub(crate) fn new(to: Sender<Restored<M>>) -> Self {
+    pub(crate) fn new(to: Sender<Restored<M>>, open: Option<OpenImage>) -> Self {
         let (section, partial, scopes) = (Section::Format, vec![], BTreeMap::new());
         let (machine, images) = (M::restore(), vec![]);
-        CheckpointReader { section, partial, scopes, machine, images, asked: 0, to }
+        CheckpointReader { section, partial, scopes, machine, images, asked: 0, open, to }
     }
 
     /// Parses one item from `bytes`. Returns false if it is incomplete.
@@ -253,6 +255,9 @@ impl<M: ReplicatedMachine> Consumer for CheckpointReader<M> {
         if let Some(image) = next {
             self.asked += 1;
             self.machine.begin_part(image.part)?;
+            if let Some(open) = &self.open {
+                self.machine.leave_values_in(open(image.part, image.index));
+            }
         }
         Ok(next)
     }

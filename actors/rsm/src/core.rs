@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_persistence::Room;
 use quorate_protocol::{
     Core, FeatureLevel, Name, Never, NodeId, Out,
+    cold::MissingBlock,
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
@@ -16,12 +17,13 @@ use crate::{
     deferred::Deferred,
     log_time::LogTime,
     machine::{
-        Admission, Answer, At, Effects, Garbage, Input, Policy, ReplicatedMachine, Section,
-        Statistics,
+        Admission, Answer, At, ColdValues, Effects, Garbage, Input, Policy, ReplicatedMachine,
+        Section, Statistics,
     },
     messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
     own_batches::OwnBatches,
+    pace::Pace,
     reads::WaitingReads,
     replica::Restored,
 };
@@ -86,6 +88,7 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     reads: WaitingReads<M, A>,
     deferred: Deferred<A>,
     agenda: Agenda,
+    pace: Pace,
     timers: BTreeSet<Timer>,
     counts: Counts,
     tracks_changes: bool,
@@ -95,6 +98,8 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     is_stopped: bool,
     /// Whether this node's journal is short of disk space.
     is_full: bool,
+    /// Whether the node keeps values on disk.
+    has_cold_tier: bool,
 }
 
 impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
@@ -116,12 +121,14 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             reads: WaitingReads::default(),
             deferred: Deferred::default(),
             agenda: Agenda::default(),
+            pace: Pace::default(),
             timers: BTreeSet::new(),
             counts: Counts::default(),
             tracks_changes: false,
             live_from: None,
             is_stopped: false,
             is_full: false,
+            has_cold_tier: false,
         }
     }
 
@@ -133,6 +140,40 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// The replicated state and its last known position, for a checkpoint.
     pub(crate) fn state_mut(&mut self) -> (&mut Replica<M>, &Position) {
         (&mut self.replica, &self.position)
+    }
+
+    /// Makes reads of cold values wait for [`RsmCore::on_fetched`].
+    pub(crate) fn use_cold_tier(&mut self) {
+        self.has_cold_tier = true;
+    }
+
+    /// The machine, if it may have cold values.
+    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command>> {
+        self.replica.cold_values().filter(|_| self.has_cold_tier)
+    }
+
+    /// Takes the blocks that reads wait for, with a number for each fetch.
+    pub(crate) fn take_fetches(&mut self) -> Vec<(u64, Vec<MissingBlock>)> {
+        self.reads.take_fetches()
+    }
+
+    /// Executes the reads that have waited for a fetch.
+    pub(crate) fn on_fetched(&mut self, number: u64, out: &mut Out<Self>) {
+        let reads = self.reads.take_fetched(number);
+        self.execute_reads(reads, out);
+        self.pump(out);
+    }
+
+    /// Limits the bytes that each replica of the group proposes in a second.
+    pub(crate) fn set_pace(&mut self, bytes_per_s: Option<u64>) {
+        self.pace.set_own(bytes_per_s);
+    }
+
+    /// The pace to announce, if one is due and may enter the log.
+    fn pace_news(&self, now: Duration) -> Option<u64> {
+        let may_enter =
+            self.level() >= FeatureLevel::ONE_STORE && !self.is_full && !self.is_stopped;
+        self.pace.news(now).filter(|_| may_enter)
     }
 
     /// The state machine.
@@ -296,8 +337,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// Proposes queued commands, and requests a barrier for new reads.
     fn pump(&mut self, out: &mut Out<Self>) {
         while self.own.has_room(&self.limits) {
-            match self.own.batch_deadline(&self.limits) {
+            let paused_until = self.pace.paused_until(out.now);
+            match self.own.batch_deadline(&self.limits).map(|at| at.max(paused_until)) {
                 _ if self.agenda.needs_batch(self.level()) => {}
+                _ if self.pace_news(out.now).is_some() => {}
                 Some(at) if at <= out.now => {}
                 Some(at) => {
                     self.arm(Timer::Gathered, at - out.now, out);
@@ -321,15 +364,22 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     fn propose(&mut self, out: &mut Out<Self>) {
-        let (requests, waiters) = self.own.take_next(&self.limits);
+        let batch_bytes_max = self.limits.batch_bytes_max.min(self.pace.batch_bytes_max(out.now));
+        let (requests, waiters) = match self.pace.paused_until(out.now) > out.now {
+            true => (vec![], vec![]),
+            false => self.own.take_next(&Limits { batch_bytes_max, ..self.limits }),
+        };
         if let Some(oldest) = waiters.first() {
             out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
         }
         let ids = requests.iter().map(Request::id).collect();
         let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
         let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
-        let batch = Batch { level, checksum, sets_time_at, ..Batch::of(requests) };
+        let pace = self.pace_news(out.now);
+        let batch = Batch { level, checksum, sets_time_at, pace, ..Batch::of(requests) };
         let command = self.encode(batch, out.now);
+        let bytes = if waiters.is_empty() { 0 } else { command.len() };
+        self.pace.on_proposed(bytes, pace.is_some(), out.now);
         let id = self.own.propose(OwnBatch {
             command: command.clone(),
             requests: ids,
@@ -505,6 +555,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     ) {
         self.counts.commands += result.writes;
         self.counts.duplicates += result.duplicates;
+        if let Some(pace) = self.replica.pace().filter(|_| id.node != self.node) {
+            self.pace.learn(id.node, pace, out.now);
+        }
         if result.wants_checksum {
             out.send(Outbound::Checksum(index, self.machine().snapshot(Section::Whole)));
         }
@@ -533,6 +586,15 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let awaiting = self.reads.take_awaiting(machine.signals().fulfilled, all);
         let mut reads = self.reads.take_passed(reached);
         reads.extend(awaiting);
+        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
+            let refused = self.reads.put_cold_aside(&mut reads, values, self.limits.waiting_max);
+            Self::answer_all(refused.into_iter().map(|read| read.waiter), &Outcome::Busy, out);
+        }
+        self.execute_reads(reads, out);
+    }
+
+    fn execute_reads(&mut self, reads: Vec<Read<M, A>>, out: &mut Out<Self>) {
+        let machine = self.replica.machine();
         M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
         let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);

@@ -82,6 +82,7 @@ pub mod machine;
 mod messages;
 mod offers;
 mod own_batches;
+mod pace;
 mod reads;
 mod replay;
 mod replica;

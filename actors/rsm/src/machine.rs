@@ -11,14 +11,14 @@ mod snapshot;
 use std::fmt;
 
 pub use quorate_persistence::{Image, Writer};
-use quorate_protocol::log::Index;
+use quorate_protocol::{cold::MissingBlock, log::Index};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::snapshot::NoParts;
 pub use self::{
     effects::{Context, Effects, Garbage, Input},
     policy::{Admission, Answer, Policy},
-    snapshot::{Decoder, Layout, Part, Plan, RestoreError, Section, decode_whole},
+    snapshot::{Decoder, Layout, OpenImage, Part, Plan, RestoreError, Section, decode_whole},
 };
 pub use crate::sessions::Caller;
 
@@ -78,6 +78,29 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
     /// Called when a checkpoint begins. A machine that records its changes may write them instead of whole parts. The
     /// replicated state must stay as it is.
     fn revise(&mut self, _plan: &mut Plan) {}
+
+    /// Returns the machine if it can leave values in its images. It gets those from [`Plan::open`] and
+    /// [`Decoder::leave_values_in`], on a node that has a cold tier.
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+        None
+    }
+}
+
+/// A machine with commands `C` that drops values from memory once a checkpoint has them. No method may change its
+/// replicated state.
+pub trait ColdValues<C> {
+    /// Adds the blocks that a command would wait for. The rsm has them fetched before it executes the command.
+    fn find_missing(&mut self, command: &C, blocks: &mut Vec<MissingBlock>);
+
+    /// Drops some values that the last planned checkpoint has written, and returns whether more remain. That checkpoint is
+    /// durable.
+    fn unload(&mut self) -> bool;
+
+    /// Keeps the values of the last planned checkpoint in memory, and releases its files.
+    fn abandon_unloading(&mut self);
+
+    /// An estimate of the memory that the state takes.
+    fn resident_bytes(&self) -> u64;
 }
 
 /// Where and when a command is applied: the same on every replica.

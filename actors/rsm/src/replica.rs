@@ -14,7 +14,9 @@ use quorate_protocol::{
 use crate::{
     batch::Batch,
     batch_sources::Origins,
-    machine::{Admission, At, Caller, Context, Effects, Input, Plan, Policy, ReplicatedMachine},
+    machine::{
+        Admission, At, Caller, ColdValues, Context, Effects, Input, Plan, Policy, ReplicatedMachine,
+    },
     messages::{Outcome, Request},
     sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
 };
@@ -35,6 +37,8 @@ pub struct Replica<M: ReplicatedMachine> {
     holes: u64,
     /// The last entry with requests that this replica has applied. It is not replicated.
     last_requests: Index,
+    /// The pace that the last batch announced. It is not replicated.
+    pace: Option<u64>,
     /// Speeds up the search for a predecessor. It is not replicated.
     recent: RecentScopes,
 }
@@ -143,6 +147,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
+            pace: None,
             recent: RecentScopes::default(),
         }
     }
@@ -167,6 +172,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
+            pace: None,
             recent: RecentScopes::default(),
         }
     }
@@ -187,6 +193,10 @@ impl<M: ReplicatedMachine> Replica<M> {
 
     pub(crate) fn revise(&mut self, plan: &mut Plan) {
         self.machine.revise(plan);
+    }
+
+    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command>> {
+        self.machine.cold_values()
     }
 
     /// The sessions of all clients.
@@ -218,6 +228,10 @@ impl<M: ReplicatedMachine> Replica<M> {
 
     pub(crate) fn last_requests(&self) -> Index {
         self.last_requests
+    }
+
+    pub(crate) fn pace(&self) -> Option<u64> {
+        self.pace
     }
 
     pub(crate) fn holes(&self) -> u64 {
@@ -275,6 +289,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         if !batch.requests.is_empty() {
             self.last_requests = index;
         }
+        self.pace = batch.pace;
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
         let mut result = BatchResult {

@@ -8,9 +8,9 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     machine::{
-        Admission, Answer, At, Caller, Context, Decoder, Effects, Garbage, Input, Layout, NoParts,
-        Part, Plan, Policy, ReplicatedMachine, RestoreError, Section, Signals, Statistics, Writer,
-        decode_whole,
+        Admission, Answer, At, Caller, ColdValues, Context, Decoder, Effects, Garbage, Input,
+        Layout, NoParts, Part, Plan, Policy, ReplicatedMachine, RestoreError, Section, Signals,
+        Statistics, Writer, decode_whole,
     },
     sessions::Scopes,
 };
@@ -243,6 +243,11 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// See [`ReplicatedMachine::revise`].
     fn revise(&mut self, _plan: &mut Plan) {}
 
+    /// See [`ReplicatedMachine::cold_values`].
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+        None
+    }
+
     /// Returns a decoder that rebuilds the machine on another thread, from its snapshot or from its
     /// head and images. Equal states must encode to equal bytes.
     fn restore() -> Restore<Self>;
@@ -308,6 +313,10 @@ impl<M: StateMachine> ReplicatedMachine for M {
 
     fn revise(&mut self, plan: &mut Plan) {
         StateMachine::revise(self, plan);
+    }
+
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+        StateMachine::cold_values(self)
     }
 }
 

@@ -40,6 +40,9 @@ pub struct Extras {
     /// The memory by which the node gets its share of the data. Defaults to that of its machine or control group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
+    /// Whether the node drops values from memory once its snapshot files have them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub values_on_disk: bool,
     /// Lets the node issue and renew its own certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<AuthorityConfig>,
@@ -201,7 +204,7 @@ impl NodeFile {
     /// Returns the first invalid value and how to fix it.
     pub fn check(&self) -> Result<(), ConfigError> {
         self.config.check()?;
-        let Extras { zone, memory_bytes, authority, archive: _ } = &self.extras;
+        let Extras { zone, memory_bytes, authority, archive: _, values_on_disk: _ } = &self.extras;
         zone.as_deref().map_or(Ok(()), Extras::check_zone)?;
         if *memory_bytes == Some(0) {
             return Err(invalid("`memory_bytes` = 0; remove it, or write the node's memory"));
@@ -230,7 +233,7 @@ impl NodeFile {
 
 impl Extras {
     /// The keys at the top of the file.
-    pub const KEYS: &[&str] = &["zone", "memory_bytes", "authority", "archive"];
+    pub const KEYS: &[&str] = &["zone", "memory_bytes", "values_on_disk", "authority", "archive"];
 
     /// Validates the name of a zone.
     ///

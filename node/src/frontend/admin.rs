@@ -128,10 +128,18 @@ impl AdminService {
         }
     }
 
+    /// The settings of a node that joins.
+    fn settings(&self, number: NodeId) -> NodeFile {
+        let config = self.members.peer_directory().settings(&self.file.config, number);
+        let mut file = NodeFile::from(config);
+        // Its share of the data may not fit its memory either.
+        file.extras.values_on_disk = self.file.extras.values_on_disk;
+        file
+    }
+
     fn enrolled(&self, number: NodeId) -> Managed {
-        let settings = self.members.peer_directory().settings(&self.file.config, number);
-        let answer =
-            enrollment(&self.file, settings).inspect_err(|error| tracing::warn!("{error}"));
+        let answer = enrollment(&self.file, self.settings(number))
+            .inspect_err(|error| tracing::warn!("{error}"));
         let answer = answer.ok().and_then(|answer| serde_json::to_string(&answer).ok());
         answer.map_or(Managed::Unknown, |answer| Managed::Joined(number, answer))
     }
@@ -565,8 +573,7 @@ impl AdminService {
 
     /// The answer to a node that joins under this number.
     fn joined(&self, number: Option<NodeId>) -> Managed {
-        let known = self.members.peer_directory();
-        match number.map(|number| (number, known.settings(&self.file.config, number).to_toml())) {
+        match number.map(|number| (number, self.settings(number).to_toml())) {
             Some((number, Ok(settings))) => Managed::Joined(number, settings),
             _ => Managed::Unknown,
         }

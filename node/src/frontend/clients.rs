@@ -11,8 +11,8 @@ use std::{
 
 use quorate_dashboard::GroupStatus;
 use quorate_gateway::{
-    ClusterStatus, GroupSummary, Held, Keys, Member as ClientMember, Message as ToGateway,
-    NodeInfo, Persistence, Program, ReplicaSummary, Topology,
+    ClusterStatus, ColdStats, GroupSummary, Held, Keys, Member as ClientMember,
+    Message as ToGateway, NodeInfo, Persistence, Program, ReplicaSummary, Topology,
 };
 use quorate_kvserver::{Changes, EvictionPolicy, MemoryLimit};
 use quorate_protocol::{Address, GroupId, Name, NodeId};
@@ -94,6 +94,17 @@ fn held(figures: &BTreeMap<String, u64>) -> Held {
     }
 }
 
+fn cold_stats(figures: &BTreeMap<String, u64>) -> Option<ColdStats> {
+    let figure = |name: &str| figures.get(name).copied().unwrap_or_default();
+    let mut cold = ColdStats::default();
+    cold.cache_bytes = *figures.get("cache_bytes")?;
+    (cold.keys, cold.bytes) = (figure("cold_keys"), figure("cold_bytes"));
+    cold.resident_bytes = figure("resident_bytes");
+    cold.resident_bytes_max = figure("resident_bytes_max");
+    (cold.hits, cold.misses) = (figure("cache_hits"), figure("cache_misses"));
+    Some(cold)
+}
+
 fn persistence(status: &Status) -> Persistence {
     Persistence {
         snapshots: status.taken + status.installed,
@@ -161,7 +172,8 @@ pub(crate) fn look(
         let gateway = gateway.clone();
         let reply = Sender::from_fn(move |from, groups: Vec<GroupStatus>| {
             let summary = |group: GroupStatus| {
-                let (_, bytes) = group.status.size;
+                let cold = cold_stats(&group.status.figures);
+                let bytes = group.status.size.1 - cold.map_or(0, |cold| cold.bytes);
                 let (leader, ready) = (group.status.leader.map(NodeId), group.status.ready);
                 let feature_level = group.status.feature_level;
                 let held = held(&group.status.figures);
@@ -175,6 +187,7 @@ pub(crate) fn look(
                     is_ahead,
                     held,
                     persistence,
+                    cold,
                 };
                 (GroupId(group.group), summary)
             };

@@ -6,7 +6,7 @@ use quorate_clerk::Message as ToClerk;
 use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
 use quorate_membership::{Message as ToMembership, Replica};
 use quorate_migrator::{Message as ToMigrator, Migrator, MigratorActor, Wiring as MigratorWiring};
-use quorate_persistence::{FilesMessage, JournalMessage};
+use quorate_persistence::{ColdTier, FilesMessage, JournalMessage};
 use quorate_protocol::{
     Configuration, GroupId, NodeId, Role,
     log::{Event, Testimony},
@@ -88,13 +88,13 @@ pub fn replicated<M: ReplicatedMachine>(
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,
 ) -> Group<M> {
-    replica(node, config, empty, (watcher, None), transport, journal, files)
+    replica(node, config, empty, (watcher, None), transport, journal, (files, None))
 }
 
 /// The receiver of a machine's messages for other groups.
 type Relay<M> = Sender<Outbox<<M as ReplicatedMachine>::Outbox>>;
 
-/// Like [`replicated`], for a machine that may send messages to other groups.
+/// Like [`replicated`], for a machine that may send messages to other groups, and leave its values on disk.
 fn replica<M: ReplicatedMachine>(
     node: &Node,
     config: &GroupConfig,
@@ -102,7 +102,7 @@ fn replica<M: ReplicatedMachine>(
     (watcher, outbox): (Option<Sender<StateChanged>>, Option<Relay<M>>),
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
-    files: &Mailbox<FilesMessage>,
+    (files, cold): (&Mailbox<FilesMessage>, Option<ColdTier>),
 ) -> Group<M> {
     let rsm_actor = PendingActor::<RsmActor<M>>::new(node, config.name(Role::Rsm));
     let snapshots_actor =
@@ -141,11 +141,10 @@ fn replica<M: ReplicatedMachine>(
         SnapshotTransferActor::new(core, snapshots_wiring.clone())
     }));
     let rsm_config = config.rsm.clone();
-    aborts.push(
-        rsm_actor.spawn(move |ctx| {
-            RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
-        }),
-    );
+    aborts.push(rsm_actor.spawn(move |ctx| {
+        RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
+            .with_cold_tier(cold.clone())
+    }));
     Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
 }
 
@@ -217,6 +216,15 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
+    kv_group_with(services, config, None)
+}
+
+/// Like [`kv_group`]. The replica leaves its values to `cold`.
+pub(crate) fn kv_group_with(
+    services: &Services,
+    config: &GroupConfig,
+    cold: Option<ColdTier>,
+) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
     let migrator_actor = has_shardmaster
@@ -231,7 +239,8 @@ pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
     let server_actor = PendingActor::<KvServer>::new(node, config.name(Role::KvServer));
     let server = server_actor.mailbox();
     let outbox = has_shardmaster.then(|| server.sender());
-    let mut group = replica(node, config, empty, (watcher, outbox), transport, journal, files);
+    let mut group =
+        replica(node, config, empty, (watcher, outbox), transport, journal, (files, cold));
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
     let clerks: PeerSender<Served> = match clerk {

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use crate::{
-    config::{AuthorityConfig, Enrollment, NodeConfig, NodeFile, TlsConfig, TlsMode},
+    config::{AuthorityConfig, Enrollment, NodeFile, TlsConfig, TlsMode},
     error::NodeError,
     host::threads::wall_ms,
     members::peer_directory::saved_address,
@@ -58,10 +58,9 @@ fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeErro
     Ok(Credentials { authorities, certificate: certificate.into(), key: key.into() })
 }
 
-/// Adds the CA of `own` to the `settings` of a node that joins.
-pub(crate) fn enrollment(own: &NodeFile, settings: NodeConfig) -> Result<Enrollment, NodeError> {
+/// Adds the CA of `own` to the `file` of a node that joins.
+pub(crate) fn enrollment(own: &NodeFile, mut file: NodeFile) -> Result<Enrollment, NodeError> {
     let text = |path: &Path| read(path).map(|pem| String::from_utf8_lossy(&pem).into_owned());
-    let mut file = NodeFile::from(settings);
     file.extras.authority.clone_from(&own.extras.authority);
     Ok(Enrollment {
         settings: file.to_toml()?,

@@ -1,5 +1,6 @@
 //! The node's operating system resources: directory, sockets, certificates and threads.
 
+pub(crate) mod cold;
 pub(crate) mod copies;
 pub(crate) mod damage;
 pub(crate) mod descriptors;

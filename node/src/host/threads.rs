@@ -3,6 +3,7 @@
 //! ```text
 //!   journal thread   one write and one sync for all queued records
 //!   files thread     checkpoints and pins, which may be slow
+//!   fetcher thread   cold values, if the node keeps values on disk
 //! ```
 
 use std::{
@@ -15,15 +16,18 @@ use std::{
 
 use actix_rt::Arbiter;
 use quorate_persistence::{
-    Damage, DataDir, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
-    JournalSubscribers, SAVE_PAUSE, SCRUB_PAUSE, STEP_BYTES, Scrub,
+    ColdTier, Damage, DataDir, FilesActor, FilesMessage, JournalActor, JournalMessage,
+    JournalOptions, JournalSubscribers, SAVE_PAUSE, SCRUB_PAUSE, STEP_BYTES, Scrub,
 };
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
 
 use crate::{
     error::NodeError,
-    host::resources::{Resources, random},
+    host::{
+        cold::ColdBudget,
+        resources::{Resources, random},
+    },
 };
 
 /// The size of a journal segment. Creating one stalls commits for a few milliseconds.
@@ -52,7 +56,8 @@ pub(crate) struct Host {
     pub(crate) journal: Mailbox<JournalMessage>,
     pub(crate) files: Mailbox<FilesMessage>,
     pub(crate) subscribers: JournalSubscribers,
-    threads: [Arbiter; 2],
+    pub(crate) cold: Option<ColdTier>,
+    threads: Vec<Arbiter>,
 }
 
 impl Host {
@@ -66,11 +71,15 @@ impl Host {
             .with_clock(wall_ms);
         let subscribers = JournalSubscribers::default();
         let (journal_thread, journal) = journal(resources, &node, subscribers.clone())?;
-        let (files_thread, files) = files(resources, &node, subscribers.clone())?;
-        Ok(Host { node, journal, files, subscribers, threads: [journal_thread, files_thread] })
+        let cold =
+            ColdBudget::of(&resources.extras).map(|budget| fetcher(resources, &node, budget));
+        let (fetcher_thread, cold) = cold.transpose()?.unzip();
+        let (files_thread, files) = files(resources, &node, subscribers.clone(), cold.clone())?;
+        let threads = [journal_thread, files_thread].into_iter().chain(fetcher_thread).collect();
+        Ok(Host { node, journal, files, subscribers, cold, threads })
     }
 
-    /// Stops both threads and waits until they no longer access the directory.
+    /// Stops the threads and waits until they no longer access the directory.
     pub(crate) fn stop(self) {
         self.threads.iter().for_each(|thread| _ = thread.stop());
         // A thread that panicked has stopped too.
@@ -157,10 +166,20 @@ pub(crate) fn giving_way<T: Send>(start: impl FnOnce() -> io::Result<T> + Send) 
     })
 }
 
+fn fetcher(
+    resources: &Resources,
+    node: &Node,
+    budget: ColdBudget,
+) -> Result<(Arbiter, ColdTier), NodeError> {
+    let (disk, node) = (resources.disk.clone(), node.clone());
+    on_thread(move || ColdTier::spawn(&node, disk, budget.data_bytes(), budget.log_bytes()).0)
+}
+
 fn files(
     resources: &Resources,
     node: &Node,
     journal: JournalSubscribers,
+    cold: Option<ColdTier>,
 ) -> Result<(Arbiter, Mailbox<FilesMessage>), NodeError> {
     let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
     on_thread(move || {
@@ -175,6 +194,7 @@ fn files(
             FilesActor::new(disk.clone(), STEP_BYTES, SAVE_PAUSE)
                 .beside(journal.clone())
                 .scrubbing(scrub)
+                .keeping(cold.clone())
         });
         mailbox
     })

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use quorate_archiver::Message as ToArchiver;
 use quorate_persistence::{
-    Disk, FileEvent, FilesMessage, JournalMessage, Writer, layout::REPLICAS_FILE,
+    ColdTier, Disk, FileEvent, FilesMessage, JournalMessage, Writer, layout::REPLICAS_FILE,
 };
 use quorate_placement::{Config as PlacementConfig, Message as ToPlacement, Order};
 use quorate_protocol::{
@@ -97,6 +97,7 @@ pub(crate) struct NodeState {
     pub(crate) listener: Listener,
     pub(crate) site: Site,
     pub(crate) archiver: Option<Mailbox<ToArchiver>>,
+    pub(crate) cold: Option<ColdTier>,
 }
 
 enum Event {
@@ -136,21 +137,27 @@ pub fn spawn_at(
     services: Services,
     config: HostingConfig,
 ) -> Result<Hosted, HostingError> {
-    spawn_followed(site, None, services, config)
+    spawn_followed(site, None, None, services, config)
 }
 
-/// Like [`spawn_at`]. Each replica gives its entries to `archiver`.
+/// Like [`spawn_at`]. Each replica gives its entries to `archiver`, and leaves its values to `cold`.
 ///
 /// # Errors
 /// As for [`spawn`].
 pub fn spawn_followed(
     site: Site,
     archiver: Option<Mailbox<ToArchiver>>,
+    cold: Option<ColdTier>,
     services: Services,
     config: HostingConfig,
 ) -> Result<Hosted, HostingError> {
     let list = ReplicaList::load(config.disk.as_ref(), &config.dir)?;
-    spawn_in_node(services, config, list, NodeState { site, archiver, ..NodeState::default() })
+    spawn_in_node(
+        services,
+        config,
+        list,
+        NodeState { site, archiver, cold, ..NodeState::default() },
+    )
 }
 
 /// Like [`spawn`], with the list that the caller has read from the data directory.
@@ -158,7 +165,7 @@ pub(crate) fn spawn_in_node(
     services: Services,
     settings: HostingConfig,
     list: Option<ReplicaList>,
-    NodeState { members, reachable, listener, site, archiver }: NodeState,
+    NodeState { members, reachable, listener, site, archiver, cold }: NodeState,
 ) -> Result<Hosted, HostingError> {
     let me = services.node.id();
     let sharding = ShardingStage::of_settings(settings.groups.contains_key(&MASTERS));
@@ -170,8 +177,15 @@ pub(crate) fn spawn_in_node(
     });
     let ((events, pending), (admissions, admitted)) = (unbounded_channel(), unbounded_channel());
     let division = list.division.clone();
-    let runner =
-        Runner::new(settings.threads, sharding, division, reachable, listener.clone(), archiver);
+    let runner = Runner::new(
+        settings.threads,
+        sharding,
+        division,
+        reachable,
+        listener.clone(),
+        archiver,
+        cold,
+    );
     let routing = Publisher::default();
     let mut replicas = Replicas::new(runner.reader(), routing.reader(), listener);
     let mut groups = settings.groups.clone();

@@ -9,6 +9,7 @@ use std::{
 use actix_rt::Arbiter;
 use quorate_archiver::Message as ToArchiver;
 use quorate_membership::Replica;
+use quorate_persistence::ColdTier;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, ShardingStage};
 use quorate_rsm::Message as ToRsm;
 use quorate_runtime::Mailbox;
@@ -17,7 +18,7 @@ use tokio::task::AbortHandle;
 use crate::{
     error::HostingError,
     group::{
-        actors::{Directories, Services, kv_group, master_group},
+        actors::{Directories, Services, kv_group_with, master_group},
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
@@ -41,6 +42,7 @@ pub(super) struct Runner {
     reachable: Reachable,
     listener: Listener,
     archiver: Option<Mailbox<ToArchiver>>,
+    cold: Option<ColdTier>,
 }
 
 impl Runner {
@@ -52,12 +54,13 @@ impl Runner {
         reachable: Reachable,
         listener: Listener,
         archiver: Option<Mailbox<ToArchiver>>,
+        cold: Option<ColdTier>,
     ) -> Runner {
         let sharding = sharding.max(ShardingStage::of_division(division.as_ref()));
         let set = Publisher::new(ReplicaSet { division, sharding, ..ReplicaSet::default() });
         let threads =
             (0..threads).map(|_| (OwnedThread(Some(Arbiter::new())), BTreeSet::new())).collect();
-        Runner { set, threads, reachable, listener, archiver }
+        Runner { set, threads, reachable, listener, archiver, cold }
     }
 
     pub(super) fn reader(&self) -> Published<ReplicaSet> {
@@ -106,10 +109,10 @@ impl Runner {
             self.set.update(|set| set.master = Some(Arc::new(master)));
             return Ok(started);
         }
-        let services = services.clone();
+        let (services, cold) = (services.clone(), self.cold.clone());
         let follow = self.archiver.as_ref().map(quorate_archiver::follow);
         let start = move || {
-            let store = kv_group(&services, &config);
+            let store = kv_group_with(&services, &config, cold);
             // This comes before the replica's first step, so the archiver misses no entry.
             follow.into_iter().for_each(|follow| store.group.rsm.send_aside(follow));
             store

@@ -1,5 +1,6 @@
 //! The tests of persistence, one module per claim.
 
+mod cold;
 mod commits;
 mod crash_points;
 mod damage;

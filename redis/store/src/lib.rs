@@ -24,6 +24,8 @@
 //! STORE-4. Collection items are accessed only at valid indexes.
 //! STORE-5. A collection is modified only as its own type, and an empty collection is removed.
 //! STORE-6. Every change since the last checkpoint is in its region's [`Unsaved`], or the region has none.
+//! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot.
+//! STORE-8. A value is dropped from memory only if a durable file holds it, and its key has not changed since.
 
 mod call;
 pub mod commands;
@@ -64,7 +66,7 @@ pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
     EvictionPolicy, Frozen, Function, FunctionLibraries, KeyEvent, Kind, LIBRARIES_BYTES_MAX,
-    MemoryLimit, Need, Neighbours, RemoteCalls, Share, Slot, Slots, Store, Text, Totals, Unsaved,
-    hash,
+    MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot, Slots, Store, Text, Totals,
+    Unsaved, hash,
 };
 pub use value::{Publication, Value};

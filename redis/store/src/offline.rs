@@ -9,6 +9,7 @@ use crate::{
     Database, Deadline, HASH_SLOT_COUNT, RedisCall, Store, Value,
     commands::{self, dump::DumpValue},
     object::Object,
+    store::Loaded,
     store::{Address, Earliest, Entry},
 };
 
@@ -90,9 +91,9 @@ impl OfflineStore {
         self.store.entries_from(0..=HASH_SLOT_COUNT - 1, (0, 0)).map(|(_, entry)| KeyRecord {
             database: entry.database(),
             key: Bytes::copy_from_slice(entry.key()),
-            object: Object(match entry.collection() {
-                Some(collection) => DumpValue::Collection(collection.clone()),
-                None => DumpValue::String(entry.string().unwrap_or_default().to_vec()),
+            object: Object(match entry.load() {
+                Loaded::Collection(collection) => DumpValue::Collection(collection),
+                Loaded::String(text) => DumpValue::String(text.value().to_vec()),
             }),
             deadline_ms: entry.deadline().map(|at| at.shifted(self.now_ms as i64).ms()),
         })

@@ -28,7 +28,7 @@ use crate::{
     snapshot_layout::{
         HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, MAGIC, TYPE_SHIFT, encoded_len, is_plain,
     },
-    store::{Address, Collection, Deletion, Entry, Slot, Slots, Text, Totals},
+    store::{Address, Collection, Deletion, Entry, Placer, Slot, Slots, Text, Totals},
 };
 
 /// The newest snapshot format. Increment it whenever the encoding changes.
@@ -104,7 +104,7 @@ impl Snapshot {
             true => Source::Plain(ByKey { slots: slots.into_iter(), entries: vec![].into_iter() }),
             false => Source::Full(Entries::new(slots)),
         };
-        Chunks { source, head, value, items: None }
+        Chunks { source, prepared: head.len() as u64, head, value, items: None, placer: None }
     }
 }
 
@@ -177,14 +177,24 @@ pub struct Chunks {
     value: Bytes,
     /// The collection of that entry, and how many of its items are written.
     items: Option<(triomphe::Arc<Collection>, usize)>,
+    /// The number of bytes up to the end of `value`.
+    prepared: u64,
+    placer: Option<Placer>,
 }
 
 impl Chunks {
+    /// Notes where the values are written, so that they can become cold.
+    #[must_use]
+    pub fn placing(self, placer: Placer) -> Chunks {
+        Chunks { placer: Some(placer), ..self }
+    }
+
     /// Prepares the next bytes. Returns `false` at the end.
     fn advance(&mut self) -> bool {
         if let Some((collection, written)) = self.items.take() {
             let (part, items, written) = collection.part(written, ITEMS_BYTES, 0);
             self.items = (!part.is_last).then_some((collection, written));
+            self.prepared += items.len() as u64;
             self.value = items;
             return true;
         }
@@ -194,8 +204,9 @@ impl Chunks {
         };
         let Some(entry) = next else { return false };
         let Address { database, key } = entry.address();
-        let collection = entry.collection();
-        let length = collection.map_or(entry.content().len(), |found| found.carried_len());
+        let (collection, text) = (entry.collection(), entry.text().map(Text::into_bytes));
+        self.value = text.unwrap_or_default();
+        let length = collection.as_ref().map_or(self.value.len(), |found| found.carried_len());
         let mut head = BytesMut::with_capacity(LENGTHS_BYTES + 10 + key.len());
         head.put_u32_le(key.len() as u32);
         head.put_u32_le(length as u32);
@@ -209,10 +220,11 @@ impl Chunks {
         head.put_slice(key);
         if let Some(collection) = collection {
             head.put_u8(collection.form());
-            self.items = Some((collection.clone(), 0));
+            self.items = Some((collection, 0));
         }
-        self.head = head.freeze();
-        self.value = entry.text().map(Text::into_bytes).unwrap_or_default();
+        let offset = self.prepared + head.len() as u64;
+        self.placer.iter().for_each(|placer| placer.place(&entry, offset));
+        (self.head, self.prepared) = (head.freeze(), offset + self.value.len() as u64);
         true
     }
 }

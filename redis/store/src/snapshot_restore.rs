@@ -4,6 +4,7 @@ use std::{fmt, ops::Range, sync::Arc};
 
 use bytes::{Buf, BytesMut};
 use quorate_protocol::{
+    cold::BlockFile,
     families::Families,
     planted_bugs::{Bug, is_planted},
 };
@@ -14,7 +15,11 @@ use crate::{
         DATABASE, DELETION_BYTES, HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC,
         TYPE_SHIFT,
     },
-    store::{Address, Collection, Content, Deletion, Entry, hash},
+    store::{
+        Address, Collection, Content, Deletion, Entry,
+        cold::{self, ColdFile},
+        hash,
+    },
 };
 
 /// An error decoding a snapshot.
@@ -107,6 +112,8 @@ struct PartialCollection {
     version: Version,
     deadline: Option<Deadline>,
     collection: Collection,
+    /// Where its items begin.
+    offset: u64,
 }
 
 /// Restores a store incrementally from chunks split at any offset. It buffers at most one
@@ -124,6 +131,9 @@ pub struct Restore {
     last: Option<(HashSlot, u32, Database, Vec<u8>)>,
     /// The hash slots of the current part; `None` means all.
     slots: Option<Range<usize>>,
+    /// The file of the current part, if values may stay in it, and the bytes decoded from it.
+    file: Option<triomphe::Arc<ColdFile>>,
+    decoded: u64,
 }
 
 impl Restore {
@@ -183,7 +193,13 @@ impl Restore {
     pub fn next_part(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
         self.between_parts()?;
         (self.section, self.last, self.slots) = (Section::Header, None, Some(slots));
+        (self.file, self.decoded) = (None, 0);
         Ok(())
+    }
+
+    /// Leaves the values of the part that has just started in its file.
+    pub fn leave_values_in(&mut self, file: Arc<dyn BlockFile>) {
+        self.file = Some(ColdFile::new(file));
     }
 
     /// Returns the store between two parts, for a delta. Fails if the last part is incomplete.
@@ -254,6 +270,7 @@ impl Restore {
             return Ok(0);
         }
         let mut fields = &input[..wanted];
+        self.decoded += wanted as u64;
         if let Some((mut open, left)) = self.open.take() {
             let is_last = left == 1 && !open.collection.is_empty();
             let is_lost = is_last && is_planted(Bug::LastElementNotRestored);
@@ -309,14 +326,17 @@ impl Restore {
                 let slot = self.expect((hash, address), version)?;
                 if flags >> TYPE_SHIFT == 0 {
                     let entry = Entry::of_string(address, value, version, deadline);
+                    let offset = self.decoded - value.len() as u64;
+                    let entry = cold::restored(entry, self.file.as_ref(), offset);
                     self.store.change(slot.index(), |slot| slot.insert(entry));
                 } else {
                     let collection = Collection::of_form(value[0]);
                     let collection =
                         collection.filter(|found| found.kind() as u8 == flags >> TYPE_SHIFT);
                     let collection = collection.ok_or(DecodeError::Flags { found: flags })?;
-                    let (database, key) = (address.database, key.to_vec());
-                    let open = PartialCollection { database, key, version, deadline, collection };
+                    let (database, key, offset) = (address.database, key.to_vec(), self.decoded);
+                    let open =
+                        PartialCollection { database, key, version, deadline, collection, offset };
                     self.open = Some((open, length)).filter(|_| length > 0);
                     self.open.as_ref().ok_or(DecodeError::Items)?;
                 }
@@ -343,12 +363,13 @@ impl Restore {
 
     /// Stores a collection after its last item.
     fn close(&mut self, open: PartialCollection) -> Result<(), DecodeError> {
-        let PartialCollection { database, key, version, deadline, mut collection } = open;
+        let PartialCollection { database, key, version, deadline, mut collection, offset } = open;
         if !collection.complete() {
             return Err(DecodeError::Items);
         }
         let content = Content::Collection(&triomphe::Arc::new(collection));
-        self.store.restore(Entry::new(Address { database, key: &key }, content, version, deadline));
+        let entry = Entry::new(Address { database, key: &key }, content, version, deadline);
+        self.store.restore(cold::restored(entry, self.file.as_ref(), offset));
         Ok(())
     }
 

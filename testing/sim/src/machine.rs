@@ -210,7 +210,7 @@ impl<M: ReplicatedMachine> Replicas<M> {
         let (ctx, owners, mut aborts) =
             (self.world.ctx_of(node), JournalSubscribers::default(), vec![]);
         let journal = self.world.journal(&ctx, &owners, &mut aborts);
-        let files = self.world.files(&ctx, &mut aborts);
+        let files = self.world.files(&ctx, None, &mut aborts);
         let transport: Arc<dyn Transport> = Arc::new(self.world.net.clone());
         let config = self.world.config(node);
         let group =

@@ -13,7 +13,7 @@ use quorate_node::{
     hosting::{self, Hosted, HostingConfig},
 };
 use quorate_persistence::{
-    Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
+    ColdTier, Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
     JournalSubscribers, SimDisk, remove_leftovers,
 };
 use quorate_protocol::{
@@ -147,6 +147,15 @@ impl World {
         self.net.set_protocol(node, protocol);
     }
 
+    /// Makes a server keep its values on disk, with this much memory for keys and cache, from its next start on. With `None`
+    /// it keeps them in memory.
+    pub fn set_budget(&self, node: NodeId, bytes: Option<u64>) {
+        match bytes {
+            Some(bytes) => self.budgets.borrow_mut().insert(node, bytes),
+            None => self.budgets.borrow_mut().remove(&node),
+        };
+    }
+
     /// Whether a server may run a version that supports only `level`. A downgrade is allowed while
     /// another server supports no higher level, because the group's level then cannot have risen.
     pub fn may_run(&self, node: NodeId, level: FeatureLevel) -> bool {
@@ -203,7 +212,12 @@ impl World {
     }
 
     /// Starts a server's files actor.
-    pub(crate) fn files(&self, ctx: &Node, aborts: &mut Vec<AbortHandle>) -> Mailbox<FilesMessage> {
+    pub(crate) fn files(
+        &self,
+        ctx: &Node,
+        cold: Option<ColdTier>,
+        aborts: &mut Vec<AbortHandle>,
+    ) -> Mailbox<FilesMessage> {
         let pending = PendingActor::<FilesActor>::new(ctx, Name::of_node(ctx.id(), Role::Files));
         let files = pending.mailbox();
         let disk: Arc<dyn Disk> = Arc::new(self.disk(ctx.id()));
@@ -222,9 +236,9 @@ impl World {
             }
         }
         let step_bytes = self.options.step_bytes;
-        aborts.push(
-            pending.spawn(move |_| FilesActor::new(disk.clone(), step_bytes, Duration::ZERO)),
-        );
+        aborts.push(pending.spawn(move |_| {
+            FilesActor::new(disk.clone(), step_bytes, Duration::ZERO).keeping(cold.clone())
+        }));
         files
     }
 
@@ -243,7 +257,7 @@ impl World {
         let transport: Arc<dyn Transport> = Arc::new(self.net.clone());
         let mut library = None;
         let mut inboxes = NamedInboxes::new();
-        let mut services = None;
+        let (mut services, mut cold) = (None, None);
         if library_only {
             let config = self.config(node);
             let made = quorate_node::library(&ctx, &config, &transport, &journal);
@@ -251,21 +265,32 @@ impl World {
             inboxes.extend(made.inboxes.clone());
             library = Some(made);
         } else {
-            let files = self.files(&ctx, &mut aborts);
+            if let Some(budget) = self.budgets.borrow().get(&node) {
+                let (disk, log_bytes) = (Arc::new(self.disk(node)), self.options.log_bytes_max);
+                let (tier, abort) = ColdTier::spawn(&ctx, disk, *budget, log_bytes);
+                aborts.push(abort);
+                cold = Some(tier);
+            }
+            let files = self.files(&ctx, cold.clone(), &mut aborts);
             let directories = Directories::new(node, &transport);
             let ctx = ctx.clone();
             services =
                 Some(Services { node: ctx, transport, journal, files, clerk: None, directories });
         }
         self.net.plug_in(Some(node), inboxes);
-        let hosted = services.and_then(|services| self.host(services, &mut aborts));
+        let hosted = services.and_then(|services| self.host(services, cold, &mut aborts));
         self.nodes
             .borrow_mut()
             .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, aborts }));
     }
 
     /// Starts a server's replicas, each as soon as it is admitted. A failure is fatal to the server.
-    fn host(&self, services: Services, aborts: &mut Vec<AbortHandle>) -> Option<Hosted> {
+    fn host(
+        &self,
+        services: Services,
+        cold: Option<ColdTier>,
+        aborts: &mut Vec<AbortHandle>,
+    ) -> Option<Hosted> {
         let node = services.node.id();
         let (world, net, closing, trace) =
             (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
@@ -294,7 +319,7 @@ impl World {
         let archiver = archiving.map(|it| (it, PendingActor::new(&ctx, Name::archiver(node))));
         let follower = archiver.as_ref().map(|(_, actor)| actor.mailbox());
         let hosted =
-            hosting::spawn_followed(site, follower, services, config).map_err(fail).ok()?;
+            hosting::spawn_followed(site, follower, cold, services, config).map_err(fail).ok()?;
         if let Some((archiving, actor)) = archiver {
             aborts.extend(archiving.spawn(self, actor, &hosted.replicas));
         }

@@ -59,6 +59,8 @@ pub struct World {
     pub(crate) versions: Rc<RefCell<BTreeMap<NodeId, FeatureLevel>>>,
     /// The zone and memory of n1, n2, ..., as far as they have any.
     pub(crate) sites: Rc<RefCell<Vec<quorate_shardmaster::Site>>>,
+    /// The memory for the keys and cached values of each server that keeps values on disk.
+    pub(crate) budgets: Rc<RefCell<BTreeMap<NodeId, u64>>>,
     /// Servers that may exit because a disk fault was injected.
     excused: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Servers that have exited or whose disk has stopped, and that must be killed.
@@ -187,6 +189,7 @@ impl World {
             striking: Arc::default(),
             left: Arc::default(),
             sites: Rc::default(),
+            budgets: Rc::default(),
             archiving: Rc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),

@@ -119,6 +119,8 @@ pub struct Cluster {
     pub shape: Shape,
     pub dir: TempDir,
     pub configs: Vec<NodeConfig>,
+    /// Further top-level keys of every `node.toml`. `QUORATE_SETTINGS` has their default.
+    pub settings: String,
     pub running: Vec<Option<NodeProcess>>,
 }
 
@@ -175,7 +177,14 @@ impl Cluster {
     /// Like `new`, with the given configurations.
     pub fn configured(dir: TempDir, configs: Vec<NodeConfig>) -> Cluster {
         let running = configs.iter().map(|_| None).collect();
-        Cluster { growth: None, shape: Shape::selected(), dir, configs, running }
+        let settings = std::env::var("QUORATE_SETTINGS").unwrap_or_default();
+        Cluster { growth: None, shape: Shape::selected(), dir, configs, settings, running }
+    }
+
+    /// Makes the nodes keep their values on disk, as if they had this much memory.
+    pub fn with_values_on_disk(mut self, memory_bytes: u64) -> Cluster {
+        self.settings = format!("values_on_disk = true\nmemory_bytes = {memory_bytes}");
+        self
     }
 
     /// Keeps the configured nodes and groups regardless of `QUORATE_STORE`, because the test is
@@ -262,7 +271,8 @@ impl Cluster {
 
     pub fn config_file(&self, i: usize) -> PathBuf {
         let path = self.dir.path().join(format!("n{}.toml", i + 1));
-        fs::write(&path, self.configs[i].to_toml().unwrap()).unwrap();
+        let lines = self.settings.lines().map(|line| format!("{line}\n"));
+        fs::write(&path, lines.collect::<String>() + &self.configs[i].to_toml().unwrap()).unwrap();
         path
     }
 

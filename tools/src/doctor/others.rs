@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_client::Value;
 use quorate_node::config::Peer;
 
+use super::cold::ColdFacts;
 use super::finding::Finding;
 use super::reports::{self, Report};
 use crate::members::{self, Group, content};
@@ -42,6 +43,7 @@ pub(super) struct Answer {
     /// The node's `maxmemory`, if its data has reached the limit and it cannot evict.
     reached_limit: Option<u64>,
     replicas_hang: bool,
+    cold: Option<ColdFacts>,
 }
 
 /// A node as seen from this machine.
@@ -154,12 +156,16 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
     };
     let theirs = theirs.ok_or_else(|| RequestError::Unexpected(client.into(), time, "TIME"))?;
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let bytes = |name: &str| field(name).and_then(|bytes| bytes.parse().ok()).unwrap_or(0_u64);
+    let figure = |name: &str| field(name).and_then(|figure| figure.parse::<u64>().ok());
+    let bytes = |name: &str| figure(name).unwrap_or_default();
     let counted = bytes("used_memory:").saturating_sub(bytes("mem_not_counted_for_evict:"));
+    // The limit counts cold values too.
+    let counted = figure("maxmemory_used:").unwrap_or(counted);
     let is_strict = field("maxmemory_policy:") == Some("noeviction");
     Ok(Answer {
         reached_limit: Some(bytes("maxmemory:"))
             .filter(|limit| is_strict && (1..=counted).contains(limit)),
+        cold: ColdFacts::of(figure),
         replicas_hang: field("quorate_replicas_hang:") == Some("1"),
         version: field("quorate_version:").unwrap_or("unknown").into(),
         process: field("process_id:").and_then(|id| id.parse().ok()),
@@ -322,6 +328,7 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
             "delete keys, raise `maxmemory`, or set a `maxmemory-policy` that evicts",
         ))
     }));
+    findings.extend(answers().filter_map(|(node, answer)| Some(answer.cold?.judge(node))));
     let versions: BTreeSet<&str> = answers().map(|(_, answer)| answer.version.as_str()).collect();
     let shown = versions.iter().copied().collect::<Vec<_>>().join(", ");
     match versions.len() {
@@ -362,6 +369,7 @@ mod tests {
             ahead_ms: 0,
             reached_limit: None,
             replicas_hang: false,
+            cold: None,
         };
         Machine {
             node,
@@ -428,6 +436,7 @@ mod tests {
             ahead_ms: -5000,
             reached_limit: None,
             replicas_hang: false,
+            cold: None,
         });
         let findings = judge(&machines, &[]);
         assert_eq!(of(&findings, VERSIONS), [State::Look]);

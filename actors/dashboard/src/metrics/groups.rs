@@ -57,6 +57,16 @@ fn write_memory(groups: &[GroupStatus], page: &mut Page<'_>) -> fmt::Result {
     )?;
     let most = figures("maxmemory").max().unwrap_or_default();
     page.gauge("store_memory_max_bytes", "The maxmemory limit, or 0 for none", most as f64)?;
+    let help = "Keys whose values are on disk";
+    page.gauge("store_cold_keys", help, figures("cold_keys").sum::<u64>() as f64)?;
+    let help = "Bytes of the values that are on disk";
+    page.gauge("store_cold_bytes", help, figures("cold_bytes").sum::<u64>() as f64)?;
+    let cached = figures("cache_bytes").max().unwrap_or_default();
+    page.gauge("store_cache_bytes", "Memory used by the cache of values on disk", cached as f64)?;
+    let help = "Values on disk that commands found in the cache";
+    page.counter("store_cache_hits", help, figures("cache_hits").sum::<u64>())?;
+    let help = "Values that were fetched from disk for commands";
+    page.counter("store_cache_misses", help, figures("cache_misses").sum::<u64>())?;
     let help = "Keys that expired";
     page.counter("store_expired_keys", help, figures("expired_keys").sum::<u64>())?;
     let help = "Keys evicted to free memory";

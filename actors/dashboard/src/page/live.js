@@ -1,6 +1,7 @@
 // Switches between the views, and polls for the one that is open. A hidden page asks nothing.
 
 import * as archive from "./archive.js";
+import * as cold from "./cold.js";
 import { ask, byId, setText } from "./dom.js";
 import * as faults from "./faults.js";
 import * as logs from "./logs.js";
@@ -38,6 +39,7 @@ async function showCluster() {
   overview.show(cluster.nodes, now);
   nodes.show(cluster.nodes);
   archive.show(cluster.archive);
+  cold.show(cluster.values_on_disk);
 }
 
 /** What stands still. If this node does, it cannot hear the others, and says nothing about them. */

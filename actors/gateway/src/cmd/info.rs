@@ -107,7 +107,7 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     let (resident, peak) = (node.usage.memory, node.usage.memory_peak);
     let all = node.usage.memory_of_machine;
     let (scripts, script_bytes) = node.scripts.size();
-    vec![
+    let mut fields = vec![
         ("used_memory", resident.to_string()),
         ("used_memory_human", human(resident)),
         ("used_memory_rss", resident.to_string()),
@@ -129,7 +129,21 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
             resident.saturating_sub(node.replicas.keyspace().limited_bytes).to_string(),
         ),
         ("mem_clients_normal", node.gauges.client_bytes.to_string()),
-    ]
+    ];
+    if let Some(cold) = node.replicas.cold {
+        let figures = [
+            ("cold_keys", cold.keys),
+            ("cold_bytes", cold.bytes),
+            ("cold_resident_bytes", cold.resident_bytes),
+            ("cold_resident_bytes_max", cold.resident_bytes_max),
+            ("cold_cache_bytes", cold.cache_bytes),
+            ("cold_cache_hits", cold.hits),
+            ("cold_cache_misses", cold.misses),
+            ("maxmemory_used", node.replicas.keyspace().limited_bytes),
+        ];
+        fields.extend(figures.map(|(name, figure)| (name, figure.to_string())));
+    }
+    fields
 }
 
 /// The log is what Redis calls the append-only file, and a snapshot is its RDB file.

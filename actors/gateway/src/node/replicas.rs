@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_kvserver::{Database, Op};
 use quorate_protocol::{FeatureLevel, GroupId};
 
-use crate::{ClusterStatus, GroupSummary, Keys, KeyspaceStats, Persistence};
+use crate::{ClusterStatus, ColdStats, GroupSummary, Keys, KeyspaceStats, Persistence};
 
 /// The replicas hang if they owe a report for this long.
 const HANG_AFTER: Duration = Duration::from_secs(2);
@@ -31,6 +31,8 @@ pub struct ReplicaSummary {
     reported_keys: BTreeMap<GroupId, Vec<Keys>>,
     /// The replicas' log and snapshot statistics.
     persistence: Persistence,
+    /// `Some` if the node keeps values on disk.
+    pub(crate) cold: Option<ColdStats>,
     /// The time of the last snapshot, in microseconds since 1970. Initially the node's start time.
     snapshot_us: u64,
     /// The node's uptime at the first and the latest request since the last report.
@@ -101,6 +103,14 @@ impl ReplicaSummary {
             self.snapshot_us = now_us;
         }
         self.persistence = persistence;
+        self.cold = groups.values().filter_map(|group| group.cold).reduce(|sum, more| ColdStats {
+            keys: sum.keys + more.keys,
+            bytes: sum.bytes + more.bytes,
+            resident_bytes: sum.resident_bytes + more.resident_bytes,
+            hits: sum.hits + more.hits,
+            misses: sum.misses + more.misses,
+            ..more
+        });
         self.loading = groups.values().any(|group| !group.ready);
         // A new group jumps from the first level to the newest, and runs no transactions before the
         // jump.

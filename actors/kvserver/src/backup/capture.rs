@@ -145,7 +145,8 @@ impl Iterator for Stream {
             let mut extras = PairExtras { database, deadline, part: None };
             let room = PAIRS_BYTES - block.len();
             let Some((part, items, written)) = entry.part(written, room, self.time_ms) else {
-                let text = entry.string().unwrap_or_default();
+                let text = entry.text();
+                let text = text.as_ref().map_or(&[][..], AsRef::as_ref);
                 block.push_full(entry.key(), text, entry.version(), extras);
                 continue;
             };

@@ -19,7 +19,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use quorate_protocol::log::Index;
+use quorate_protocol::{cold::BlockFile, log::Index};
 use quorate_redis::{
     DeltaRestore, Dirty, Restore as StoreRestore, Totals,
     snapshot_parts::{self, UNITS, Unit},
@@ -191,6 +191,13 @@ impl Decoder<Machine> for MachineRestore {
         }
         here.fill(true);
         Ok(self.store.next_part(snapshot_parts::slots_of(units))?)
+    }
+
+    fn leave_values_in(&mut self, file: Arc<dyn BlockFile>) {
+        match &mut self.delta {
+            Some(delta) => delta.leave_values_in(file),
+            None => self.store.leave_values_in(file),
+        }
     }
 
     fn feed(&mut self, bytes: &[u8]) -> Result<(), RestoreError> {

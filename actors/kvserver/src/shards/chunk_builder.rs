@@ -113,7 +113,7 @@ impl Machine {
 
     fn has_collections(&self, shard: ShardId) -> bool {
         let mut entries = self.store.entries_from(self.slots(shard), (0, 0));
-        entries.any(|(_, entry)| entry.string().is_none())
+        entries.any(|(_, entry)| entry.kind() != quorate_redis::Kind::String)
     }
 }
 

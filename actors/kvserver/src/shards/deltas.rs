@@ -136,7 +136,11 @@ impl Machine {
                 let part = IS_DELTA | plan.tag.wrapping_mul(REGIONS as u32) | number as u32;
                 let marks = self.store.changed()[units_of_region(number)].iter();
                 let index = marks.max().map_or(0, |index| index.0);
-                plan.fresh.push((part, index, Writer::new(self.store.delta(number, changes))));
+                let mut delta = self.store.delta(number, changes);
+                if let Some(open) = &plan.open {
+                    delta = delta.placing(self.store.placer(open(part, index)));
+                }
+                plan.fresh.push((part, index, Writer::new(delta)));
             }
         }
     }

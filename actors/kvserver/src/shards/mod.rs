@@ -10,6 +10,7 @@
 mod arrivals;
 mod checkpoint;
 mod chunk_builder;
+mod cold;
 mod deltas;
 mod divide;
 mod families;
@@ -31,7 +32,8 @@ use quorate_protocol::{
 };
 use quorate_redis::{CORRECTIONS, Slots, snapshot_parts};
 use quorate_rsm::{
-    At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer, machine::Plan,
+    At, Caller, Garbage, Part, Restore, Scopes, StateMachine, Writer,
+    machine::{ColdValues, Plan},
 };
 use quorate_shardmaster::{Configuration, ShardId};
 
@@ -480,7 +482,13 @@ impl StateMachine for Machine {
     }
 
     fn revise(&mut self, plan: &mut Plan) {
+        self.store.forget_placed();
         self.plan_deltas(plan);
+        self.plan_cold_parts(plan);
+    }
+
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Command>> {
+        Some(self)
     }
 
     fn marks(&self) -> Vec<(u32, Index)> {

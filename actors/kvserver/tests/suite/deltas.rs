@@ -6,43 +6,46 @@ use quorate_kvserver::{Machine, Value};
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_rsm::{
     StateMachine, Writer,
-    machine::{self, Image, Plan},
+    machine::{self, Image, OpenImage, Plan},
 };
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
 use super::log::Log;
 
-fn bytes_of(writer: Writer) -> Vec<u8> {
+pub(crate) fn bytes_of(writer: Writer) -> Vec<u8> {
     writer.collect::<Vec<_>>().concat()
 }
 
 /// A machine and the files of its last checkpoint.
-struct Saved {
-    log: Log,
+pub(crate) struct Saved {
+    pub(crate) log: Log,
     image_bytes: u64,
-    files: BTreeMap<Image, Vec<u8>>,
+    pub(crate) files: BTreeMap<Image, Vec<u8>>,
+    /// `Some` if values become cold.
+    pub(crate) open: Option<OpenImage>,
     checkpoints: u32,
 }
 
 impl Saved {
-    fn new(level: FeatureLevel, image_bytes: u64) -> Saved {
+    pub(crate) fn new(level: FeatureLevel, image_bytes: u64) -> Saved {
         let mut log = Log::new();
         log.machine.on_feature_level(level);
-        Saved { log, image_bytes, files: BTreeMap::new(), checkpoints: 0 }
+        Saved { log, image_bytes, files: BTreeMap::new(), open: None, checkpoints: 0 }
     }
 
-    fn run(&mut self, line: &str) -> Value {
+    pub(crate) fn run(&mut self, line: &str) -> Value {
         self.log.entry(self.log.at.time_ms + 1, line)
     }
 
     /// Takes a checkpoint, and returns the bytes that it wrote.
-    fn save(&mut self) -> usize {
+    pub(crate) fn save(&mut self) -> usize {
         let (machine, mut plan) = (&mut self.log.machine, Plan::default());
         self.checkpoints += 1;
         (plan.allows_deltas, plan.tag, plan.bytes_max) = (true, self.checkpoints, self.image_bytes);
         plan.previous = self.files.keys().copied().collect();
         plan.parts = machine.parts(self.image_bytes);
+        plan.open = self.open.clone();
         machine.revise(&mut plan);
         plan.resolve_parts(|part| machine.image(part));
         plan.kept.sort();
@@ -59,12 +62,12 @@ impl Saved {
         self.files.values().map(Vec::len).sum()
     }
 
-    fn deltas(&self) -> usize {
+    pub(crate) fn deltas(&self) -> usize {
         self.files.keys().filter(|image| image.part >= 1 << 31).count()
     }
 
     /// Restores the checkpoint that was just taken, and compares it with the machine.
-    fn restored(&self, chunk_bytes: usize) -> Machine {
+    pub(crate) fn restored(&self, chunk_bytes: usize) -> Machine {
         let (live, mut decoder) =
             (&self.log.machine, <Machine as machine::ReplicatedMachine>::restore());
         let mut images: Vec<Image> = self.files.keys().copied().collect();
@@ -73,6 +76,9 @@ impl Saved {
         decoder.feed(&bytes_of(live.head())).unwrap();
         for image in images {
             decoder.begin_part(image.part).unwrap();
+            self.open
+                .iter()
+                .for_each(|open| decoder.leave_values_in(open(image.part, image.index)));
             self.files[&image].chunks(chunk_bytes).for_each(|chunk| decoder.feed(chunk).unwrap());
         }
         let mut restored = decoder.finish().unwrap();
@@ -84,7 +90,7 @@ impl Saved {
 }
 
 /// `@` stands for one of two digits, `#` for a number, and `$` for a value.
-const USUAL: &[&str] = &[
+pub(crate) const USUAL: &[&str] = &[
     "set k# $",
     "set {t}# $ px 1#",
     "del k# {t}#",
@@ -115,7 +121,7 @@ const USUAL: &[&str] = &[
     "xgroup create x@ g@ 0",
     "xreadgroup group g@ c@ count 2 streams x@ >",
 ];
-const RARE: &[&str] = &[
+pub(crate) const RARE: &[&str] = &[
     "del h@",
     "rename z@ z@",
     "rename l@ l@",
@@ -129,7 +135,7 @@ const RARE: &[&str] = &[
     "flushall",
 ];
 
-fn fill(template: &str, range: u32, value_bytes: usize, rng: &mut ChaCha8Rng) -> String {
+pub(crate) fn fill(template: &str, range: u32, value_bytes: usize, rng: &mut ChaCha8Rng) -> String {
     let filled = |letter| match letter {
         '@' => rng.random_range(0..2).to_string(),
         '#' => rng.random_range(0..range).to_string(),

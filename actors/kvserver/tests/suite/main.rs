@@ -2,6 +2,7 @@
 
 mod backup;
 mod calendar;
+mod cold;
 mod collections;
 mod corrected;
 mod deltas;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_persistence::{FilesMessage, Image};
+use quorate_persistence::{FilesMessage, Image, Writer};
 use quorate_protocol::{
     log::{Index, Position, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
@@ -18,6 +18,13 @@ use crate::{
     sessions::Scopes,
 };
 
+/// The bytes a second to which writes are slowed when they begin to outrun a checkpoint. A node's replicas share them.
+const PACE_MAX: u64 = 64 << 20;
+/// Below this pace, most writes would miss their deadlines.
+const PACE_MIN: u64 = 1 << 20;
+/// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
+const COLD_LOGS_MAX: u64 = 4;
+
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
     /// Log bytes since the last checkpoint started.
@@ -28,7 +35,11 @@ pub(crate) struct Checkpoints {
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
     started_at: Duration,
-    /// Whether that checkpoint is written at full speed.
+    /// The part numbers and indexes of the images that it writes.
+    fresh: Vec<(u32, u64)>,
+    /// Whether the machine is dropping the values that `last` has saved.
+    is_unloading: bool,
+    /// Whether the checkpoint is written at full speed.
     is_hurried: bool,
     /// Log bytes that the checkpoint replaces.
     generation_bytes: u64,
@@ -57,6 +68,8 @@ impl Checkpoints {
         Checkpoints {
             allows_deltas: true,
             tag,
+            fresh: vec![],
+            is_unloading: false,
             is_hurried: false,
             bytes_since: 0,
             garbage_bytes: 0,
@@ -108,7 +121,9 @@ impl Checkpoints {
 
     /// The log bytes to keep (RSM-5).
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
-        self.retention.bytes_max(ports.config.log_bytes_max, self.state_bytes(), now)
+        let usual = ports.log_bytes_max();
+        let most = ports.cold.as_ref().map_or(u64::MAX, |_| usual.saturating_mul(COLD_LOGS_MAX));
+        self.retention.bytes_max(usual, self.state_bytes(), now).min(most)
     }
 
     pub(crate) fn add_log(&mut self, bytes: u64) {
@@ -124,7 +139,42 @@ impl Checkpoints {
     pub(crate) fn is_needed(&self, now: Duration, ports: &Ports) -> bool {
         let log_bytes_max = self.log_bytes_max(now, ports);
         let bytes = self.bytes_since.saturating_add(self.garbage_bytes);
-        log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1)
+        log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1) && !self.is_unloading
+    }
+
+    /// Values leave memory only by a checkpoint. So while they outgrow their allowance, writes get slower and slower.
+    pub(crate) fn pace(&self, now: Duration, ports: &Ports) -> Option<u64> {
+        let tier = ports.cold.as_ref().filter(|_| self.saving.is_some())?;
+        let allowed = self.log_bytes_max(now, ports).max(tier.log_bytes_max()) / 2;
+        (self.bytes_since > allowed).then(|| {
+            let share = allowed as f64 / self.bytes_since as f64;
+            PACE_MIN.max((PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas())
+        })
+    }
+
+    pub(crate) fn is_unloading(&self) -> bool {
+        self.is_unloading
+    }
+
+    /// Drops some values that the last checkpoint has saved, and returns whether more remain.
+    pub(crate) fn unload<M: ReplicatedMachine>(
+        &mut self,
+        replica: &mut Replica<M>,
+        ports: &Ports,
+    ) -> bool {
+        let was_unloading = std::mem::take(&mut self.is_unloading);
+        let Some((tier, values)) = ports.cold.as_ref().zip(replica.cold_values()) else {
+            return false;
+        };
+        self.is_unloading = was_unloading && values.unload();
+        if !self.is_unloading {
+            tier.set_resident(&ports.config.checkpoints, values.resident_bytes());
+        }
+        if was_unloading && !self.is_unloading {
+            // The images that held these values before can go now.
+            ports.snapshots(ToSnapshots::Kept { index: self.last.index });
+        }
+        self.is_unloading
     }
 
     /// Starts a checkpoint, unless one is running, nothing has changed, or the position lags.
@@ -140,6 +190,8 @@ impl Checkpoints {
         {
             return;
         }
+        // The next plan would forget the rest.
+        while self.is_unloading && self.unload(replica, ports) {}
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
         (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
         if is_planted(Bug::ForgottenBeforeSaved) {
@@ -182,8 +234,9 @@ impl Checkpoints {
             marks,
             level: replica.level(),
         };
-        let has_images =
-            parts.iter().map(|part| part.bytes).sum::<u64>() > ports.config.inline_bytes_max;
+        // Values in a manifest cannot become cold.
+        let inline_bytes_max = if ports.cold.is_some() { 0 } else { ports.config.inline_bytes_max };
+        let has_images = parts.iter().map(|part| part.bytes).sum::<u64>() > inline_bytes_max;
         self.tag = self.tag.wrapping_add(1);
         let mut plan = Plan {
             previous: self.images.clone(),
@@ -191,14 +244,22 @@ impl Checkpoints {
             tag: self.tag,
             bytes_max,
             parts: if has_images { parts } else { vec![] },
+            open: ports.open_image(),
             ..Plan::default()
         };
         replica.revise(&mut plan);
         let machine = replica.machine();
         plan.resolve_parts(|part| machine.snapshot(Section::Part(part)));
-        let Plan { kept, fresh, .. } = plan;
+        let Plan { kept, mut fresh, .. } = plan;
+        self.fresh = fresh.iter().map(|(part, index, _)| (*part, *index)).collect();
         let section = if has_images { Section::Head } else { Section::Whole };
         let writer = checkpoint::writer(metadata, machine.snapshot(section));
+        if is_planted(Bug::DroppedBeforeDurable) {
+            for (.., image) in &mut fresh {
+                *image = Writer::new(Vec::from_iter(image.by_ref()).into_iter());
+            }
+            while replica.cold_values().is_some_and(|values| values.unload()) {}
+        }
         let (path, id) = (ports.path(position.index), position.index.0);
         FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply: ports.reply.clone() }
     }
@@ -218,6 +279,9 @@ impl Checkpoints {
             let keeps_generation =
                 !self.discards_log && self.log_bytes() <= self.log_bytes_max(now, ports);
             self.kept_from = if keeps_generation { self.last.index.next() } else { index.next() };
+            // An rsm that has restarted may get the answer to its former request, which wrote other deltas.
+            let has = |name| images.binary_search_by_key(name, |it| (it.part, it.index)).is_ok();
+            self.is_unloading = ports.cold.is_some() && self.fresh.iter().all(has);
             (self.last, self.images) = (position, images);
             self.announce(ports);
         } else if index < self.last.index {

@@ -20,7 +20,9 @@ use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::ports::Ports;
-use crate::{machine::ReplicatedMachine, messages::Status, replica::Restored};
+use crate::{
+    checkpoint::CheckpointReader, machine::ReplicatedMachine, messages::Status, replica::Restored,
+};
 
 /// The pending read request to the files actor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,7 +82,8 @@ impl<M: ReplicatedMachine> Loader<M> {
 
     pub(crate) fn read(&mut self, index: Index, ports: &Ports) {
         self.reading = Reading::File(index);
-        let (path, reader) = (ports.path(index), Restored::reader(self.receiver.clone()));
+        let reader = Box::new(CheckpointReader::new(self.receiver.clone(), ports.open_image()));
+        let path = ports.path(index);
         ports.files(FilesMessage::Read { path, id: index.0, reader, reply: ports.reply.clone() });
     }
 

@@ -1,8 +1,8 @@
 //! The rsm's requests to the files actor, the snapshot transfer and the engine's log.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
-use quorate_persistence::{FileEvent, FilesMessage, Numbered};
+use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Numbered};
 use quorate_protocol::{
     Name,
     log::{Index, Request as ToEngine},
@@ -11,6 +11,7 @@ use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::config::Config;
+use crate::machine::OpenImage;
 
 /// The settings and addresses that all parts of the actor use. They never change.
 pub(crate) struct Ports {
@@ -21,11 +22,24 @@ pub(crate) struct Ports {
     pub(crate) log: Sender<ToEngine>,
     /// The rsm's own mailbox, for the files actor's replies.
     pub(crate) reply: Sender<FileEvent>,
+    /// `Some` if the node keeps values on disk.
+    pub(crate) cold: Option<ColdTier>,
 }
 
 impl Ports {
     pub(crate) fn path(&self, checkpoint: Index) -> PathBuf {
         Numbered::Checkpoint(checkpoint.0).path(&self.config.checkpoints)
+    }
+
+    /// The usual bytes of the log. The replicas of a node with values on disk share an allowance.
+    pub(crate) fn log_bytes_max(&self) -> u64 {
+        self.config.log_bytes_max.min(self.cold.as_ref().map_or(u64::MAX, ColdTier::log_bytes_max))
+    }
+
+    /// Returns the way to this replica's images, if values may stay in them.
+    pub(crate) fn open_image(&self) -> Option<OpenImage> {
+        let (tier, dir) = (self.cold.clone()?, self.config.checkpoints.clone());
+        Some(Arc::new(move |part, index| tier.open(&dir, part, index)))
     }
 
     pub(crate) fn files(&self, message: FilesMessage) {

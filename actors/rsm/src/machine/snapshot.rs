@@ -1,10 +1,10 @@
 //! How a machine's state is split, saved and rebuilt.
 
-use std::error::Error;
+use std::{error::Error, sync::Arc};
 
 use quorate_persistence::{Image, Writer};
-use quorate_protocol::log::Index;
 pub use quorate_protocol::log::Part;
+use quorate_protocol::{cold::BlockFile, log::Index};
 
 /// What a snapshot covers. The head and all parts, in order, form the whole state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +54,12 @@ pub struct Plan {
     pub kept: Vec<Image>,
     /// Further images to write: the part number, index and content of each.
     pub fresh: Vec<(u32, u64, Writer)>,
+    /// `Some` if values may become cold.
+    pub open: Option<OpenImage>,
 }
+
+/// Returns the handle of the image with this part number and index.
+pub type OpenImage = Arc<dyn Fn(u32, u64) -> Arc<dyn BlockFile> + Send + Sync>;
 
 impl Plan {
     /// Returns the previous image that has a part's current content (RSM-6).
@@ -100,6 +105,9 @@ pub trait Decoder<M>: Send {
     fn begin_part(&mut self, part: u32) -> Result<(), RestoreError> {
         Err(NoParts(part).into())
     }
+
+    /// Gives the file of the part that has just started, on a node that has a cold tier.
+    fn leave_values_in(&mut self, _file: Arc<dyn BlockFile>) {}
 
     /// Ends the input and returns the machine.
     ///

@@ -11,6 +11,26 @@ use crate::{
 
 /// Commands that need only a key's existence or version.
 const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
+/// Further commands that need only what stays in memory when a value is cold.
+const ON_STUBS: [&str; 17] = [
+    "copy",
+    "expire",
+    "expireat",
+    "expiretime",
+    "memory|usage",
+    "move",
+    "object|freq",
+    "object|idletime",
+    "persist",
+    "pexpire",
+    "pexpireat",
+    "pexpiretime",
+    "pttl",
+    "rename",
+    "renamenx",
+    "ttl",
+    "type",
+];
 
 impl RedisCall {
     /// Whether this runs a script or a function.
@@ -53,6 +73,14 @@ impl RedisCall {
         let reads = !WITHOUT_VALUES.contains(&command.name);
         let uses = command.keys.uses_in(&self.args).into_iter();
         uses.map(|one| (one.key, reads && !one.uses.starts_with("OW"))).collect()
+    }
+
+    /// The named keys whose values the command is likely to read.
+    pub(crate) fn value_keys(&self) -> impl Iterator<Item = &Key> {
+        let name = self.command().map_or("", |command| command.name);
+        let looks = strings::looks_before_writing(name, &self.args);
+        let uses = if ON_STUBS.contains(&name) { vec![] } else { self.key_uses() };
+        uses.into_iter().filter_map(move |(key, needs_value)| (needs_value || looks).then_some(key))
     }
 }
 

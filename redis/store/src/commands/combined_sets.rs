@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Value,
-    store::{Collection, SortedSet, Typed},
+    store::{Collection, SortedSet, Typed, View},
 };
 
 /// How sets are combined.
@@ -30,11 +30,11 @@ enum Either<'a> {
 }
 
 impl<'a> Either<'a> {
-    fn read(entry: Option<&'a crate::store::Entry>) -> Result<Either<'a>, Value> {
-        match entry.map(|entry| entry.collection().map(|collection| &**collection)) {
+    fn read(value: Option<View<'a>>) -> Result<Either<'a>, Value> {
+        match value {
             None => Ok(Either::Sorted(SortedSet::none())),
-            Some(Some(Collection::SortedSet(set))) => Ok(Either::Sorted(set)),
-            Some(Some(Collection::Set(set))) => Ok(Either::Set(set)),
+            Some(View::Collection(Collection::SortedSet(set))) => Ok(Either::Sorted(set)),
+            Some(View::Collection(Collection::Set(set))) => Ok(Either::Set(set)),
             Some(_) => Err(Value::error(errors::WRONG_TYPE)),
         }
     }
@@ -82,14 +82,14 @@ impl<'a> Combine<'a> {
         args: &[Bytes],
         first: usize,
         (of, stores): (SetOperation, bool),
-        entry: impl Fn(&[u8]) -> Option<&'a crate::store::Entry>,
+        find: impl Fn(&[u8]) -> Option<View<'a>>,
         (float, is_redis_8): (ReadFloat, bool),
     ) -> Result<Combine<'a>, Value> {
         let command = String::from_utf8_lossy(&args[0]).to_lowercase();
         integer(args, first)?;
         let none = format!("ERR at least 1 input key is needed for '{command}' command");
         let (keys, mut at) = counted(args, first, &none)?;
-        let sets = keys.iter().map(|key| Either::read(entry(key)));
+        let sets = keys.iter().map(|key| Either::read(find(key)));
         let sets = sets.collect::<Result<Vec<_>, _>>()?;
         let weights = vec![1.0; keys.len()];
         let mut wanted =
@@ -171,7 +171,7 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
         args,
         1,
         (of, false),
-        |key| reader.entry(key),
+        |key| reader.view(key),
         (reader.float(), reader.is_redis_8()),
     )?;
     let found = wanted.run(of);
@@ -182,9 +182,9 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
 }
 
 pub(super) fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
-    let entry = |key: &[u8]| writer.entry(key);
+    let find = |key: &[u8]| writer.view(key);
     let found =
-        Combine::read(args, 2, (of, true), entry, (writer.float(), writer.is_redis_8()))?.run(of);
+        Combine::read(args, 2, (of, true), find, (writer.float(), writer.is_redis_8()))?.run(of);
     let count = found.len();
     writer.put_collection(&args[1], found.into_collection())?;
     Ok(Value::count(count as u64))
@@ -194,7 +194,7 @@ pub(super) fn zintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     integer(args, 1)?;
     let none = "ERR at least 1 input key is needed for 'zintercard' command";
     let (keys, at) = counted(args, 1, none)?;
-    let sets = keys.iter().map(|key| Either::read(reader.entry(key)));
+    let sets = keys.iter().map(|key| Either::read(reader.view(key)));
     let sets = sets.collect::<Result<Vec<_>, _>>()?;
     let most = match &args[at..] {
         [] => 0,

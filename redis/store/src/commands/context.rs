@@ -11,8 +11,8 @@ use crate::{
     CollectionPart, Database, HASH_SLOT_COUNT, KEY_BYTES_MAX, MemoryLimit, Store, Value, Version,
     number::mix,
     store::{
-        Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Now,
-        PutBackError, Stream, Text, Typed, Unix,
+        Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Loads, Now,
+        PutBackError, Stream, Text, Typed, Unix, View,
     },
 };
 
@@ -31,6 +31,7 @@ pub(crate) struct Reader<'a> {
     pub(super) slots: &'a [(u16, u16)],
     /// Whether only one replica executes the command, so that the reply may expose local state.
     pub(super) is_alone: bool,
+    pub(super) loads: Loads,
 }
 
 /// All hash slots, from the first through the last.
@@ -42,16 +43,24 @@ pub(super) fn string(entry: Option<&Entry>) -> Result<Option<Text>, Value> {
     entry.map(text).transpose()
 }
 
-/// Returns the entry's collection, or an empty one for an absent key. Fails for other types.
-pub(super) fn typed<C: Typed>(entry: Option<&Entry>) -> Result<&C, Value> {
-    let Some(entry) = entry else { return Ok(C::none()) };
-    let collection = entry.collection().and_then(|collection| C::of(collection));
+/// Returns a key's collection, or an empty one for an absent key. Fails for other types.
+fn typed<C: Typed>(value: Option<View<'_>>) -> Result<&C, Value> {
+    let collection = match value {
+        None => Some(C::none()),
+        Some(View::Collection(collection)) => C::of(collection),
+        Some(View::String(_)) => None,
+    };
     collection.ok_or_else(|| Value::error(errors::WRONG_TYPE))
 }
 
 impl Reader<'_> {
     pub(crate) fn entry(&self, key: &[u8]) -> Option<&Entry> {
         self.store.entry(Address { database: self.database, key })
+    }
+
+    /// Returns a key's value.
+    pub(super) fn view(&self, key: &[u8]) -> Option<View<'_>> {
+        self.entry(key).map(|entry| self.loads.view(entry))
     }
 
     /// See [`string`].
@@ -61,12 +70,12 @@ impl Reader<'_> {
 
     /// See [`typed`].
     pub(super) fn typed<C: Typed>(&self, key: &[u8]) -> Result<&C, Value> {
-        typed(self.entry(key))
+        typed(self.view(key))
     }
 
     /// Like `typed`, but returns `None` for an absent key.
     pub(super) fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
-        self.entry(key).map(|entry| typed(Some(entry))).transpose()
+        self.view(key).map(|value| typed(Some(value))).transpose()
     }
 
     /// Iterates over the database's entries from `place`, ordered by hash slot and key hash.
@@ -159,11 +168,17 @@ pub(crate) struct Writer<'a> {
     pub(super) user: &'a Bytes,
     /// Whether the command arrived as a legacy operation.
     pub(super) is_old: bool,
+    pub(super) loads: Loads,
 }
 
 impl Writer<'_> {
     pub(crate) fn entry(&self, key: &[u8]) -> Option<&Entry> {
         self.store.entry(Address { database: self.database, key })
+    }
+
+    /// Returns a key's value.
+    pub(super) fn view(&self, key: &[u8]) -> Option<View<'_>> {
+        self.entry(key).map(|entry| self.loads.view(entry))
     }
 
     /// See [`string`].
@@ -196,12 +211,12 @@ impl Writer<'_> {
 
     /// See [`typed`].
     pub(super) fn typed<C: Typed>(&self, key: &[u8]) -> Result<&C, Value> {
-        typed(self.entry(key))
+        typed(self.view(key))
     }
 
     /// Like `typed`, but returns `None` for an absent key.
     pub(super) fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
-        self.entry(key).map(|entry| typed(Some(entry))).transpose()
+        self.view(key).map(|value| typed(Some(value))).transpose()
     }
 
     /// Modifies a key's collection, creating it if needed. Removes the key if the result is empty.
@@ -290,7 +305,7 @@ impl Writer<'_> {
 
     /// Returns a writer for another database.
     pub(super) fn among(&mut self, database: Database) -> Writer<'_> {
-        Writer { store: self.store, database, ..*self }
+        Writer { store: self.store, database, loads: Loads::default(), ..*self }
     }
 
     /// Whether the command covers all hash slots.

@@ -7,7 +7,7 @@ use super::{
     context::{ALL_SLOTS, Reader, Writer},
     errors, events, single_key,
 };
-use crate::{Form, RedisCall, Store, Value};
+use crate::{Form, RedisCall, Store, Value, store::Loads};
 
 /// Executes a command.
 pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
@@ -47,8 +47,8 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
             }
             let (database, unix_us, slots) = (call.database, call.unix_us, slots_of(call));
             let write = |store: &mut Store| {
-                let mut writer =
-                    Writer { store, database, unix_us, slots, user: &call.user, is_old };
+                let (user, loads) = (&call.user, Loads::default());
+                let mut writer = Writer { store, database, unix_us, slots, user, is_old, loads };
                 run(&mut writer, &call.args).unwrap_or_else(|error| error)
             };
             match only_key {
@@ -76,7 +76,8 @@ pub fn query(store: &Store, call: &RedisCall, time_ms: u64) -> Value {
 fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value {
     let (database, unix_us) = (call.database, call.unix_us);
     let now = store.now_for_reply(call, time_ms, !is_alone);
-    let reader = Reader { store, database, now, unix_us, slots: slots_of(call), is_alone };
+    let (slots, loads) = (slots_of(call), Loads::default());
+    let reader = Reader { store, database, now, unix_us, slots, is_alone, loads };
     match command_of(call).map(|command| command.run) {
         Ok(Run::Read(run)) => run(&reader, &call.args).unwrap_or_else(|error| error),
         Ok(run) => {

@@ -59,17 +59,17 @@ fn dump(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 /// Uses the oldest version that keeps the value, so that most servers take it.
 fn dumped(entry: &Entry, unix: Unix, level: FeatureLevel) -> Bytes {
     let Some(collection) = entry.collection() else {
-        return encode(entry.string().unwrap_or_default());
+        return encode(entry.taken_for_text().value());
     };
     let needs_newest = level >= REDIS_8
-        && matches!(&**collection, Collection::Stream(stream)
+        && matches!(&*collection, Collection::Stream(stream)
             if Server::keeping(stream) > Server::Redis70 || packed_streams::depends_on_padding(stream));
     let layout = match needs_newest {
         true => StreamLayout::of(Server::Redis88),
         false => StreamLayout { pads: level >= CORRECTIONS, ..StreamLayout::of(Server::Redis70) },
     };
     let mut bytes = vec![];
-    put_collection(&mut bytes, collection, unix, layout);
+    put_collection(&mut bytes, &collection, unix, layout);
     let version = match bytes[0] {
         _ if needs_newest => NEWEST_VERSION,
         // Valkey uses this type number for something else, and rejects this version.

@@ -288,7 +288,7 @@ const PACKED_LIST_BYTES: u64 = 8192;
 
 fn encoding(entry: &Entry) -> Answer {
     let Some(collection) = entry.collection() else {
-        return Ok(Value::bulk(match entry.string().unwrap_or_default() {
+        return Ok(Value::bulk(match entry.taken_for_text().value() {
             text if canonical_i64(text).is_some() => "int",
             text if text.len() <= 44 => "embstr",
             _ => "raw",
@@ -299,7 +299,7 @@ fn encoding(entry: &Entry) -> Answer {
         Order::Integers => "intset",
         Order::Hashes => "hashtable",
     };
-    Ok(Value::bulk(match &**collection {
+    Ok(Value::bulk(match &*collection {
         Collection::Hash(hash) => of(hash.fields()),
         Collection::Set(Set(members)) => of(members),
         Collection::List(List(items)) if items.bytes() <= PACKED_LIST_BYTES => "listpack",
@@ -322,7 +322,7 @@ fn memory_usage(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 fn refcount(entry: &Entry) -> Answer {
     // Redis shares small integers.
-    let number = entry.string().and_then(canonical_i64);
+    let number = entry.text().and_then(|text| canonical_i64(text.value()));
     let is_shared = number.is_some_and(|number| (0..10_000).contains(&number));
     Ok(Value::Integer(if is_shared { i32::MAX.into() } else { 1 }))
 }

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Key, RedisCall, Store, Value,
-    store::{Address, Collection, Entry, Hash, Items, List, Set, Typed},
+    store::{Address, Collection, Hash, Items, List, Loads, Set, Typed, View},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -40,7 +40,7 @@ impl Sort<'_> {
     fn run<'e>(
         &self,
         key: &[u8],
-        find: &dyn Fn(&[u8]) -> Option<&'e Entry>,
+        find: &dyn Fn(&[u8]) -> Option<View<'e>>,
         float: ReadFloat,
     ) -> Result<Vec<Option<&'e [u8]>>, Value> {
         let (mut elements, is_set) = elements(find(key))?;
@@ -86,14 +86,14 @@ impl Sort<'_> {
 }
 
 /// Returns a collection's elements, and whether they are unordered.
-fn elements(entry: Option<&Entry>) -> Result<(Vec<&[u8]>, bool), Value> {
-    let Some(entry) = entry else { return Ok((vec![], false)) };
-    match entry.collection().map(|collection| &**collection) {
-        Some(Collection::List(List(items))) => Ok((items.iter().collect(), false)),
-        Some(Collection::Set(Set(fields))) => {
+fn elements(value: Option<View<'_>>) -> Result<(Vec<&[u8]>, bool), Value> {
+    let Some(value) = value else { return Ok((vec![], false)) };
+    match value {
+        View::Collection(Collection::List(List(items))) => Ok((items.iter().collect(), false)),
+        View::Collection(Collection::Set(Set(fields))) => {
             Ok((fields.iter().map(|(member, _)| member).collect(), true))
         }
-        Some(Collection::SortedSet(set)) => {
+        View::Collection(Collection::SortedSet(set)) => {
             Ok((set.iter().map(|(member, _)| member).collect(), false))
         }
         _ => Err(Value::error(errors::WRONG_TYPE)),
@@ -114,7 +114,7 @@ fn number(text: &[u8], float: ReadFloat) -> Option<f64> {
 fn follow<'e>(
     pattern: &[u8],
     element: &'e [u8],
-    find: &dyn Fn(&[u8]) -> Option<&'e Entry>,
+    find: &dyn Fn(&[u8]) -> Option<View<'e>>,
 ) -> Option<&'e [u8]> {
     if pattern == b"#" {
         return Some(element);
@@ -123,16 +123,17 @@ fn follow<'e>(
     let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
     let arrow = behind.windows(2).position(|pair| pair == b"->");
     let arrow = arrow.filter(|at| at + 2 < behind.len());
-    let entry = find(&[before, element, &behind[..arrow.unwrap_or(behind.len())]].concat())?;
-    match arrow {
-        Some(at) => Hash::of(entry.collection()?)?.fields().get(&behind[at + 2..]),
-        None => entry.string(),
+    let value = find(&[before, element, &behind[..arrow.unwrap_or(behind.len())]].concat())?;
+    match (arrow, value) {
+        (Some(at), View::Collection(hash)) => Hash::of(hash)?.fields().get(&behind[at + 2..]),
+        (None, View::String(text)) => Some(text),
+        _ => None,
     }
 }
 
 fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, true, writer.has_all_keys())?;
-    let found = sort.run(&args[1], &|key| writer.entry(key), writer.float())?;
+    let found = sort.run(&args[1], &|key| writer.view(key), writer.float())?;
     let Some(destination) = sort.destination else { return answer(found) };
     let (mut items, count) = (Items::new(), found.len());
     found.into_iter().for_each(|value| items.push(&[value.unwrap_or_default()]));
@@ -142,15 +143,15 @@ fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, false, reader.has_all_keys())?;
-    answer(sort.run(&args[1], &|key| reader.entry(key), reader.float())?)
+    answer(sort.run(&args[1], &|key| reader.view(key), reader.float())?)
 }
 
 /// Returns the keys that a call would look up, given the store's current values.
 pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
-    let keys = RefCell::new(vec![]);
+    let (keys, loads) = (RefCell::new(vec![]), Loads::default());
     let find = |key: &[u8]| {
         keys.borrow_mut().push(Key::copy_from_slice(key));
-        store.entry(Address { database: call.database, key })
+        store.entry(Address { database: call.database, key }).map(|entry| loads.view(entry))
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
         // The keys that were looked up before an error count too.

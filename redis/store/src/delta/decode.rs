@@ -3,15 +3,22 @@
 use std::ops::Range;
 
 use bytes::Buf;
+use quorate_protocol::cold::BlockFile;
 use triomphe::Arc;
 
-use super::{COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, STRING};
+use super::{
+    COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, SPLICE_HEAD_BYTES,
+    STRING,
+};
 use crate::{
     Address, Database, Deadline, Deletions, Entry, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
     hash,
     snapshot_layout::{DATABASE, HAS_DEADLINE},
     snapshot_parts::{slots_of, units_of_region},
-    store::{Collection, Content, Deletion},
+    store::{
+        Collection, Content, Deletion,
+        cold::{self, ColdFile},
+    },
 };
 
 /// No record is longer. An item may hold several values, up to the size of a request.
@@ -41,7 +48,13 @@ pub struct DeltaRestore {
     former: Option<Vec<Entry>>,
     /// The collection that splices change, and an entry with its head.
     open: Option<(Entry, Collection)>,
+    /// The number of its splices, and where its items would begin if one splice had them all.
+    splices: usize,
+    whole_at: Option<u64>,
     has_ended: bool,
+    /// The delta's file, if values may stay in it, and the bytes decoded from it.
+    file: Option<Arc<ColdFile>>,
+    decoded: u64,
 }
 
 /// Returns the size of the record that begins `input`, as far as it is known.
@@ -68,8 +81,23 @@ fn take_version(body: &mut &[u8]) -> Option<Version> {
 impl DeltaRestore {
     /// Starts a delta of this region.
     pub fn new(region: usize) -> DeltaRestore {
-        let (slots, partial) = (slots_of(units_of_region(region)), vec![]);
-        DeltaRestore { slots, partial, place: None, former: None, open: None, has_ended: false }
+        DeltaRestore {
+            slots: slots_of(units_of_region(region)),
+            partial: vec![],
+            place: None,
+            former: None,
+            open: None,
+            splices: 0,
+            whole_at: None,
+            has_ended: false,
+            file: None,
+            decoded: 0,
+        }
+    }
+
+    /// Leaves the delta's values in its file. Call it before the first chunk.
+    pub fn leave_values_in(&mut self, file: std::sync::Arc<dyn BlockFile>) {
+        self.file = Some(ColdFile::new(file));
     }
 
     /// Applies the next chunk. After an error, the caller must abandon the store.
@@ -99,7 +127,9 @@ impl DeltaRestore {
 
     fn apply(&mut self, store: &mut Store, record: &[u8]) -> Option<()> {
         let (kind, mut body) = (record[0], &record[RECORD_BYTES..]);
+        self.decoded += record.len() as u64;
         if kind == SPLICE {
+            self.splices += 1;
             return self.splice(body);
         }
         self.close_collection(store)?;
@@ -149,7 +179,15 @@ impl DeltaRestore {
                 self.former.get_or_insert_default();
             }
             self.clear_place(store);
-            store.change(at, |slot| slot.put(address, value, deadline, |_| version));
+            if self.file.is_some() {
+                let entry = Entry::new(address, value, version, deadline);
+                let offset = self.decoded - body.len() as u64;
+                store.change(at, |slot| {
+                    slot.insert(cold::restored(entry, self.file.as_ref(), offset))
+                });
+            } else {
+                store.change(at, |slot| slot.put(address, value, deadline, |_| version));
+            }
             return Some(());
         }
         self.clear_place(store);
@@ -158,11 +196,13 @@ impl DeltaRestore {
             [form, 1] => {
                 let former = self.former.as_mut()?;
                 let found = former.iter().position(|entry| entry.address() == address)?;
-                let collection = former.swap_remove(found).collection()?.clone();
+                let collection = former.swap_remove(found).collection()?;
                 Some(Arc::unwrap_or_clone(collection)).filter(|found| found.form() == form)?
             }
             _ => return None,
         };
+        self.splices = 0;
+        self.whole_at = body.ends_with(&[0]).then_some(self.decoded + SPLICE_HEAD_BYTES);
         self.open = Some((Entry::of_string(address, &[], version, deadline), collection));
         Some(())
     }
@@ -181,7 +221,10 @@ impl DeltaRestore {
         let Some((head, mut collection)) = self.open.take() else { return Some(()) };
         let collection = collection.complete().then(|| Arc::new(collection))?;
         let content = Content::Collection(&collection);
-        let entry = Entry::new(head.address(), content, head.version(), head.deadline());
+        let mut entry = Entry::new(head.address(), content, head.version(), head.deadline());
+        if let Some(offset) = self.whole_at.filter(|_| self.splices == 1) {
+            entry = cold::restored(entry, self.file.as_ref(), offset);
+        }
         store.change(self.place?.0, |slot| slot.insert(entry)).is_none().then_some(())
     }
 

@@ -5,9 +5,12 @@ use std::{collections::VecDeque, iter};
 use bytes::{BufMut, Bytes};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, STRING};
+use super::{
+    COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, SPLICE_HEAD_BYTES,
+    STRING,
+};
 use crate::{
-    CHUNK_BYTES_MAX, Entry, Snapshot, Store, Unsaved, Version,
+    CHUNK_BYTES_MAX, Entry, Placer, Snapshot, Store, Unsaved, Version,
     snapshot_layout::HAS_DEADLINE,
     snapshot_parts::units_of_region,
     store::{Collection, Deletion, Items, Place, Splice},
@@ -24,6 +27,9 @@ pub struct Delta {
     collection: Option<triomphe::Arc<Collection>>,
     splices: VecDeque<(u8, Splice)>,
     has_ended: bool,
+    /// The number of bytes in the earlier chunks.
+    written: u64,
+    placer: Option<Placer>,
 }
 
 impl Store {
@@ -38,6 +44,8 @@ impl Store {
             collection: None,
             splices: VecDeque::new(),
             has_ended: false,
+            written: 0,
+            placer: None,
         }
     }
 }
@@ -59,6 +67,12 @@ fn put_head(out: &mut Vec<u8>, entry: &Entry) {
 }
 
 impl Delta {
+    /// Notes where the values are written, so that they can become cold.
+    #[must_use]
+    pub fn placing(self, placer: Placer) -> Delta {
+        Delta { placer: Some(placer), ..self }
+    }
+
     fn put_place(&mut self, out: &mut Vec<u8>, (at, hash): Place) {
         let slot = &self.state.slots[usize::from(at) - self.state.first];
         self.entries.extend(slot.iter().flat_map(|slot| slot.with_hash(hash)).cloned());
@@ -71,19 +85,26 @@ impl Delta {
     }
 
     fn put_entry(&mut self, out: &mut Vec<u8>, entry: &Entry) {
-        self.collection = entry.collection().cloned();
+        self.collection = entry.collection();
+        let placer = self.placer.as_ref().filter(|placer| placer.takes(entry));
+        let place = |offset| placer.iter().for_each(|it| it.place(entry, self.written + offset));
         let Some(new) = &self.collection else {
             return put_record(out, STRING, |out| {
                 put_head(out, entry);
-                out.put_slice(entry.string().unwrap_or_default());
+                place(out.len() as u64);
+                out.put_slice(entry.taken_for_text().value());
             });
         };
-        let old = self.originals.iter().find(|original| original.address() == entry.address());
-        let old = old.and_then(Entry::collection).filter(|old| old.form() == new.form());
+        // A collection that becomes cold is written as a whole, which takes one splice.
+        let is_edited =
+            |original: &&Entry| placer.is_none() && original.address() == entry.address();
+        let old = self.originals.iter().find(is_edited).and_then(Entry::collection);
+        let old = old.as_deref().filter(|old| old.form() == new.form());
         put_record(out, COLLECTION, |out| {
             put_head(out, entry);
             out.extend([new.form(), old.is_some().into()]);
         });
+        place(out.len() as u64 + SPLICE_HEAD_BYTES);
         for sequence in 0..Collection::SEQUENCES {
             let (items, is_sorted) = new.sequence(sequence);
             let before = old.map_or(Items::none(), |old| old.sequence(sequence).0);
@@ -150,6 +171,7 @@ impl Iterator for Delta {
                 self.has_ended = true;
             }
         }
+        self.written += out.len() as u64;
         (!out.is_empty()).then(|| out.into())
     }
 }

@@ -26,6 +26,8 @@ pub use self::{
 
 /// The size of a record's kind and length.
 const RECORD_BYTES: usize = 5;
+/// The size of a splice's record up to its first item.
+const SPLICE_HEAD_BYTES: u64 = RECORD_BYTES as u64 + 1 + 4 + 4;
 /// A splice ends after the item that exceeds this size.
 const SPLICE_BYTES: usize = 32 * 1024;
 

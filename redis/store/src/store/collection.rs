@@ -84,6 +84,8 @@ impl Kind {
 
 /// One of the types of a [`Collection`].
 pub(crate) trait Typed: Default + 'static {
+    const KIND: Kind;
+
     /// Returns a shared empty value.
     fn none() -> &'static Self;
     fn of(collection: &Collection) -> Option<&Self>;
@@ -94,6 +96,8 @@ pub(crate) trait Typed: Default + 'static {
 macro_rules! typed {
     ($type:ident, $none:expr) => {
         impl Typed for $type {
+            const KIND: Kind = Kind::$type;
+
             fn none() -> &'static Self {
                 static NONE: $type = $none;
                 &NONE

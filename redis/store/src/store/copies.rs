@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Frozen,
-    Need, RemoteCalls, Store, hash,
+    Kind, Loaded, Need, RemoteCalls, Store, hash,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
@@ -73,13 +73,12 @@ impl EntryCopy {
 
     /// Copies an entry at log time `since`.
     pub(super) fn of(entry: &Entry, with_value: bool, since: u64) -> EntryCopy {
-        let value = match (entry.collection(), entry.text()) {
-            (Some(collection), _) if with_value => ValueCopy::Collection(parts(collection, since)),
-            (_, Some(text)) if with_value => ValueCopy::String(text.into_bytes()),
-            (collection, _) => {
-                let form = collection.map_or(0, |collection| collection.form());
-                ValueCopy::Omitted { form, bytes: entry.weight() }
+        let value = match with_value.then(|| entry.load()) {
+            Some(Loaded::Collection(collection)) => {
+                ValueCopy::Collection(parts(&collection, since))
             }
+            Some(Loaded::String(text)) => ValueCopy::String(text.into_bytes()),
+            None => ValueCopy::Omitted { form: entry.form(), bytes: entry.weight() },
         };
         let (version, deadline) = (entry.version(), entry.deadline().map(|at| at.since(since)));
         EntryCopy { version, deadline, value, ..EntryCopy::absent(entry.address()) }
@@ -294,7 +293,7 @@ impl<'a> Copier<'a> {
         }
         let is_wanted = match need {
             Need::Version => false,
-            Need::String if entry.collection().is_none() => true,
+            Need::String if entry.kind() == Kind::String => true,
             Need::Small | Need::String => entry.weight() <= self.store.small_bytes_max,
             Need::Whole => true,
         };
@@ -357,7 +356,7 @@ impl Store {
     /// Replaces or removes a lent key.
     pub(super) fn put_returned(&mut self, address: Address<'_>, entry: Option<Entry>) {
         let Some(entry) = entry else { return drop(self.remove(address)) };
-        self.filled += u64::from(entry.collection().is_some());
+        self.filled += u64::from(entry.kind() != Kind::String);
         self.change_key(self.slot_of(address.key).index(), address.key, |slot| slot.insert(entry));
         self.note_stored(address);
         if self.counts_uses() {

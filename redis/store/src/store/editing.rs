@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_protocol::log::Index;
 
 use super::{
-    Address, Deadline, DirtySlot, Earliest, EditList, Entry, Store, Unix, edit_list::Edit, hash,
-    remote::RemoteCall,
+    Address, Deadline, DirtySlot, Earliest, EditList, Entry, Kind, Store, Unix, edit_list::Edit,
+    hash, remote::RemoteCall,
 };
 use crate::{Key, RedisCall, Version, commands};
 
@@ -21,8 +21,9 @@ const ON_DEADLINES: [&str; 5] = ["expire", "expireat", "persist", "pexpire", "pe
 /// Returns the number of items of a collection that may have an edit list.
 fn items(entry: &Entry) -> Option<usize> {
     // Fields expire without a command, and at other moments in the two groups.
-    let collection = entry.collection().filter(|collection| collection.due() == Earliest::NEVER)?;
-    (entry.weight() >= COLLECTION_BYTES_MIN).then(|| collection.carried_len())
+    let is_lasting = entry.resident().is_none_or(|collection| collection.due() == Earliest::NEVER);
+    (entry.kind() != Kind::String && is_lasting && entry.weight() >= COLLECTION_BYTES_MIN)
+        .then(|| entry.item_count())
 }
 
 impl Store {

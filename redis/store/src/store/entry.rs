@@ -4,15 +4,17 @@
 //! flags u8 | version u64 | [deadline u64] | key length u24 | key | value
 //! ```
 //! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
-//! A [`Collection`] has a separate allocation.
+//! A [`Collection`] has a separate allocation. A cold value has a [`Stub`] in its place.
 
 use std::{fmt, hint::black_box, iter::repeat_n};
 
 use bytes::Bytes;
-use triomphe::{Arc, ThinArc};
+use quorate_protocol::cold::BlockFile;
+use triomphe::{Arc, ArcUnion, ThinArc};
 
 use super::{
-    CollectionPart, Deadline, Earliest, Now,
+    CollectionPart, Deadline, Earliest, Loaded, Now, Text,
+    cold::{ColdFile, Stub},
     collection::{Collection, Kind},
 };
 use crate::{Database, Version};
@@ -23,9 +25,6 @@ const HAS_DEADLINE: u8 = 0x10;
 
 /// The size of a line in the processor's cache.
 pub(super) const LINE_BYTES: usize = 64;
-
-/// Replies copy values up to this size, and share the entry for longer ones.
-const COPIED_BYTES_MAX: usize = 512;
 
 /// A database and a key. Addresses are ordered by database, then by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,8 +44,23 @@ impl<'a> Address<'a> {
 }
 
 /// A stored key and value. It is a one-word pointer, shared with snapshots.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Entry(ThinArc<Option<Arc<Collection>>, u8>);
+#[derive(Clone)]
+pub struct Entry(ThinArc<Option<Outside>, u8>);
+
+/// Where a value is that the entry does not hold itself.
+type Outside = ArcUnion<Collection, ColdFile>;
+
+/// Compares the values, wherever they are.
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        let head = |entry: &Entry| (entry.version(), entry.deadline());
+        self.is(other)
+            || (self.address(), head(self)) == (other.address(), head(other))
+                && self.holds(other.content())
+    }
+}
+
+impl Eq for Entry {}
 
 /// A value to store.
 #[derive(Clone, Copy)]
@@ -56,19 +70,30 @@ pub(crate) enum Content<'a> {
     Parts(&'a [&'a [u8]]),
     /// A shared, copy-on-write collection.
     Collection(&'a Arc<Collection>),
+    /// The collection or the cold value of an entry. It stays where it is.
+    Shared(&'a Entry),
 }
 
 impl Content<'_> {
-    /// Calls `take` with the parts of a string. A collection has no parts.
+    /// Calls `take` with the parts of the bytes that follow the key in an entry.
     fn with_parts<T>(self, take: impl FnOnce(&[&[u8]]) -> T) -> T {
         match self {
             Content::String(value) => take(&[value]),
             Content::Parts(parts) => take(parts),
             Content::Collection(_) => take(&[]),
+            Content::Shared(entry) => take(&[entry.tail()]),
         }
     }
 
-    /// Bytes of a string.
+    pub(super) fn is_collection(self) -> bool {
+        match self {
+            Content::String(_) | Content::Parts(_) => false,
+            Content::Collection(_) => true,
+            Content::Shared(entry) => entry.kind() != Kind::String,
+        }
+    }
+
+    /// The number of those bytes.
     pub(crate) fn len(self) -> usize {
         self.with_parts(|parts| parts.iter().map(|part| part.len()).sum())
     }
@@ -100,17 +125,24 @@ impl Entry {
         version: Version,
         deadline: Option<Deadline>,
     ) -> Entry {
-        let collection = match content {
-            Content::Collection(collection) => Some(collection.clone()),
-            _ => None,
+        let outside = match content {
+            Content::String(_) | Content::Parts(_) => None,
+            Content::Collection(collection) => Some(Outside::from_first(collection.clone())),
+            Content::Shared(entry) => entry.outside().cloned(),
         };
-        content.with_parts(|value| Entry::of_parts(address, value, collection, version, deadline))
+        content.with_parts(|value| Entry::of_parts(address, value, outside, version, deadline))
+    }
+
+    /// Returns this entry with a stub in place of its value.
+    pub(super) fn with_stub(&self, file: &Arc<ColdFile>, stub: Stub) -> Entry {
+        let file = Some(Outside::from_second(file.clone()));
+        Entry::of_parts(self.address(), &[&stub.to_bytes()], file, self.version(), self.deadline())
     }
 
     fn of_parts(
         Address { database, key }: Address<'_>,
         value: &[&[u8]],
-        collection: Option<Arc<Collection>>,
+        outside: Option<Outside>,
         version: Version,
         deadline: Option<Deadline>,
     ) -> Entry {
@@ -122,7 +154,7 @@ impl Entry {
         head[at..at + 3].copy_from_slice(&(key.len() as u32).to_le_bytes()[..3]);
         let head = &head[..at + 3];
         let length = head.len() + key.len() + value.iter().map(|part| part.len()).sum::<usize>();
-        let mut block = ThinArc::from_header_and_iter(collection, repeat_n(0, length));
+        let mut block = ThinArc::from_header_and_iter(outside, repeat_n(0, length));
         block.with_arc_mut(|block| {
             let block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
             fill(block, [head, key].iter().chain(value));
@@ -137,6 +169,16 @@ impl Entry {
     /// Whether both are the same allocation.
     pub(super) fn is(&self, other: &Entry) -> bool {
         std::ptr::eq(self.bytes(), other.bytes())
+    }
+
+    /// A number that no other entry has while this one exists.
+    pub(super) fn identity(&self) -> usize {
+        self.bytes().as_ptr().addr()
+    }
+
+    /// Like `is`, for a lent key, whose every change raises its version. It still holds after the value has become cold.
+    pub(super) fn is_still(&self, former: &Entry) -> bool {
+        self.is(former) || self.stub().is_some() && self.version() == former.version()
     }
 
     /// Loads the first bytes into the processor's cache.
@@ -154,7 +196,8 @@ impl Entry {
         deadline: Option<Deadline>,
     ) -> bool {
         let (_, from) = self.key_range();
-        let is_string = self.kind() == Kind::String && !matches!(content, Content::Collection(_));
+        let is_string =
+            self.outside().is_none() && matches!(content, Content::String(_) | Content::Parts(_));
         let is_alike = self.has_deadline() == deadline.is_some();
         if !is_string || !is_alike || self.bytes().len() - from != content.len() {
             return false;
@@ -182,50 +225,98 @@ impl Entry {
         Some(self.collection()?.part(from, bytes_max, since))
     }
 
-    /// Returns the collection, or `None` for a string.
-    pub(crate) fn collection(&self) -> Option<&Arc<Collection>> {
+    fn outside(&self) -> Option<&Outside> {
         self.0.header.header.as_ref()
     }
 
+    /// Returns the collection, if it is in memory.
+    #[inline]
+    pub(super) fn resident(&self) -> Option<&Collection> {
+        Some(self.outside()?.as_first()?.get())
+    }
+
+    /// Returns where the value is, if it is cold.
+    #[inline]
+    pub(super) fn stub(&self) -> Option<(&std::sync::Arc<dyn BlockFile>, Stub)> {
+        Some((&self.outside()?.as_second()?.get().0, Stub::from_bytes(self.tail())))
+    }
+
+    /// Returns the collection, or `None` for a string. A cold one is read from its file.
+    pub(crate) fn collection(&self) -> Option<Arc<Collection>> {
+        if let Some(collection) = self.outside()?.as_first() {
+            return Some(collection.clone_arc());
+        }
+        let (file, stub) = self.stub().filter(|(_, stub)| stub.kind() != Kind::String)?;
+        let collection = stub.collection(&file.read(stub.block));
+        Some(Arc::new(collection.expect("STORE-7: a block has the items of its collection")))
+    }
+
+    /// Returns the value. A cold one is read from its file.
+    pub(crate) fn load(&self) -> Loaded {
+        self.collection().map_or_else(|| Loaded::String(self.taken_for_text()), Loaded::Collection)
+    }
+
     /// The type of its value.
+    #[inline]
     pub fn kind(&self) -> Kind {
-        self.collection().map_or(Kind::String, |collection| collection.kind())
+        match self.resident() {
+            Some(collection) => collection.kind(),
+            None => self.stub().map_or(Kind::String, |(_, stub)| stub.kind()),
+        }
+    }
+
+    /// The form of a collection, or 0 for a string.
+    pub(super) fn form(&self) -> u8 {
+        match self.resident() {
+            Some(collection) => collection.form(),
+            None => self.stub().map_or(0, |(_, stub)| stub.form),
+        }
     }
 
     /// The number of items of a collection; 1 for a string.
     pub fn item_count(&self) -> usize {
-        self.collection().map_or(1, |collection| collection.items().len())
+        match self.resident() {
+            Some(collection) => collection.items().len(),
+            None => self.stub().map_or(1, |(_, stub)| stub.items.into()),
+        }
     }
 
     /// Whether the value equals `content`.
     pub(crate) fn holds(&self, content: Content<'_>) -> bool {
         match content {
-            Content::Collection(other) => self.collection() == Some(other),
+            Content::Collection(other) => self.collection().as_ref() == Some(other),
+            Content::Shared(other) => self.holds(other.load().content()),
             string => {
-                let is_same = |parts: &[&[u8]]| self.value() == parts.concat();
-                self.kind() == Kind::String && string.with_parts(is_same)
+                let is_same =
+                    |text: Text| string.with_parts(|parts| text.value() == parts.concat());
+                self.text().is_some_and(is_same)
             }
         }
     }
 
+    /// The value, for another entry. A cold one is not read.
     pub(crate) fn content(&self) -> Content<'_> {
-        self.collection().map_or(Content::String(self.value()), Content::Collection)
+        self.outside().map_or(Content::String(self.tail()), |_| Content::Shared(self))
     }
 
-    /// Modifies the collection and sets the version. Copies shared data first.
+    /// Modifies the collection and sets the version. Copies shared data first, and loads cold data.
     pub(crate) fn change<T>(
         &mut self,
         version: Version,
         change: impl FnOnce(&mut Collection) -> T,
     ) -> T {
-        if ThinArc::strong_count(&self.0) > 1 {
-            *self = Entry::new(self.address(), self.content(), version, self.deadline());
+        if ThinArc::strong_count(&self.0) > 1 || self.resident().is_none() {
+            *self = Entry::new(self.address(), self.load().content(), version, self.deadline());
         }
         self.0.with_arc_mut(|block| {
             let block = Arc::get_mut(block).expect("the entry is not shared");
             block.slice_mut()[1..9].copy_from_slice(&version.0.to_le_bytes());
-            let collection = block.header_mut().as_mut().expect("STORE-5: it is a string");
-            change(Arc::make_mut(collection))
+            let outside = block.header_mut();
+            let taken = outside.take().and_then(|taken| Some(taken.as_first()?.clone_arc()));
+            let mut collection = taken.expect("STORE-5: it is a string");
+            let answer = change(Arc::make_mut(&mut collection));
+            *outside = Some(Outside::from_first(collection));
+            answer
         })
     }
 
@@ -275,7 +366,7 @@ impl Entry {
 
     /// Returns the earliest deadline of the key and its hash fields.
     pub(crate) fn due(&self) -> Earliest {
-        let field = self.collection().map_or(Earliest::NEVER, |collection| collection.due());
+        let field = self.resident().map_or(Earliest::NEVER, Collection::due);
         Earliest::of(self.deadline()).min(field)
     }
 
@@ -285,16 +376,12 @@ impl Entry {
         self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
 
-    fn value(&self) -> &[u8] {
+    /// The bytes behind the key: a string, a stub, or none.
+    pub(super) fn tail(&self) -> &[u8] {
         &self.bytes()[self.key_range().1..]
     }
 
-    /// Returns the string, or `None` for other types.
-    pub fn string(&self) -> Option<&[u8]> {
-        (self.kind() == Kind::String).then(|| self.value())
-    }
-
-    /// Like `string`, but returns an owned handle.
+    /// Returns the string, or `None` for other types. A cold one is read from its file.
     pub fn text(&self) -> Option<Text> {
         (self.kind() == Kind::String).then(|| self.taken_for_text())
     }
@@ -302,53 +389,28 @@ impl Entry {
     /// Like `text`, but treats other types as an empty string, as some commands do below
     /// [`CORRECTIONS`](super::CORRECTIONS).
     pub(crate) fn taken_for_text(&self) -> Text {
-        Text(self.clone())
+        let block = self.stub().map(|(file, stub)| match stub.kind() {
+            Kind::String => file.read(stub.block),
+            _ => Bytes::new(),
+        });
+        Text { entry: self.clone(), block }
     }
 
     /// Bytes of key and value.
     pub fn weight(&self) -> u64 {
+        if let Some((_, stub)) = self.stub() {
+            return self.key().len() as u64 + u64::from(stub.block.bytes);
+        }
         let bytes = (self.bytes().len() - if self.has_deadline() { 20 } else { 12 }) as u64;
-        bytes + self.collection().map_or(0, |collection| collection.bytes())
+        bytes + self.resident().map_or(0, Collection::bytes)
     }
 }
 
 impl fmt::Debug for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, value) = (self.key().escape_ascii(), self.value().len());
+        let (key, value) = (self.key().escape_ascii(), self.weight() - self.key().len() as u64);
         write!(f, "{key}={value} bytes {}", self.version())?;
         self.deadline().map_or(Ok(()), |deadline| write!(f, " until {deadline:?}"))
-    }
-}
-
-/// An entry that holds a string. Only this type gives access to the bytes, so no command can skip the type check.
-#[derive(Clone)]
-pub struct Text(Entry);
-
-impl Text {
-    pub(crate) fn value(&self) -> &[u8] {
-        self.0.value()
-    }
-
-    /// The value, for an answer.
-    pub fn into_bytes(self) -> Bytes {
-        match self.value() {
-            short if short.len() <= COPIED_BYTES_MAX => Bytes::copy_from_slice(short),
-            _ => Bytes::from_owner(self),
-        }
-    }
-
-    pub(crate) fn version(&self) -> Version {
-        self.0.version()
-    }
-
-    pub(crate) fn deadline(&self) -> Option<Deadline> {
-        self.0.deadline()
-    }
-}
-
-impl AsRef<[u8]> for Text {
-    fn as_ref(&self) -> &[u8] {
-        self.value()
     }
 }
 
@@ -368,7 +430,7 @@ mod tests {
             let (first, second) = value.split_at(value.len() / 2);
             let content = Content::Parts(&[first, second]);
             let entry = Entry::new(address, content, Version(version), deadline);
-            assert_eq!((entry.address(), entry.value()), (address, value));
+            assert_eq!((entry.address(), entry.tail()), (address, value));
             assert_eq!((entry.version(), entry.deadline()), (Version(version), deadline));
             assert_eq!(entry.text().map(Text::into_bytes).as_deref(), Some(value));
             assert_eq!(entry.weight(), (key.len() + value.len()) as u64);

@@ -52,7 +52,7 @@ impl Frozen {
     pub fn leave_to(&mut self, store: &Store) {
         for (key, FrozenKey { database, entry, .. }) in &mut self.keys {
             let stored = store.stored(Address::new(*database, key));
-            entry.take_if(|entry| stored.is_some_and(|stored| stored.is(entry)));
+            entry.take_if(|entry| stored.is_some_and(|stored| stored.is_still(entry)));
         }
     }
 
@@ -130,7 +130,8 @@ impl Store {
             let (address, slot) = (Address::new(calls.database, key), self.slot_of(key));
             let original = frozen.keys.get(key).and_then(|frozen| frozen.entry.as_ref());
             // If the key's shard is moving, the calls go into its edit list. A key that time has changed cannot have one.
-            let is_unchanged = self.stored(address).zip(original).is_some_and(|(a, b)| a.is(b));
+            let is_unchanged =
+                self.stored(address).zip(original).is_some_and(|(a, b)| a.is_still(b));
             let is_edit = self.keeps_edit_lists() && is_unchanged;
             scratch.allows_edit_lists = is_edit;
             std::mem::swap(&mut self.dirty, &mut scratch.dirty);

@@ -9,6 +9,7 @@ mod access;
 mod attempt;
 mod calling;
 mod changes;
+pub(crate) mod cold;
 mod collection;
 mod copies;
 mod deadline;
@@ -28,6 +29,7 @@ mod hash;
 mod items;
 mod key_hash;
 mod limit;
+mod loaded;
 mod part;
 mod put_back;
 mod remote;
@@ -56,24 +58,27 @@ pub use self::{
     access::{Access, Need},
     attempt::{Attempt, Borrowed},
     changes::{Changes, KeyEvent},
+    cold::Placer,
     collection::Kind,
     copies::{Copier, Copies},
     deadline::Deadline,
     deletions::Deletions,
     dirty::{Dirty, DirtySlot},
     edit_list::EditList,
-    entry::{Address, Entry, Text},
+    entry::{Address, Entry},
     frozen::Frozen,
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
+    loaded::Text,
     part::CollectionPart,
     remote::RemoteCalls,
     slot::{Slot, Slots, Totals},
     unsaved::Unsaved,
 };
 use self::{
-    changes::ChangeTracker, due::DeadlineTree, limit::AccessClock, unsaved::UnsavedRegions,
+    changes::ChangeTracker, cold::ColdState, due::DeadlineTree, limit::AccessClock,
+    unsaved::UnsavedRegions,
 };
 pub(crate) use self::{
     collection::{Collection, List, Set, Typed},
@@ -84,6 +89,7 @@ pub(crate) use self::{
     functions::Collision,
     hash::Hash,
     items::{Items, Splice},
+    loaded::{Loaded, Loads, View},
     put_back::PutBackError,
     sorted_set::SortedSet,
     stream::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
@@ -136,6 +142,7 @@ pub struct Store {
     /// The keys that have changed in the hash slots that are being copied. Empty if none is.
     dirty: Vec<Option<DirtySlot>>,
     unsaved: UnsavedRegions,
+    cold: ColdState,
     allows_edit_lists: bool,
     /// Whether the running command is recorded in its key's edit list.
     is_editing: bool,
@@ -208,6 +215,7 @@ impl Store {
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             dirty: vec![],
             unsaved: UnsavedRegions::default(),
+            cold: ColdState::default(),
             allows_edit_lists: false,
             is_editing: false,
             index: Index(0),
@@ -341,7 +349,8 @@ impl Store {
         let databases = self.totals.databases();
         let databases = DATABASES.iter().zip(databases.as_flattened());
         let databases = databases.map(|(name, count)| (name.as_str(), *count));
-        kinds.chain(others).chain(databases.filter(|(_, count)| *count > 0)).collect()
+        let databases = databases.filter(|(_, count)| *count > 0);
+        kinds.chain(others).chain(databases).chain(self.cold_figures()).collect()
     }
 
     /// Returns the number of changes that may have unblocked a client.
@@ -487,7 +496,7 @@ impl Store {
             let place = slot.place(address);
             let entry = slot.entry_at(place)?;
             let is_there = !entry.has_expired(self.now());
-            is_there.then(|| (place, entry.collection().and_then(|held| C::of(held)).is_some()))
+            is_there.then(|| (place, entry.kind() == C::KIND))
         });
         let Some((place, is_of_type)) = found else {
             let mut collection = C::default();
@@ -550,7 +559,7 @@ impl Store {
         deadline: Option<Deadline>,
     ) -> Version {
         let now = self.now();
-        self.filled += u64::from(matches!(content, Content::Collection(_)));
+        self.filled += u64::from(content.is_collection());
         let at = self.slot_of(address.key).index();
         if !is_planted(Bug::WriteNotHandedOver) {
             self.mark_key(at, address.key);
@@ -588,7 +597,7 @@ impl Store {
             }
             Some(removed)
         });
-        if removed.as_ref().is_some_and(|entry| entry.collection().is_some()) {
+        if removed.as_ref().is_some_and(|entry| entry.kind() != Kind::String) {
             self.drop_originals(at, address.key);
         }
         let removed = removed.filter(|entry| !entry.has_expired(now));

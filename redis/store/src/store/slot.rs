@@ -16,6 +16,7 @@ use quorate_protocol::FeatureLevel;
 use self::leaves::{Leaves, Next};
 use super::{
     Deadline, Deletions, Earliest, Now,
+    cold::ColdTotals,
     collection::{Collection, Kind},
     entry::{Address, Content, Entry, LINE_BYTES},
     key_hash::hash,
@@ -242,6 +243,7 @@ pub struct Totals {
     pub(crate) lost: u64,
     /// Number of remembered deletions.
     pub(crate) deletions: u64,
+    pub(crate) cold: ColdTotals,
 }
 
 impl Totals {
@@ -255,8 +257,8 @@ impl Totals {
             databases[usize::from(entry.database().number())] = [1, deadlines];
             Arc::new(databases)
         });
-        let bytes = entry.weight();
-        Totals { keys: 1, bytes, deadlines, elsewhere, others, kinds, lost: 0, deletions: 0 }
+        let (bytes, cold) = (entry.weight(), ColdTotals::of(entry));
+        Totals { keys: 1, bytes, deadlines, elsewhere, others, kinds, lost: 0, deletions: 0, cold }
     }
 
     /// Returns the counts per database.
@@ -290,6 +292,8 @@ impl Totals {
             |totals: &Totals| (totals.deadlines, totals.lost, totals.deletions, totals.elsewhere);
         if before.elsewhere == 0 && counts(before) == counts(after) && before.kinds == after.kinds {
             self.bytes = self.bytes - before.bytes + after.bytes;
+            self.cold.subtract(before.cold);
+            self.cold.add(after.cold);
         } else {
             self.subtract(before);
             self.add(after);
@@ -305,6 +309,7 @@ impl Totals {
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, more)| *kind += more);
         self.lost += other.lost;
         self.deletions += other.deletions;
+        self.cold.add(other.cold);
     }
 
     pub(crate) fn subtract(&mut self, other: &Totals) {
@@ -316,6 +321,7 @@ impl Totals {
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, less)| *kind -= less);
         self.lost -= other.lost;
         self.deletions -= other.deletions;
+        self.cold.subtract(other.cold);
     }
 }
 
@@ -416,7 +422,9 @@ impl Slot {
     ) -> Option<T> {
         let Place { leaf, row, .. } = place;
         let row = row.ok()?;
-        self.leaf(leaf)?.rows[row].entry.collection()?;
+        let entry = self.entry_at(place).filter(|entry| entry.kind() != Kind::String)?;
+        let cold = ColdTotals::of(entry);
+        self.held.cold.subtract(cold);
         let (answer, before, after, version) = self.change(leaf, |leaf| {
             let entry = &mut leaf.rows[row].entry;
             let (before, version) = (entry.weight(), next(entry.version()));

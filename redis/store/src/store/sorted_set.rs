@@ -80,6 +80,11 @@ impl SortedSet {
         self.scores.is_none()
     }
 
+    /// Whether a new set of these members would have an index.
+    pub(crate) fn needs_index(&self) -> bool {
+        self.len() > FEW || self.iter().any(|(member, _)| member.len() > SHORT_BYTES)
+    }
+
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.scores {
             None => self.iter().find(|(other, _)| *other == member).map(|(_, score)| score),
@@ -235,8 +240,7 @@ impl SortedSet {
         if let Some(scores) = &self.scores {
             return scores.len() == self.len();
         }
-        let is_short = |(member, _): (&[u8], f64)| member.len() <= SHORT_BYTES;
-        if self.len() > FEW || !self.iter().all(is_short) {
+        if self.needs_index() {
             self.index();
         }
         let is_once = |scores: &Fields| {

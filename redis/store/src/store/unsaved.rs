@@ -66,7 +66,7 @@ impl Unsaved {
     /// Records a change to the collections at a place. Returns the memory that it takes, or `None` if none is worth it.
     fn edit(&mut self, place: Place, slot: &Slot) -> Option<u64> {
         let is_large =
-            |one: &&Entry| one.collection().is_some() && one.weight() >= ORIGINAL_BYTES_MIN;
+            |one: &&Entry| one.resident().is_some() && one.weight() >= ORIGINAL_BYTES_MIN;
         let mut large = slot.with_hash(place.1).filter(is_large).peekable();
         large.peek()?;
         let originals = self.originals.entry(place).or_insert_with(|| {

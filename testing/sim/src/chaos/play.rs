@@ -112,6 +112,14 @@ fn play_in(schedule: &Schedule, options: Options) -> (Result<Played, Failed>, Ve
         true => Options { inline_bytes_max: 0, image_bytes_max: 0, ..options },
         false => options,
     };
+    // A server with values on disk always writes images. Short steps let commands run while it does.
+    let options = match schedule.budgets.is_empty() {
+        true => options,
+        false => {
+            let step_bytes = if schedule.load.is_some() { options.step_bytes } else { 1024 };
+            Options { inline_bytes_max: 0, step_bytes, ..options }
+        }
+    };
     let options = Options {
         engine: schedule.engine,
         log_bytes_max: schedule.log_bytes_max.unwrap_or(u64::MAX),
@@ -274,6 +282,9 @@ impl Player {
             world.spawn(growth::guard_voters(world.clone()));
         }
         world.sites.replace(schedule.sites.clone());
+        for (node, budget) in world.servers().into_iter().zip(&schedule.budgets) {
+            world.set_budget(node, *budget);
+        }
         world.start_all(false);
         let (resizes, pending) = unbounded_channel();
         let operator = schedule.growth.map(|_| world.spawn(self.clone().operate(pending)));

@@ -163,6 +163,9 @@ pub struct Schedule {
     /// The zone and memory of each server of a growing store, if they have any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sites: Vec<Site>,
+    /// For each server, its memory for keys and cached values, or `None` if it keeps all values in memory. Empty if all do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub budgets: Vec<Option<u64>>,
     /// The settings for heavy traffic, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
@@ -255,6 +258,7 @@ impl Schedule {
             }),
             growth: plan.grows.then(|| Growth { shards: pick(rng, &[1, 4, 16]) as u16 }),
             sites: vec![],
+            budgets: vec![],
             load: None,
             newest: false,
             steps: Vec::with_capacity(plan.steps),
@@ -330,6 +334,12 @@ impl Schedule {
         let apart = &mut Rng::new(plan.seed ^ 0x7a6f_6e65);
         if plan.grows && apart.permille(400) {
             schedule.draw_sites(&nodes, kinds.contains(&Kind::Partitions), apart);
+        }
+        let apart = &mut Rng::new(plan.seed ^ 0x636f_6c64);
+        if apart.permille(300) {
+            let budget =
+                |_| [None, Some(0), Some(0), Some(4096), Some(1 << 19)][apart.below(5) as usize];
+            schedule.budgets = (0..servers).map(budget).collect();
         }
         schedule
     }
@@ -476,6 +486,7 @@ impl Schedule {
         };
         within("servers", self.servers.into(), 1, SERVERS_MAX.into())?;
         within("clients", self.clients.len() as u64, 1, CLIENTS_MAX as u64)?;
+        within("budgets", self.budgets.len() as u64, 0, self.servers.into())?;
         within("keys", self.keys, 1, 1_000_000)?;
         within("bytes of a value", self.value_bytes, 0, 1 << 20)?;
         within("steps", self.steps.len() as u64, 0, STEPS_MAX as u64)?;

@@ -1,0 +1,116 @@
+//! Has cold values fetched before they are needed, and drops those that a checkpoint has saved.
+//!
+//! A read waits only for its own values. Log entries keep their order, so all events of the engine wait behind an entry
+//! whose values are on their way. A value that was not foreseen, or has left the cache again, is read on this thread.
+
+use std::{any::Any, collections::VecDeque};
+
+use quorate_protocol::{
+    cold::MissingBlock,
+    log::{Chosen, Event},
+};
+use quorate_runtime::{AsideTo, Context};
+
+use super::{RsmActor, mailbox::Message};
+use crate::{batch::Batch, machine::ReplicatedMachine};
+
+/// From the fetcher: the blocks of a request are in the cache, as far as they could be read.
+pub(super) enum Fetched {
+    /// Those of the reads with this number.
+    Reads(u64),
+    /// Those of the held event with this number.
+    Entries(u64),
+}
+
+impl<M: ReplicatedMachine> AsideTo<Message<M>> for Fetched {}
+
+/// The engine's events that wait for cold values, or behind one that does.
+#[derive(Default)]
+pub(super) struct HeldEvents {
+    /// Each event, and whether it is ready.
+    queue: VecDeque<(Event, bool)>,
+    /// The number of the first one.
+    first: u64,
+}
+
+impl<M: ReplicatedMachine> RsmActor<M> {
+    fn fetch(&self, blocks: Vec<MissingBlock>, answer: Fetched) {
+        let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
+        if let Some(tier) = &ports.cold {
+            tier.fetch(ports.me, blocks, move || mailbox.send_aside(answer));
+        }
+    }
+
+    /// Requests the blocks of the reads that the core has put aside.
+    pub(super) fn fetch_for_reads(&mut self) {
+        for (number, blocks) in self.driver.core_mut().take_fetches() {
+            self.fetch(blocks, Fetched::Reads(number));
+        }
+    }
+
+    /// Returns an event of the engine, unless it has to wait.
+    pub(super) fn hold(&mut self, event: Event) -> Option<Event> {
+        let blocks = match &event {
+            Event::Chosen { entries, .. } => self.missing_blocks(entries),
+            _ => vec![],
+        };
+        if blocks.is_empty() && self.held.queue.is_empty() {
+            return Some(event);
+        }
+        let number = self.held.first + self.held.queue.len() as u64;
+        self.held.queue.push_back((event, blocks.is_empty()));
+        if !blocks.is_empty() {
+            self.fetch(blocks, Fetched::Entries(number));
+        }
+        None
+    }
+
+    fn missing_blocks(&mut self, entries: &[Chosen]) -> Vec<MissingBlock> {
+        let mut blocks = vec![];
+        let Some(values) = self.driver.core_mut().cold_values() else { return blocks };
+        for proposal in entries.iter().filter_map(|entry| entry.proposal.as_ref()) {
+            // An unreadable entry is reported when it is applied.
+            if let Ok(batch) = quorate_protocol::decode::<Batch<M::Command>>(&proposal.command) {
+                batch.commands().for_each(|command| values.find_missing(command, &mut blocks));
+            }
+        }
+        blocks
+    }
+
+    /// Handles the message if it is from the fetcher, and returns any other.
+    pub(super) fn on_fetched(
+        &mut self,
+        message: Box<dyn Any + Send>,
+        ctx: &mut Context<Self>,
+    ) -> Option<Box<dyn Any + Send>> {
+        match message.downcast().map(|fetched| *fetched) {
+            Err(other) => return Some(other),
+            Ok(Fetched::Reads(number)) => self.step(ctx, |core, out| core.on_fetched(number, out)),
+            Ok(Fetched::Entries(number)) => {
+                // An answer from before a restart may release an event early, which is only slower.
+                let place = number.checked_sub(self.held.first);
+                if let Some(held) = place.and_then(|place| self.held.queue.get_mut(place as usize))
+                {
+                    held.1 = true;
+                }
+                while self.held.queue.front().is_some_and(|(_, is_ready)| *is_ready)
+                    && let Some((event, _)) = self.held.queue.pop_front()
+                {
+                    self.held.first += 1;
+                    self.on_engine(event, ctx);
+                }
+            }
+        }
+        self.watch_files(ctx);
+        None
+    }
+
+    /// Drops some values that the last checkpoint has saved, and goes on after the queued messages.
+    pub(super) fn unload(&mut self, ctx: &mut Context<Self>) {
+        let (replica, _) = self.driver.core_mut().state_mut();
+        match self.shell.checkpoints.unload(replica, &self.shell.ports) {
+            true => ctx.request_flush(),
+            false => self.save_if_needed(ctx),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Slows a group's writes to the pace of its slowest replica with values on disk.
+//!
+//! Such a replica frees memory only by checkpoints, and it has to apply all that the group commits. So it announces its
+//! pace in its batches. A pace is no replicated state: it only delays proposals, and lapses unless it is repeated.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use quorate_protocol::NodeId;
+
+/// The announcement that ends a pace.
+const UNLIMITED: u64 = u64::MAX;
+const REPEATED_AFTER: Duration = Duration::from_millis(100);
+const LAPSES_AFTER: Duration = Duration::from_secs(1);
+/// A batch has the bytes of at most this time. One larger command causes no longer pause either.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// The paces of a group's replicas, in bytes a second, as one of them knows them.
+#[derive(Default)]
+pub(crate) struct Pace {
+    own: Option<u64>,
+    /// When the own pace was last announced, unless its end was too.
+    announced_at: Option<Duration>,
+    /// The pace of each node, and when it lapses.
+    learned: BTreeMap<NodeId, (u64, Duration)>,
+    paused_until: Duration,
+}
+
+impl Pace {
+    pub(crate) fn set_own(&mut self, bytes_per_s: Option<u64>) {
+        self.own = bytes_per_s;
+    }
+
+    /// Returns the announcement that is due.
+    pub(crate) fn news(&self, now: Duration) -> Option<u64> {
+        match self.own {
+            Some(_) if self.announced_at.is_some_and(|at| now < at + REPEATED_AFTER) => None,
+            Some(own) => Some(own),
+            None => self.announced_at.map(|_| UNLIMITED),
+        }
+    }
+
+    /// Notes an own batch with requests of this size, and whether it has the announcement.
+    pub(crate) fn on_proposed(&mut self, bytes: usize, has_news: bool, now: Duration) {
+        if has_news {
+            self.announced_at = self.own.map(|_| now);
+        }
+        if let Some(pace) = self.slowest(now) {
+            let pause = Duration::from_micros(bytes as u64 * 1_000_000 / pace.max(1));
+            self.paused_until = (self.paused_until.max(now) + pause).min(now + PAUSE_MAX);
+        }
+    }
+
+    /// Notes the announcement in a batch that was applied.
+    pub(crate) fn learn(&mut self, node: NodeId, pace: u64, now: Duration) {
+        match pace {
+            UNLIMITED => self.learned.remove(&node),
+            _ => self.learned.insert(node, (pace, now + LAPSES_AFTER)),
+        };
+    }
+
+    /// The time before which no request is proposed.
+    pub(crate) fn paused_until(&self, now: Duration) -> Duration {
+        self.slowest(now).map_or(Duration::ZERO, |_| self.paused_until)
+    }
+
+    /// The bytes that the next batch may have.
+    pub(crate) fn batch_bytes_max(&self, now: Duration) -> usize {
+        let of = |pace: u64| (pace as f64 * PAUSE_MAX.as_secs_f64()) as usize;
+        self.slowest(now).map_or(usize::MAX, of)
+    }
+
+    fn slowest(&self, now: Duration) -> Option<u64> {
+        let valid = self.learned.values().filter(|(_, lapses_at)| now < *lapses_at);
+        valid.map(|(pace, _)| *pace).chain(self.own).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn pace_is_announced_repeated_and_ended() {
+        let mut pace = Pace::default();
+        assert_eq!(pace.news(ms(0)), None);
+        pace.set_own(Some(1000));
+        assert_eq!(pace.news(ms(0)), Some(1000));
+        pace.on_proposed(0, true, ms(0));
+        assert_eq!((pace.news(ms(99)), pace.news(ms(100))), (None, Some(1000)));
+        pace.set_own(None);
+        assert_eq!(pace.news(ms(1)), Some(UNLIMITED));
+        pace.on_proposed(0, true, ms(1));
+        assert_eq!(pace.news(ms(500)), None);
+    }
+
+    #[test]
+    fn slowest_pace_holds_until_it_ends_or_lapses() {
+        let mut pace = Pace::default();
+        pace.learn(NodeId(2), 4000, ms(0));
+        pace.learn(NodeId(3), 1000, ms(0));
+        pace.on_proposed(100, false, ms(0));
+        pace.on_proposed(10, false, ms(50));
+        assert_eq!((pace.paused_until(ms(50)), pace.batch_bytes_max(ms(50))), (ms(110), 250));
+        pace.learn(NodeId(3), UNLIMITED, ms(60));
+        assert_eq!(pace.batch_bytes_max(ms(60)), 1000);
+        pace.on_proposed(1 << 20, false, ms(900));
+        assert_eq!(pace.paused_until(ms(900)), ms(900) + PAUSE_MAX);
+        assert_eq!(pace.paused_until(LAPSES_AFTER), Duration::ZERO);
+    }
+}

@@ -1,0 +1,81 @@
+//! The fetcher: an actor that reads cold values into the cache, so that no replica waits for the disk.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use quorate_protocol::{Name, cold::MissingBlock};
+use quorate_runtime::{Actor, Context, Message};
+
+use crate::disk::Disk;
+
+/// A request to read some blocks. Dropping it answers it, so a crash of the fetcher keeps nobody waiting.
+pub(super) struct Fetch {
+    blocks: Vec<MissingBlock>,
+    done: Option<Box<dyn FnOnce() + Send>>,
+}
+
+impl Fetch {
+    pub(super) fn new(blocks: Vec<MissingBlock>, done: impl FnOnce() + Send + 'static) -> Fetch {
+        Fetch { blocks, done: Some(Box::new(done)) }
+    }
+}
+
+impl Drop for Fetch {
+    fn drop(&mut self) {
+        self.done.take().into_iter().for_each(|done| done());
+    }
+}
+
+impl Message for Fetch {
+    const KINDS: &'static [&'static str] = &["Fetch"];
+
+    fn kind(&self) -> usize {
+        0
+    }
+}
+
+impl fmt::Display for Fetch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Fetch {} blocks", self.blocks.len())
+    }
+}
+
+/// It first announces all blocks that are asked for, so the disk reads them in parallel.
+pub(super) struct Fetcher {
+    disk: Arc<dyn Disk>,
+    announced: Vec<Fetch>,
+}
+
+impl Fetcher {
+    pub(super) fn new(disk: Arc<dyn Disk>) -> Fetcher {
+        Fetcher { disk, announced: vec![] }
+    }
+}
+
+impl Actor for Fetcher {
+    type Message = Fetch;
+    type Timer = ();
+
+    fn receive(&mut self, _: Name, fetch: Fetch, ctx: &mut Context<Self>) {
+        // The very first block is read at once anyway.
+        let ahead = fetch.blocks.iter().skip(self.announced.is_empty().into());
+        ahead.for_each(|(file, block)| file.read_ahead(*block));
+        if self.announced.is_empty() {
+            // A simulated disk takes as long for reads as for a sync.
+            match self.disk.sync_delay() {
+                Duration::ZERO => ctx.request_flush(),
+                delay => ctx.set_timer((), delay),
+            }
+        }
+        self.announced.push(fetch);
+    }
+
+    fn on_timer(&mut self, (): (), ctx: &mut Context<Self>) {
+        self.flush(ctx);
+    }
+
+    fn flush(&mut self, _: &mut Context<Self>) {
+        for fetch in self.announced.drain(..) {
+            fetch.blocks.iter().for_each(|(file, block)| file.fetch(*block));
+        }
+    }
+}

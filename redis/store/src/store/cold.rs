@@ -1,0 +1,278 @@
+//! Drops the values that a checkpoint has written, and keeps only where they are.
+//!
+//! ```text
+//!   in memory ── a checkpoint writes it ──▶ placed ── the checkpoint is durable ──▶ cold
+//!       ▲                                                                            │
+//!       └─────────────────────────── a command changes it ───────────────────────────┘
+//! ```
+//! A string or a small collection is one [`Block`]. Images and deltas both have it in one piece, so they need no format for
+//! it. Large collections, and hashes whose fields expire, stay in memory.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use quorate_protocol::{
+    cold::{Block, BlockFile, MissingBlock},
+    planted_bugs::{Bug, is_planted},
+};
+
+use super::{Address, Collection, CollectionPart, ENTRY_BYTES, Entry, Kind, Store, fields::FEW};
+use crate::RedisCall;
+
+/// The size of the largest collection that is one block. Each command on it decodes all of it.
+const COLLECTION_BYTES_MAX: u64 = 16 * 1024;
+
+/// The size of an encoded [`Stub`].
+pub(super) const STUB_BYTES: usize = 16;
+
+/// What an entry keeps in place of a cold value.
+///
+/// ```text
+/// form u8 | items u8 | offset u48 | bytes u32 | crc u32
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stub {
+    /// The form of a collection, or 0 for a string.
+    pub(super) form: u8,
+    pub(super) items: u8,
+    pub(super) block: Block,
+}
+
+impl Stub {
+    pub(super) fn to_bytes(self) -> [u8; STUB_BYTES] {
+        let mut bytes = [self.form; STUB_BYTES];
+        bytes[1] = self.items;
+        bytes[2..8].copy_from_slice(&self.block.offset.to_le_bytes()[..6]);
+        bytes[8..12].copy_from_slice(&self.block.bytes.to_le_bytes());
+        bytes[12..].copy_from_slice(&self.block.crc.to_le_bytes());
+        bytes
+    }
+
+    pub(super) fn from_bytes(bytes: &[u8]) -> Stub {
+        let all = u128::from_le_bytes(bytes.try_into().expect("a stub has sixteen bytes"));
+        let block = Block::new(all as u64 >> 16, (all >> 64) as u32, (all >> 96) as u32);
+        Stub { form: bytes[0], items: bytes[1], block }
+    }
+
+    pub(super) fn kind(self) -> Kind {
+        Kind::ALL[usize::from(self.form & 0x0f)]
+    }
+
+    /// Decodes the block of a collection.
+    pub(super) fn collection(self, block: &[u8]) -> Option<Collection> {
+        Collection::begin(CollectionPart { form: self.form, from: 0, is_last: true }, block, 0)
+    }
+}
+
+/// Whether a collection is small, and its items alone give the same collection again.
+fn is_one_block(collection: &Collection) -> bool {
+    let items = collection.items();
+    let is_rebuilt = match collection {
+        // A set that has shrunk keeps its index, which shows in its encoding.
+        Collection::SortedSet(set) => set.is_small() != set.needs_index(),
+        _ => collection.carried_len() == items.len(),
+    };
+    is_rebuilt && items.len() <= FEW && items.bytes() <= COLLECTION_BYTES_MAX
+}
+
+/// A file that holds cold values. Each of their entries has one word that points here.
+#[derive(Debug)]
+pub(crate) struct ColdFile(pub(super) Arc<dyn BlockFile>);
+
+impl ColdFile {
+    pub(crate) fn new(file: Arc<dyn BlockFile>) -> triomphe::Arc<ColdFile> {
+        triomphe::Arc::new(ColdFile(file))
+    }
+
+    /// Whether an entry's value is worth dropping once this file has it.
+    pub(crate) fn takes(&self, entry: &Entry) -> bool {
+        let bytes = entry.weight() - entry.key().len() as u64;
+        bytes >= self.0.block_bytes_min().max(1).into() && entry.resident().is_none_or(is_one_block)
+    }
+
+    /// Describes an entry's value, which begins at `offset` of this file.
+    fn stub(&self, entry: &Entry, offset: u64) -> Option<Stub> {
+        if let Some((_, Stub { form, items, block })) = entry.stub() {
+            return Some(Stub { form, items, block: Block::new(offset, block.bytes, block.crc) });
+        }
+        let block = |bytes: &[u8]| Block::new(offset, bytes.len() as u32, crc32fast::hash(bytes));
+        match entry.resident() {
+            _ if !self.takes(entry) => None,
+            Some(collection) => {
+                let (part, bytes, items) = collection.part(0, usize::MAX, 0);
+                let stub = Stub { form: part.form, items: items as u8, block: block(&bytes) };
+                // A restore that is under way may have left items which form no valid collection yet.
+                stub.collection(&bytes).map(|_| stub)
+            }
+            None => Some(Stub { form: 0, items: 1, block: block(entry.tail()) }),
+        }
+    }
+}
+
+/// Returns an entry that was just read from a file, without its value if that is worth dropping. The value begins at `offset`.
+pub(crate) fn restored(entry: Entry, file: Option<&triomphe::Arc<ColdFile>>, offset: u64) -> Entry {
+    let cold = file.and_then(|file| Some(entry.with_stub(file, file.stub(&entry, offset)?)));
+    cold.unwrap_or(entry)
+}
+
+/// An entry, and where a checkpoint has written its value.
+#[derive(Debug)]
+struct Placed {
+    entry: Entry,
+    file: triomphe::Arc<ColdFile>,
+    stub: [u8; STUB_BYTES],
+}
+
+/// The values that one checkpoint has written. The thread of the files adds them.
+#[derive(Clone, Debug, Default)]
+struct Placements(Arc<Mutex<VecDeque<Placed>>>);
+
+impl Placements {
+    fn lock(&self) -> MutexGuard<'_, VecDeque<Placed>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Notes the values that are written to one file of a checkpoint.
+#[derive(Clone, Debug)]
+pub struct Placer {
+    file: triomphe::Arc<ColdFile>,
+    placements: Placements,
+}
+
+impl Placer {
+    /// See [`ColdFile::takes`].
+    pub(crate) fn takes(&self, entry: &Entry) -> bool {
+        self.file.takes(entry)
+    }
+
+    /// Notes that an entry's value is written in one piece, from `offset` on.
+    pub(crate) fn place(&self, entry: &Entry, offset: u64) {
+        if let Some(stub) = self.file.stub(entry, offset) {
+            let (entry, file, stub) = (entry.clone(), self.file.clone(), stub.to_bytes());
+            self.placements.lock().push_back(Placed { entry, file, stub });
+        }
+    }
+}
+
+/// The number and the bytes of cold values. Replicas differ in them, so comparisons ignore them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ColdTotals {
+    keys: u64,
+    bytes: u64,
+}
+
+impl PartialEq for ColdTotals {
+    fn eq(&self, _: &ColdTotals) -> bool {
+        true
+    }
+}
+
+impl Eq for ColdTotals {}
+
+impl ColdTotals {
+    pub(super) fn of(entry: &Entry) -> ColdTotals {
+        let of = |(_, stub): (_, Stub)| ColdTotals { keys: 1, bytes: stub.block.bytes.into() };
+        entry.stub().map(of).unwrap_or_default()
+    }
+
+    pub(super) fn add(&mut self, other: ColdTotals) {
+        (self.keys, self.bytes) = (self.keys + other.keys, self.bytes + other.bytes);
+    }
+
+    pub(super) fn subtract(&mut self, other: ColdTotals) {
+        (self.keys, self.bytes) = (self.keys - other.keys, self.bytes - other.bytes);
+    }
+}
+
+/// One replica's record of its cold values. It never affects a result.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ColdState {
+    /// Those of the last checkpoint that was planned.
+    placements: Option<Placements>,
+    /// The cold values that commands have needed: those in the cache, and the others.
+    hits: u64,
+    misses: u64,
+}
+
+impl Store {
+    /// Forgets the values that a checkpoint has placed. Call it when that one fails, and when the next one is planned.
+    pub fn forget_placed(&mut self) {
+        self.cold.placements = None;
+    }
+
+    /// Returns the placer for a file of the checkpoint that is being planned.
+    pub fn placer(&mut self, file: Arc<dyn BlockFile>) -> Placer {
+        let placements = self.cold.placements.get_or_insert_default().clone();
+        Placer { file: ColdFile::new(file), placements }
+    }
+
+    /// Drops up to `most` of the placed values, and returns whether more remain. Their files must be durable (STORE-8).
+    pub fn unload(&mut self, most: usize) -> bool {
+        let Some(placements) = self.cold.placements.take() else { return false };
+        let mut placed = placements.lock();
+        let count = most.min(placed.len());
+        for Placed { entry, file, stub } in placed.drain(..count) {
+            let at = self.slot_of(entry.key()).index();
+            let Some(slot) = &mut self.slots[at] else { continue };
+            let is_same = |stored: &Entry| stored.is(&entry) || is_planted(Bug::StaleColdValue);
+            if slot.get(entry.address()).is_some_and(is_same) {
+                // The data stays the same, so this is no change for deltas or moves.
+                let (before, slot) = (slot.totals(), Arc::make_mut(slot));
+                slot.insert(entry.with_stub(&file, Stub::from_bytes(&stub)));
+                self.totals.replace(&before, &slot.totals());
+            }
+        }
+        self.cold.placements = (!placed.is_empty()).then(|| placements.clone());
+        self.cold.placements.is_some()
+    }
+
+    /// Adds the blocks that a command would wait for, as far as it names their keys.
+    pub fn find_missing(&mut self, call: &RedisCall, blocks: &mut Vec<MissingBlock>) {
+        if self.totals.cold.keys == 0 {
+            return;
+        }
+        for key in call.value_keys() {
+            let entry = self.stored(Address::new(call.database, key));
+            match entry.and_then(Entry::stub) {
+                Some((file, stub)) if file.is_cached(stub.block) => self.cold.hits += 1,
+                Some((file, stub)) => {
+                    blocks.push((file.clone(), stub.block));
+                    self.cold.misses += 1;
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// An estimate of the memory that the keys and the other values take.
+    pub fn resident_bytes(&self) -> u64 {
+        let (totals, cold) = (&self.totals, self.totals.cold);
+        totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.keys * STUB_BYTES as u64
+    }
+
+    /// The statistics that are not 0.
+    pub(super) fn cold_figures(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        let figures = [
+            ("cold_keys", self.totals.cold.keys),
+            ("cold_bytes", self.totals.cold.bytes),
+            ("cache_hits", self.cold.hits),
+            ("cache_misses", self.cold.misses),
+        ];
+        figures.into_iter().filter(|(_, figure)| *figure > 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stub_round_trips_through_its_bytes() {
+        let block = Block::new((1 << 48) - 2, u32::MAX - 1, 0x8765_4321);
+        let stub = Stub::from_bytes(&Stub { form: 0x24, items: 128, block }.to_bytes());
+        assert_eq!((stub.kind(), stub.items, stub.block), (Kind::Hash, 128, block));
+    }
+}

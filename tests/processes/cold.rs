@@ -1,0 +1,155 @@
+//! Real nodes that keep their values on disk.
+
+use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf};
+
+use quorate_node::config::Engine;
+
+use crate::common::{
+    Cluster, ask, ask_many, connect, http_get, http_post, is_whole, joiner::Joiner, metric,
+    on_each_engine, quorate, run, scrape, wait_until,
+};
+
+const MEMORY_BYTES: u64 = 2 << 20;
+/// Strings and as many hashes, of together ten times the memory.
+const KEYS: u64 = 2600;
+
+fn value(key: u64, round: u64) -> String {
+    format!("{round}.{key:04000}.")
+}
+
+fn write(cluster: &Cluster, keys: impl Iterator<Item = u64>, round: u64) {
+    let commands = keys.flat_map(|key| {
+        let value = value(key, round);
+        [
+            redis::Cmd::set(format!("s{key}"), &value),
+            redis::Cmd::hset(format!("h{key}"), round, &value),
+        ]
+    });
+    ask_many::<redis::Value>(&mut cluster.connect(0), commands).unwrap();
+}
+
+/// Checks all values. Every tenth key has been written in two rounds.
+fn check(node: SocketAddr) {
+    let rounds = |key: u64| 1..=if key.is_multiple_of(10) { 2 } else { 1 };
+    let (gets, getalls) =
+        (|key| redis::Cmd::get(format!("s{key}")), |key| redis::Cmd::hgetall(format!("h{key}")));
+    let (strings, hashes) = wait_until("all values", || {
+        let connection = &mut connect(node).ok()?;
+        let strings = ask_many::<String>(connection, (0..KEYS).map(gets)).ok()?;
+        Some((strings, ask_many::<BTreeMap<u64, String>>(connection, (0..KEYS).map(getalls)).ok()?))
+    });
+    for (key, (string, hash)) in (0..).zip(strings.into_iter().zip(hashes)) {
+        assert!(string == value(key, *rounds(key).end()), "s{key} at {node}");
+        assert!(
+            hash == rounds(key).map(|round| (round, value(key, round))).collect(),
+            "h{key} at {node}"
+        );
+    }
+}
+
+fn figure(debug: SocketAddr, name: &str) -> u64 {
+    metric(&scrape(debug), &format!("quorate_store_{name}"), "") as u64
+}
+
+/// Waits until nearly all values of a node are on disk.
+fn await_cold(debug: SocketAddr) {
+    wait_until("the values on disk", || {
+        let all = metric(&scrape(debug), "quorate_group_bytes", "") as u64;
+        (all > MEMORY_BYTES && all.saturating_sub(figure(debug, "cold_bytes")) < MEMORY_BYTES / 2)
+            .then_some(())
+    });
+}
+
+fn filled(engine: Engine) -> Cluster {
+    let cluster =
+        Cluster::of(engine, 3).fixed("values on disk").with_values_on_disk(MEMORY_BYTES).ready();
+    write(&cluster, 0..KEYS, 1);
+    write(&cluster, (0..KEYS).step_by(10), 2);
+    (0..3).for_each(|node| await_cold(cluster.debug(node)));
+    cluster
+}
+
+#[test]
+#[ignore = "long"]
+fn values_on_disk_survive_the_death_of_all_nodes_a_lost_disk_and_a_fourth_node() {
+    on_each_engine(|engine| {
+        let mut cluster = filled(engine);
+        check(cluster.resp(1));
+        assert!(figure(cluster.debug(1), "cache_misses_total") >= KEYS);
+        assert!((1..=MEMORY_BYTES / 2).contains(&figure(cluster.debug(1), "cache_bytes")));
+        (0..3).for_each(|node| cluster.kill(node));
+        (0..3).for_each(|node| cluster.start(node));
+        cluster.wait_ready();
+        await_cold(cluster.debug(0));
+        cluster.wipe(2);
+        cluster.start(2);
+        wait_until("the third node", || is_whole(&cluster, 2));
+        await_cold(cluster.debug(2));
+        check(cluster.resp(2));
+        let mut fourth = Joiner::new(&cluster, "fourth");
+        fourth.start(cluster.resp(0));
+        fourth.wait_member(cluster.debug(0));
+        wait_until("cold values at the fourth node", || {
+            http_post(fourth.debug, "/debug/checkpoint")?;
+            (figure(fourth.debug, "cold_bytes") > MEMORY_BYTES).then_some(())
+        });
+        check(fourth.resp);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn restart_turns_values_on_disk_off_and_on() {
+    let mut cluster = filled(Engine::Raft);
+    let on = std::mem::take(&mut cluster.settings);
+    for settings in [String::new(), on] {
+        cluster.kill(0);
+        cluster.settings = settings;
+        cluster.start(0);
+        check(cluster.resp(0));
+        assert_eq!(figure(cluster.debug(0), "cold_keys") > 0, !cluster.settings.is_empty());
+        write(&cluster, (0..KEYS).step_by(10), 2);
+    }
+    check(cluster.resp(1));
+}
+
+#[test]
+fn node_that_reads_a_damaged_value_stops_and_heals_from_its_peers() {
+    let mut cluster =
+        Cluster::of(Engine::Raft, 3).fixed("one node's files").with_values_on_disk(1 << 30).ready();
+    let wanted = value(7, 1);
+    ask::<()>(&cluster, 1, &["SET", "key", &wanted]);
+    wait_until("the value on disk", || {
+        http_post(cluster.debug(1), "/debug/checkpoint")?;
+        (figure(cluster.debug(1), "cold_keys") == 1).then_some(())
+    });
+    wait_until("INFO's count", || {
+        let info: String = ask(&cluster, 1, &["INFO", "memory"]);
+        info.contains(&format!("cold_keys:1\r\ncold_bytes:{}\r\n", wanted.len())).then_some(())
+    });
+    let mut doctor = quorate();
+    doctor.args(["doctor", "--config"]).arg(cluster.config_file(1));
+    let finding = "n2 has 4,003 bytes on disk";
+    wait_until("the doctor's count", || run(&mut doctor).1.contains(finding).then_some(()));
+    wait_until("the page's count", || {
+        let figures = http_get(cluster.debug(1), "/debug/cluster")?;
+        figures.contains(r#""cold_keys":1"#).then_some(())
+    });
+    let dir = cluster.configs[1].dir.join("groups/g1/checkpoint");
+    let is_image = |path: &PathBuf| path.to_string_lossy().contains("/image-");
+    for image in fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).filter(is_image) {
+        let mut bytes = fs::read(&image).unwrap();
+        bytes[2000] ^= 1;
+        fs::write(image, bytes).unwrap();
+    }
+    // The scrub may find the damage first, and the clerk may ask another node before this one is gone.
+    let read = connect(cluster.resp(1))
+        .and_then(|mut node| redis::Cmd::get("key").query::<String>(&mut node));
+    assert!(read.is_err() || read.as_ref().is_ok_and(|read| *read == wanted), "{read:?}");
+    let code = cluster.running[1].take().expect("it was started").wait();
+    let log = cluster.log(1);
+    assert!(code == Some(70) && log.contains("image-") && log.contains("is kept as"), "{log}");
+    cluster.start(1);
+    wait_until("a full member", || is_whole(&cluster, 1));
+    assert_eq!(ask::<String>(&cluster, 1, &["GET", "key"]), wanted);
+}

@@ -1,0 +1,152 @@
+//! Nodes that keep their values on disk.
+
+use std::time::Duration;
+
+use quorate_clerk::Outcome;
+use quorate_kvserver::{Op, Reply, Value};
+use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_rsm::{Message as ToRsm, Status};
+use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use tokio::time::{Instant, timeout};
+
+const NODE: NodeId = NodeId(1);
+const KEYS: u64 = 40;
+const SLOW: Duration = Duration::from_millis(50);
+const LAGGING: Duration = Duration::from_millis(20);
+
+fn value(key: u64) -> String {
+    format!("value {key:0200}")
+}
+
+/// Runs a test on three servers, with a client of the first. All values are cold there, and none is cached.
+fn with_cold_values(name: &str, test: impl AsyncFn(World, Client)) {
+    for_each_seed(name, 2, |seed| {
+        for engine in ENGINES {
+            run(seed, Options { engine, ..Options::servers(3) }, async |world| {
+                world
+                    .servers()
+                    .into_iter()
+                    .for_each(|node| world.install(node, FeatureLevel::NEWEST));
+                world.set_budget(NODE, Some(1 << 19));
+                world.start_all(false);
+                let client = Client::new(&world, vec![NODE]);
+                for key in 0..KEYS {
+                    client.put(&format!("k{key}"), value(key)).await;
+                }
+                while figure(&world, "cold_keys").await < KEYS {
+                    assert!(world.elapsed().as_secs() < 60, "the values stay in memory");
+                    let rsm = world.node(NODE).replica().expect("it runs").group.rsm.clone();
+                    rsm.send(rsm.name(), ToRsm::TakeCheckpoint);
+                    world.sleep_ms(100).await;
+                }
+                test(world, client).await;
+            });
+        }
+    });
+}
+
+async fn figure(world: &World, name: &str) -> u64 {
+    world.status(NODE).await.expect("it runs").figures.get(name).copied().unwrap_or_default()
+}
+
+#[test]
+fn read_from_disk_holds_up_no_other_client() {
+    with_cold_values("cold read", async |world, client| {
+        let other = Client::new(&world, vec![NODE]);
+        assert_eq!(other.get("k0").await, value(0));
+        world.disk(NODE).set_sync_delay(SLOW..=SLOW);
+        let begin = Instant::now();
+        let timed = async |client: &Client, key: u64| {
+            assert_eq!(client.get(&format!("k{key}")).await, value(key));
+            begin.elapsed()
+        };
+        let cached = async {
+            world.sleep_ms(10).await;
+            timed(&other, 0).await
+        };
+        let (cold, cached) = tokio::join!(biased; timed(&client, 1), cached);
+        assert!(cached < SLOW && cold >= SLOW, "cached after {cached:?}, cold after {cold:?}");
+        assert_eq!(
+            (figure(&world, "cache_hits").await, figure(&world, "cache_misses").await),
+            (1, 2)
+        );
+    });
+}
+
+#[test]
+fn pipeline_sees_no_older_state_after_a_read_that_waited_for_the_disk() {
+    with_cold_values("cold order", async |world, client| {
+        let writer = Client::new(&world, vec![NodeId(2)]);
+        for key in 0..KEYS {
+            // The second key always changes first.
+            let [first, second] = [format!("k{key}"), format!("new{key}")];
+            let reads = [&first, &second].map(|key| Op::command(["get".to_string(), key.clone()]));
+            let writes = async {
+                world.sleep_ms(world.below(5)).await;
+                writer.put(&second, "changed").await;
+                writer.put(&first, "changed").await;
+            };
+            world.disk(NODE).set_sync_delay(SLOW..=SLOW);
+            let (replies, ()) = tokio::join!(biased; client.pipeline_in(1, reads.into()), writes);
+            let changed = Outcome::Done(Reply::Redis(Value::bulk("changed")));
+            let replies = replies.expect("no clerk crashes");
+            assert!(replies[0] != changed || replies[1] == changed, "{replies:?}");
+        }
+    });
+}
+
+#[test]
+fn damaged_value_stops_its_node_and_returns_from_the_peers() {
+    with_cold_values("cold damage", async |world, client| {
+        let (disk, wanted) = (world.disk(NODE), value(7).into_bytes());
+        for path in disk.files().iter().filter(|path| path.to_string_lossy().contains("image-")) {
+            let content = disk.peek(path).expect("it is listed");
+            if let Some(at) = content.windows(wanted.len()).position(|found| found == wanted) {
+                disk.flip_bit(path, at + 100, 0).expect("it is there");
+            }
+        }
+        world.excuse(NODE);
+        let read = timeout(Duration::from_secs(5), client.get("k7")).await;
+        assert!(read.is_err(), "the node has answered {read:?}");
+        assert_eq!(world.struck().await[0], NODE);
+        // A real node sets its directory aside.
+        world.kill(NODE);
+        world.wipe(NODE);
+        world.start(NODE, false);
+        let client = Client::new(&world, vec![NODE]);
+        for key in 0..KEYS {
+            assert_eq!(client.get(&format!("k{key}")).await, value(key));
+        }
+    });
+}
+
+#[test]
+fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
+    // Returns the most bytes that were written while one checkpoint of the first node was.
+    let unsaved = |seed, engine, budget| {
+        let (log_bytes_max, step_bytes) = (1 << 20, 64 << 10);
+        let options = Options { engine, log_bytes_max, step_bytes, ..Options::servers(3) };
+        run(seed, options, async |world| {
+            world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+            world.set_budget(NODE, budget);
+            world.start_all(false);
+            let is_new = |status: Status| status.feature_level >= FeatureLevel::ONE_STORE;
+            while !world.status(NODE).await.is_some_and(is_new) {
+                world.sleep_ms(50).await;
+            }
+            world.disk(NODE).set_sync_delay(LAGGING..=LAGGING);
+            let (client, mut most) = (Client::new(&world, vec![NodeId(2)]), 0);
+            for key in 0..300 {
+                client.put(&format!("k{key}"), vec![7; 64 << 10]).await;
+                most = most.max(world.status(NODE).await.expect("it runs").log_bytes);
+            }
+            most
+        })
+    };
+    for_each_seed("cold pace", 1, |seed| {
+        for engine in ENGINES {
+            let (paced, free) = (unsaved(seed, engine, Some(1 << 19)), unsaved(seed, engine, None));
+            assert!(paced < free / 2, "{paced} bytes with a pace, {free} without");
+        }
+    });
+}
