@@ -86,7 +86,7 @@ recovery() {
 groups() {
     each groups RUNS=1 SECONDS_EACH=2
     each transactions ENGINES=raft SECONDS_EACH=1
-    each moves SECONDS_EACH=8
+    each moves SECONDS_EACH=14
     run python3 benches/large_moves.py "$new"
 }
 
@@ -95,7 +95,7 @@ queues() { run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --tur
 import() { each import PARTS='single gigabyte'; }
 
 commands() {
-    run env ROUNDS=15 benches/types.sh
+    run env ROUNDS=5 benches/types.sh
     run env ROUNDS=3 benches/tls.sh
     each inspect RUNS=7 CLIENTS=64
 }
