@@ -15,7 +15,7 @@ import { bytes, count } from "./words.js";
 
 /** @param {Figures | undefined} figures */
 export function show(figures) {
-  byId("cold").hidden = !figures;
+  byId("cold")?.toggleAttribute("hidden", !figures);
   if (!figures) return;
   const reads = figures.cache_hits + figures.cache_misses;
   const hits = reads > 0 ? `, which served ${Math.floor((100 * figures.cache_hits) / reads)} % of their reads` : "";
