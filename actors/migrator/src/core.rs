@@ -200,6 +200,8 @@ pub struct Migrator {
     pub(crate) quiet: u32,
     /// Selects the node of another group to contact next.
     pub(crate) turn: usize,
+    /// The node of each group to pull from first: the last that sent a chunk, or the one after a silent node.
+    pub(crate) sources: BTreeMap<GroupId, NodeId>,
     /// Whether the local view may be stale, because a source group had no chunk.
     pub(crate) view_may_be_stale: bool,
 }
@@ -231,6 +233,7 @@ impl Migrator {
             marked: 0,
             quiet: 0,
             turn: 0,
+            sources: BTreeMap::new(),
             view_may_be_stale: false,
         }
     }

@@ -16,6 +16,12 @@ use crate::{
 };
 
 impl Transfer {
+    /// The node that is pulled from, or one of those after it.
+    fn node(&self, after: usize) -> Option<NodeId> {
+        let place = self.source.wrapping_add(after).checked_rem(self.nodes.len())?;
+        Some(self.nodes[place])
+    }
+
     /// Whether this is the initial copy of a shard that the source still serves. No client waits
     /// for such a copy.
     fn is_bulk(&self) -> bool {
@@ -48,7 +54,9 @@ impl Migrator {
             .map(|(_, (moving, cursor))| {
                 let nodes = moving.nodes.clone();
                 let own = nodes.iter().position(|node| *node == self.config.me);
-                let source = own.filter(|_| self.quiet < 2).unwrap_or(self.turn);
+                let last = self.sources.get(&moving.other);
+                let last = nodes.iter().position(|node| Some(node) == last);
+                let source = own.filter(|_| self.quiet < 2).or(last).unwrap_or(self.turn);
                 let transfer = Transfer {
                     number: moving.number,
                     from: moving.other,
@@ -107,6 +115,12 @@ impl Migrator {
                 silent.push(*shard);
                 transfer.pending.into_iter().for_each(|question| self.patience.abandon(question));
                 is_log_slow |= transfer.submitted > 0;
+                if transfer.pending.is_some()
+                    && let Some((node, next)) = transfer.node(0).zip(transfer.node(1))
+                    && self.sources.get(&transfer.from).is_none_or(|first| *first == node)
+                {
+                    self.sources.insert(transfer.from, next);
+                }
             }
             transfer.quiet = transfer.quiet.saturating_add(1);
         }
@@ -122,11 +136,11 @@ impl Migrator {
         let bulk = self.transfers.values().filter(|transfer| transfer.is_bulk());
         let bulk: usize = bulk.map(|t| t.submitted + usize::from(t.pending.is_some())).sum();
         let Some(transfer) = self.transfers.get_mut(&shard) else { return };
-        let Some(after) = transfer.next.clone() else { return };
+        let Some((after, node)) = transfer.next.clone().zip(transfer.node(0)) else { return };
         // MIGRATOR-5.
         let chunks_max = if after.is_between_rounds() { 1 } else { self.config.pieces };
         let busy = transfer.pending.is_some() || transfer.pausing;
-        if busy || transfer.submitted >= chunks_max || transfer.nodes.is_empty() {
+        if busy || transfer.submitted >= chunks_max {
             return;
         }
         if transfer.is_bulk() && bulk >= self.config.pieces.div_ceil(2) {
@@ -139,7 +153,6 @@ impl Migrator {
         self.last += 1;
         transfer.pending = Some(question);
         transfer.quiet = 0;
-        let node = transfer.nodes[transfer.source % transfer.nodes.len()];
         let pull = Message::Pull { question, shard, number: transfer.number, after };
         out.send(Outbound::Migrator(transfer.from, node, pull));
         self.watch(out);
@@ -188,6 +201,7 @@ impl Migrator {
             transfer.pausing = true;
             return out.set_timer(Timer::Soon, SOON, SOON * 2);
         };
+        self.sources.extend(transfer.node(0).map(|node| (transfer.from, node)));
         transfer.quiet = 0;
         transfer.submitted += 1;
         transfer.next = read.next;

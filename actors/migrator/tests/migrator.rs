@@ -536,6 +536,23 @@ fn unresponsive_source_does_not_starve_other_transfers() {
     assert!(most - least <= 1, "each has its turn: {asked:?}");
 }
 
+/// Each pull from a dead node costs two timer rounds.
+#[test]
+fn shards_are_pulled_from_one_node_until_it_is_silent() {
+    let mut scene = Scene::new(view(vec![awaited(0, THEY)]));
+    let (_, source, question, ..) = scene.pulls()[0].clone();
+    scene.tell(migrator_of(THEY, source.0), pulled(question, &chunk(0, Cursor::Start, None)));
+    let token = scene.submitted()[0].0;
+    scene.count(token, 1);
+    let mut asked = vec![];
+    for _ in 0..5 {
+        scene.run_out(Timer::Again);
+        scene.applied(view(vec![awaited(1, THEY)]));
+        asked.extend(scene.pulls().iter().map(|(_, node, ..)| *node));
+    }
+    assert_eq!((source, asked), (nodes(THEY)[0], nodes(THEY)));
+}
+
 /// A lagging source that replies without a chunk does not starve other transfers either.
 #[test]
 fn lagging_source_does_not_starve_other_transfers() {
