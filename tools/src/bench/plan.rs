@@ -48,10 +48,14 @@ pub struct Load {
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(0..=16 * 1024 * 1024))]
     pub(crate) value_size: u32,
-    /// Number of keys; they are 16 bytes long and chosen uniformly
+    /// Number of keys; they are 16 bytes long
     #[arg(long, value_name = "N", default_value_t = 10_000)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=KEYS_MAX))]
     pub(crate) keys: u64,
+    /// Favor some keys: with 1 all are equally likely, and with 10 a tenth of them gets about 80 % of the operations
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..))]
+    pub(crate) skew: u8,
     /// Write every key once before anything is measured
     #[arg(long)]
     pub(crate) fill: bool,
@@ -124,6 +128,7 @@ pub(crate) struct Source {
     workload: Workload,
     reads: u8,
     keys: u64,
+    skew: u8,
     value: Vec<u8>,
     /// The number of values generated, used to make them unique.
     count: u64,
@@ -137,6 +142,7 @@ impl Source {
             workload: load.workload,
             reads: load.reads,
             keys: load.keys,
+            skew: load.skew,
             value: Vec::new(),
             count: 0,
         };
@@ -159,7 +165,16 @@ impl Source {
                 }
             }
         };
-        (kind, self.next() % self.keys)
+        (kind, self.key())
+    }
+
+    fn key(&mut self) -> u64 {
+        if self.skew == 1 {
+            return self.next() % self.keys;
+        }
+        let rank = (self.next() as f64 / u64::MAX as f64).powi(self.skew.into()) * self.keys as f64;
+        // A prime above all key numbers scatters the favored keys.
+        (rank as u128 * ((1 << 61) - 1) % u128::from(self.keys)) as u64
     }
 
     /// Returns the next value. It is unique for this client if the value size allows.
@@ -195,6 +210,15 @@ mod tests {
     struct Line {
         #[command(flatten)]
         load: Load,
+    }
+
+    #[test]
+    fn skew_gives_a_tenth_of_the_keys_most_operations() {
+        let (mut source, mut uses) =
+            (Source::new(&load("bench --keys 1000 --skew 10").unwrap(), 0), [0; 1000]);
+        (0..100_000).for_each(|_| uses[source.operation().1 as usize] += 1);
+        uses.sort_unstable();
+        assert!((78_000..82_000).contains(&uses[900..].iter().sum::<u32>()) && uses[10] > 0);
     }
 
     fn load(line: &str) -> Result<Load, clap::Error> {
