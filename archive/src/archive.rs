@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use quorate_persistence::Writer;
 use quorate_protocol::{
-    GroupId, decode, encode,
+    GroupId,
+    cold::Pager,
+    decode, encode,
     log::{Chosen, Index, Proposal},
 };
 use quorate_rsm::core::Batch;
@@ -138,6 +140,7 @@ pub struct Archive {
     pub(crate) place: Arc<dyn Place>,
     marker: Marker,
     sealer: Sealer,
+    pub(crate) pager: Option<Arc<dyn Pager>>,
 }
 
 fn read_marker(place: &dyn Place) -> Result<Marker, ArchiveError> {
@@ -154,6 +157,12 @@ fn read_marker(place: &dyn Place) -> Result<Marker, ArchiveError> {
 }
 
 impl Archive {
+    /// Lets replays keep their values with a pager, so that they need not fit in memory.
+    #[must_use]
+    pub fn with_pager(self, pager: Arc<dyn Pager>) -> Archive {
+        Archive { pager: Some(pager), ..self }
+    }
+
     /// Opens the archive in a place.
     ///
     /// # Errors
@@ -168,7 +177,7 @@ impl Archive {
                 // Every file is bound to all of the marker, so a change to it cannot go unnoticed.
                 let Marker { format, id, owner, cluster, engine, .. } = &marker;
                 let sealer = Sealer::new(&format!("{format} {id} {owner} {cluster} {engine}"), key);
-                Ok(Archive { place, marker, sealer })
+                Ok(Archive { place, marker, sealer, pager: None })
             }
         }
     }

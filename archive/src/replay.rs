@@ -8,7 +8,7 @@ use quorate_protocol::{
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Replay, Restored};
+use quorate_rsm::{Replay, Restored, machine::ColdValues};
 use quorate_runtime::Sender;
 
 use crate::{
@@ -91,13 +91,17 @@ impl Archive {
         on_bytes: &mut dyn FnMut(u64),
     ) -> Result<Replay<Machine>, ArchiveError> {
         if base.index == Index(0) {
-            return Ok(Replay::new(Machine::of_group(place.1)));
+            let mut machine = Machine::of_group(place.1);
+            self.pager.iter().for_each(|pager| machine.use_pager(pager.clone()));
+            return Ok(Replay::new(machine));
         }
         let invalid =
             |why| ArchiveError::Content(format!("{}/{base}", place.0.dir(place.1, BASES)), why);
         let (send, restored) = mpsc::channel();
-        let mut reader =
-            Restored::<Machine>::reader(Sender::from_fn(move |_, it| _ = send.send(it)));
+        let mut reader = Restored::<Machine>::paging_reader(
+            Sender::from_fn(move |_, it| _ = send.send(it)),
+            self.pager.clone(),
+        );
         let feed = |part: Result<Vec<u8>, ArchiveError>| {
             let part = part?;
             on_bytes(part.len() as u64);

@@ -57,7 +57,7 @@ impl Moment {
 
 impl Archive {
     /// Replays the archive up to a moment, or else up to its newest one. `timeline` chooses if several have the moment.
-    /// `on_bytes` gets the size of each piece that is replayed. The whole store is then in memory.
+    /// `on_bytes` gets the size of each piece that is replayed. Without a pager, the whole store is then in memory.
     ///
     /// # Errors
     /// The archive lacks the moment, or a file that it needs is missing or damaged.

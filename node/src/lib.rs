@@ -39,6 +39,7 @@ pub use group::{
     paxos::{Library, library},
 };
 pub use host::{
+    cold::scratch,
     descriptors::clients_within,
     protection::Exposure,
     usage::{Room, memory},

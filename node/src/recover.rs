@@ -353,8 +353,10 @@ pub fn read_checkpoint(
     let named = |why: Cause| RecoverError::Content(path.clone(), why);
     let mut file = AtomicReader::open(disk, &path)?.ok_or_else(|| named("it is gone".into()))?;
     let (place, found) = mpsc::channel();
-    let mut reader =
-        Restored::<Machine>::reader(Sender::from_fn(move |_, restored| _ = place.send(restored)));
+    let mut reader = Restored::<Machine>::paging_reader(
+        Sender::from_fn(move |_, restored| _ = place.send(restored)),
+        Some(crate::scratch()),
+    );
     loop {
         while let Some(chunk) = file.next_chunk()? {
             reader.feed(&chunk).map_err(|error| named(error.into()))?;

@@ -1,9 +1,12 @@
-//! The cold tier: reads single values from the images of checkpoints, and caches them.
+//! The cold tier: reads single values from the images of checkpoints, keeps the pages of large collections, and caches both.
 //!
 //! A replica holds a handle for each image that has one of its cold values. Sweeps leave such an image alone, also when
 //! no manifest names it any more. Nothing here is durable: a restart finds the values in the newest checkpoint again.
 
 mod fetcher;
+pub(crate) mod outline;
+mod pages;
+pub(crate) mod scratch;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +16,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -24,12 +27,15 @@ use quick_cache::{
 };
 use quorate_protocol::{
     Name,
-    cold::{Block, BlockFile, MissingBlock},
+    cold::{Block, BlockFile, ColdImage, Hole, MissingBlock},
 };
 use quorate_runtime::{InjectedCrash, Mailbox, Node, PendingActor};
 use tokio::task::AbortHandle;
 
-use self::fetcher::{Fetch, Fetcher};
+use self::{
+    fetcher::{Fetch, Fetcher},
+    pages::PageFiles,
+};
 use crate::{
     disk::Disk,
     files::{self, FileError},
@@ -45,6 +51,16 @@ const CACHED_BYTES: u64 = 128;
 /// The cache grows and shrinks in steps of this part of the budget, and keeps at least one.
 const STEPS: u64 = 16;
 const LOG_BYTES_MIN: u64 = 4096;
+/// The large collections of all replicas keep this part of the free budget in memory, but at least that of all.
+const WARM_PART: u64 = 8;
+const WARM_PART_MIN: u64 = 32;
+/// Once there are pages, the cache leaves room for this many further copies of that part. Deltas keep up to three older
+/// versions, and leaves have spare capacity.
+const WARM_COPIES: u64 = 4;
+/// The logs take at most this part of a memory limit.
+const LOG_PART: u64 = 2;
+/// A lower memory limit would leave no room to work.
+const LIMIT_BYTES_MIN: u64 = 4 << 20;
 
 /// A file's number, and an offset in it.
 type Key = (u64, u64);
@@ -73,20 +89,30 @@ struct Shared {
     log_bytes: u64,
     cache: Mutex<Blocks>,
     replicas: Mutex<Replicas>,
+    pages: PageFiles,
+    /// The number of handles so far.
+    opened: AtomicU64,
+    /// What follows from `replicas`, for the readers that cannot afford a lock.
+    limit_bytes: AtomicU64,
+    warm_bytes_max: AtomicU64,
 }
 
-#[derive(Default)]
-struct Replicas {
-    by_dir: BTreeMap<PathBuf, Replica>,
-    /// The number of handles so far.
-    opened: u64,
-}
+/// The replicas by their checkpoint directories.
+type Replicas = BTreeMap<PathBuf, Replica>;
 
 /// What one replica uses.
 #[derive(Default)]
 struct Replica {
     images: BTreeMap<Numbered, Weak<ImageFile>>,
     resident_bytes: u64,
+    limit_bytes: u64,
+    /// Whether it reads a checkpoint, whose size in memory is not known yet.
+    is_loading: bool,
+}
+
+/// Whether a file with this name is an outline, or has pages.
+pub(crate) fn is_cache(name: &str) -> bool {
+    outline::image_of(name).is_some() || name.starts_with(pages::FILE_PREFIX)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -95,9 +121,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl ColdTier {
     /// Starts the fetcher on this thread. The cache gets what the replicas leave of `budget_bytes`. Their logs share `log_bytes`.
+    /// The files of the pages go into `dir`.
     pub fn spawn(
         node: &Node,
         disk: Arc<dyn Disk>,
+        dir: &Path,
         budget_bytes: u64,
         log_bytes: u64,
     ) -> (ColdTier, AbortHandle) {
@@ -109,22 +137,39 @@ impl ColdTier {
         let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
         let cache = Blocks::with(blocks, budget_bytes.max(1), Weight, hasher, lifecycle).into();
         let (node, replicas) = (node.clone(), Mutex::default());
-        let shared = Shared { node, disk, fetcher, budget_bytes, log_bytes, cache, replicas };
+        let shared = Shared {
+            node,
+            disk,
+            fetcher,
+            budget_bytes,
+            log_bytes,
+            cache,
+            replicas,
+            pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
+            opened: 0.into(),
+            limit_bytes: u64::MAX.into(),
+            warm_bytes_max: (budget_bytes / WARM_PART).into(),
+        };
         (ColdTier(Arc::new(shared)), abort)
     }
 
     /// Returns the handle of an image in the checkpoint directory `dir`. The image need not exist yet.
-    pub fn open(&self, dir: &Path, part: u32, index: u64) -> Arc<dyn BlockFile> {
+    pub fn open(&self, dir: &Path, part: u32, index: u64) -> Arc<dyn ColdImage> {
         let (name, mut replicas) = (Numbered::Image { part, index }, lock(&self.0.replicas));
-        replicas.opened += 1;
-        let number = replicas.opened;
-        let known = replicas.by_dir.entry(dir.into()).or_default().images.entry(name).or_default();
+        let number = self.0.opened.fetch_add(1, Relaxed);
+        let known = replicas.entry(dir.into()).or_default().images.entry(name).or_default();
         known.upgrade().unwrap_or_else(|| {
             let (tier, path, is_closed) = (self.0.clone(), name.path(dir), false.into());
-            let file = Arc::new(ImageFile { tier, path, number, is_closed });
+            let file =
+                Arc::new(ImageFile { tier, path, number, is_closed, holes: Mutex::default() });
             *known = Arc::downgrade(&file);
             file
         })
+    }
+
+    /// Returns the handle of an image, if a replica has one.
+    fn handle(&self, dir: &Path, name: Numbered) -> Option<Arc<ImageFile>> {
+        lock(&self.0.replicas).get(dir)?.images.get(&name)?.upgrade()
     }
 
     /// Reads blocks into the cache on the fetcher's thread, and then calls `done`, also after a failure.
@@ -139,11 +184,41 @@ impl ColdTier {
 
     /// Notes the memory that the replica with this checkpoint directory takes, and gives the cache the rest.
     pub fn set_resident(&self, dir: &Path, bytes: u64) {
+        self.divide(dir, |replica| (replica.resident_bytes, replica.is_loading) = (bytes, false));
+        self.shrink_pages();
+    }
+
+    /// Notes a replica's memory limit, or 0 for none. The highest one lowers the budget.
+    pub fn set_limit(&self, dir: &Path, bytes: u64) {
+        self.divide(dir, |replica| replica.limit_bytes = bytes);
+    }
+
+    /// Keeps the cache small until the replica reports its memory again.
+    pub(crate) fn begin_loading(&self, dir: &Path) {
+        self.divide(dir, |replica| replica.is_loading = true);
+    }
+
+    fn budget_bytes(&self) -> u64 {
+        self.0.budget_bytes.min(self.0.limit_bytes.load(Relaxed))
+    }
+
+    /// Divides the memory anew after a change of one replica.
+    fn divide(&self, dir: &Path, change: impl FnOnce(&mut Replica)) {
         let mut replicas = lock(&self.0.replicas);
-        replicas.by_dir.entry(dir.into()).or_default().resident_bytes = bytes;
-        let resident: u64 = replicas.by_dir.values().map(|replica| replica.resident_bytes).sum();
-        let step = (self.0.budget_bytes / STEPS).max(1);
-        let capacity = (self.0.budget_bytes.saturating_sub(resident) / step).max(1) * step;
+        change(replicas.entry(dir.into()).or_default());
+        let limit = replicas.values().map(|replica| replica.limit_bytes).max().filter(|it| *it > 0);
+        self.0.limit_bytes.store(limit.unwrap_or(u64::MAX).max(LIMIT_BYTES_MIN), Relaxed);
+        let budget = self.budget_bytes();
+        let free = budget.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
+        let warm = (free / WARM_PART).max(budget / WARM_PART_MIN);
+        self.0.warm_bytes_max.store(warm / replicas.len() as u64, Relaxed);
+        let reserved = match self.0.pages.is_in_use() {
+            _ if replicas.values().any(|replica| replica.is_loading) => free,
+            true => warm * WARM_COPIES,
+            false => 0,
+        };
+        let step = (budget / STEPS).max(1);
+        let capacity = (free.saturating_sub(reserved) / step).max(1) * step;
         let mut cache = lock(&self.0.cache);
         if cache.capacity() != capacity {
             cache.set_capacity(capacity);
@@ -152,14 +227,15 @@ impl ColdTier {
 
     /// The number of replicas that use the tier, but at least 1.
     pub fn replicas(&self) -> u64 {
-        lock(&self.0.replicas).by_dir.len().max(1) as u64
+        lock(&self.0.replicas).len().max(1) as u64
     }
 
     /// The bytes of log that each of them may keep. `u64::MAX` means no limit.
     pub fn log_bytes_max(&self) -> u64 {
         match self.0.log_bytes {
             u64::MAX => u64::MAX,
-            all => (all / self.replicas()).max(LOG_BYTES_MIN),
+            all => (all.min(self.0.limit_bytes.load(Relaxed) / LOG_PART) / self.replicas())
+                .max(LOG_BYTES_MIN),
         }
     }
 
@@ -170,10 +246,10 @@ impl ColdTier {
 
     /// The tier's statistics, for the status of the replica with this checkpoint directory.
     pub fn figures(&self, dir: &Path) -> [(&'static str, u64); 3] {
-        let resident = lock(&self.0.replicas).by_dir.get(dir).map_or(0, |it| it.resident_bytes);
+        let resident = lock(&self.0.replicas).get(dir).map_or(0, |it| it.resident_bytes);
         [
             ("resident_bytes", resident),
-            ("resident_bytes_max", self.0.budget_bytes),
+            ("resident_bytes_max", self.budget_bytes()),
             ("cache_bytes", self.cache_bytes()),
         ]
     }
@@ -181,16 +257,60 @@ impl ColdTier {
     /// Returns the images in `dir` that have a handle.
     pub(crate) fn in_use(&self, dir: &Path) -> BTreeSet<Numbered> {
         let mut replicas = lock(&self.0.replicas);
-        let Some(Replica { images, .. }) = replicas.by_dir.get_mut(dir) else { return [].into() };
+        let Some(Replica { images, .. }) = replicas.get_mut(dir) else { return [].into() };
         images.retain(|_, file| file.strong_count() > 0);
         images.keys().copied().collect()
     }
 
     /// Notes that a replica's files are about to be deleted, so that their absence is no damage.
     pub(crate) fn close(&self, dir: &Path) {
-        let replica = lock(&self.0.replicas).by_dir.remove(dir).unwrap_or_default();
+        let replica = lock(&self.0.replicas).remove(dir).unwrap_or_default();
         for file in replica.images.values().filter_map(Weak::upgrade) {
             file.is_closed.store(true, Relaxed);
+        }
+    }
+}
+
+impl fmt::Debug for ColdTier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a cold tier of {} bytes", self.0.budget_bytes)
+    }
+}
+
+type Loaded = Result<Bytes, FileError>;
+
+impl Shared {
+    /// Snapshots and backups read all values this way, so it adds nothing to the cache.
+    fn read(
+        &self,
+        key: Key,
+        load: impl FnOnce() -> Loaded,
+        is_needed: impl FnOnce() -> bool,
+    ) -> Bytes {
+        let cached = lock(&self.cache).peek(&key).cloned();
+        cached.map_or_else(load, Ok).unwrap_or_else(|error| {
+            if is_needed() {
+                self.fatal(format!("cannot read a value: {error}"));
+            }
+            // The node stops, or the replica is gone. The caller must not go on without the value.
+            resume_unwind(Box::new(InjectedCrash))
+        })
+    }
+
+    fn fatal(&self, why: String) {
+        self.node.fatal(Name::fetcher(self.node.id()), why);
+    }
+
+    /// Whether the cache has a block. That counts as no use of it.
+    fn has(&self, key: Key) -> bool {
+        lock(&self.cache).contains_key(&key)
+    }
+
+    fn fetch(&self, key: Key, load: impl FnOnce() -> Loaded) {
+        if !self.has(key)
+            && let Ok(bytes) = load()
+        {
+            lock(&self.cache).insert(key, bytes);
         }
     }
 }
@@ -200,6 +320,8 @@ struct ImageFile {
     path: PathBuf,
     number: u64,
     is_closed: AtomicBool,
+    /// The holes that its outline has not taken yet.
+    holes: Mutex<Vec<Hole>>,
 }
 
 impl ImageFile {
@@ -219,17 +341,12 @@ impl fmt::Debug for ImageFile {
 }
 
 impl BlockFile for ImageFile {
-    /// Snapshots and backups read all values this way, so it adds nothing to the cache.
     fn read(&self, block: Block) -> Bytes {
-        let cached = lock(&self.tier.cache).peek(&self.key(block)).cloned();
-        cached.map_or_else(|| self.read_from_disk(block), Ok).unwrap_or_else(|error| {
-            if !self.is_closed.load(Relaxed) {
-                let node = &self.tier.node;
-                node.fatal(Name::fetcher(node.id()), format!("cannot read a value: {error}"));
-            }
-            // The node stops, or the replica is gone. The caller must not go on without the value.
-            resume_unwind(Box::new(InjectedCrash))
-        })
+        self.tier.read(
+            self.key(block),
+            || self.read_from_disk(block),
+            || !self.is_closed.load(Relaxed),
+        )
     }
 
     fn is_cached(&self, block: Block) -> bool {
@@ -237,14 +354,19 @@ impl BlockFile for ImageFile {
     }
 
     fn read_ahead(&self, block: Block) {
-        self.tier.disk.read_ahead_at(&self.path, files::range_of(block));
+        if !self.tier.has(self.key(block)) {
+            self.tier.disk.read_ahead_at(&self.path, files::range_of(block));
+        }
     }
 
     fn fetch(&self, block: Block) {
-        let is_cached = lock(&self.tier.cache).contains_key(&self.key(block));
-        if !is_cached && let Ok(bytes) = self.read_from_disk(block) {
-            lock(&self.tier.cache).insert(self.key(block), bytes);
-        }
+        self.tier.fetch(self.key(block), || self.read_from_disk(block));
+    }
+}
+
+impl ColdImage for ImageFile {
+    fn leave_out(&self, hole: Hole) {
+        lock(&self.holes).push(hole);
     }
 
     fn block_bytes_min(&self) -> u32 {

@@ -163,7 +163,12 @@ impl Sink {
     ///
     /// # Errors
     /// See [`write_atomic`].
-    pub(crate) fn complete(mut self) -> Result<Stamp, FileError> {
+    pub(crate) fn complete(self) -> Result<Stamp, FileError> {
+        self.close(!is_planted(Bug::FileNotSynced))
+    }
+
+    /// Completes the file and renames it. If it is not synced, a power failure may leave it damaged.
+    pub(crate) fn close(mut self, is_synced: bool) -> Result<Stamp, FileError> {
         self.end_chunk();
         let sum = self.sum.clone().finalize();
         let mut end = [0; END_BYTES];
@@ -173,7 +178,7 @@ impl Sink {
         self.out.extend_from_slice(&chunk_crc(self.index, 0, &end).to_le_bytes());
         self.out.extend_from_slice(&end);
         self.flush()?;
-        if !is_planted(Bug::FileNotSynced) {
+        if is_synced {
             self.file.sync_data()?;
         }
         self.file.persist(&self.path)?;
@@ -241,11 +246,21 @@ pub(crate) fn read_block(disk: &dyn Disk, path: &Path, block: Block) -> Result<V
         end += to - from;
     }
     bytes.truncate(end);
+    checked(bytes, block, path, range.start)
+}
+
+/// Returns the bytes that were read at `offset` of a file, if they are those of the block.
+pub(crate) fn checked(
+    bytes: Vec<u8>,
+    block: Block,
+    path: &Path,
+    offset: u64,
+) -> Result<Vec<u8>, FileError> {
     match bytes.len() == block.bytes as usize && crc32fast::hash(&bytes) == block.crc {
         true => Ok(bytes),
         false => {
             let (file, what) = (path.into(), "a value has a wrong checksum");
-            Err(FileError::Corrupt { file, offset: range.start, what })
+            Err(FileError::Corrupt { file, offset, what })
         }
     }
 }

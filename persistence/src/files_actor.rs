@@ -20,7 +20,8 @@ use crate::{
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
     layout::Numbered,
-    messages::{FileEvent, FilesMessage, Reader, Writer},
+    messages::{FileEvent, FilesMessage, Writer},
+    reading::{Progress, Reading},
     scrub::Scrub,
     subscribers::JournalSubscribers,
 };
@@ -36,9 +37,6 @@ const QUIET_STEPS: u64 = 8;
 /// Maximum number of concurrent long requests. Each requester has only a few, for its own files. A
 /// new request for a file replaces the previous one.
 const JOBS_MAX: usize = 64;
-/// The disk reads this many images ahead of their decoding, and this much of each. The system reads ahead within a longer one.
-const IMAGES_AHEAD: usize = 8;
-const AHEAD_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// A request that may take many steps.
 struct Job {
@@ -55,12 +53,7 @@ enum Work {
         writer: Writer,
     },
     Checkpoint(Box<CheckpointWriter>),
-    Read {
-        /// The image being read, or `None` for the requested file itself.
-        image: Option<Image>,
-        cursor: Option<Cursor>,
-        reader: Box<dyn Reader>,
-    },
+    Read(Box<Reading>),
     Resume {
         cursor: Option<Cursor>,
     },
@@ -238,8 +231,14 @@ impl FilesActor {
                     Err(error) => return Err(error),
                 }
             }
-            Work::Read { image, cursor, reader } => {
-                self.read(&path, (image, cursor, reader), id, &reply, me)?
+            Work::Read(reading) => {
+                match reading.step(self.disk.as_ref(), (&path, id), self.step_bytes, me)? {
+                    Progress::More(reading) => Some(Work::Read(reading)),
+                    Progress::Done(event) => {
+                        reply.send(me, event);
+                        None
+                    }
+                }
             }
             Work::Lacking { cursor } => self.lacking(&path, cursor, id, &reply, me)?,
             Work::Checksum { writer, sum, reply } => self.checksum(writer, sum, reply, me),
@@ -324,83 +323,6 @@ impl FilesActor {
         });
         let cold = self.cold.iter().flat_map(|cold| cold.in_use(dir));
         saving.flat_map(CheckpointWriter::names).chain(cold).collect()
-    }
-
-    fn read(
-        &self,
-        path: &Path,
-        (mut image, mut cursor, mut reader): (Option<Image>, Option<Cursor>, Box<dyn Reader>),
-        id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
-        let disk = self.disk.as_ref();
-        let gone = || {
-            reply.send(me, FileEvent::Read { id, found: false });
-            Ok(None)
-        };
-        let mut left = self.step_bytes;
-        while left > 0 {
-            let mut here = match (cursor.take(), &image) {
-                (Some(cursor), _) => cursor,
-                (None, None) => match Cursor::open(disk, path)? {
-                    Some(cursor) => cursor,
-                    None => return gone(),
-                },
-                (None, Some(image)) => {
-                    let file = image.file().path(dir_of(path));
-                    match images::check_named(disk, path, image)? {
-                        true => match Cursor::begin(disk, &file)? {
-                            Some(cursor) => cursor,
-                            None => return gone(),
-                        },
-                        false => return gone(),
-                    }
-                }
-            };
-            let is_needed = || match &image {
-                Some(image) => images::check_named(disk, path, image),
-                None => Ok(disk.exists(path)?),
-            };
-            let taken = match here.next_chunk(disk) {
-                // The file was removed in the meantime, so it is no longer needed.
-                Err(FileError::Disk(error)) if error.is_not_found() && !is_needed()? => {
-                    return gone();
-                }
-                Err(error) => return Err(error),
-                Ok(Some(chunk)) => {
-                    left = left.saturating_sub(chunk.len() as u64);
-                    cursor = Some(here);
-                    reader.feed(&chunk)
-                }
-                Ok(None) => match reader.next_image() {
-                    Ok(Some(next)) => {
-                        image = Some(next);
-                        if let Some(later) = reader.later_images().get(IMAGES_AHEAD) {
-                            disk.read_ahead(
-                                &later.file().path(dir_of(path)),
-                                later.bytes.min(AHEAD_BYTES_MAX),
-                            );
-                        }
-                        Ok(())
-                    }
-                    Ok(None) => {
-                        let event = match reader.finish(me) {
-                            Ok(()) => FileEvent::Read { id, found: true },
-                            Err(why) => FileEvent::Refused { id, why },
-                        };
-                        reply.send(me, event);
-                        return Ok(None);
-                    }
-                    Err(why) => Err(why),
-                },
-            };
-            if let Err(why) = taken {
-                reply.send(me, FileEvent::Refused { id, why });
-                return Ok(None);
-            }
-        }
-        Ok(Some(Work::Read { image, cursor, reader }))
     }
 
     /// Verifies a received manifest and reports which of its images are missing.
@@ -534,7 +456,9 @@ impl FilesActor {
                     // A sync failure is reported only once. Data from a previous process may exist
                     // only in the page cache, where another sync would skip it, so rewrite it.
                     if !self.written.contains(path) {
-                        file.write_at(0, &disk.read(path)?)?;
+                        for at in (0..file.len()?).step_by(STEP_BYTES as usize) {
+                            file.write_at(at, &disk.read_at(path, at, STEP_BYTES as usize)?)?;
+                        }
                     }
                     if !is_planted(Bug::FetchedFileNotSynced) {
                         file.sync_data()?;
@@ -668,7 +592,8 @@ impl Actor for FilesActor {
                 self.list(&dir).map(|names| reply.send(me, FileEvent::Listed(names)))
             }
             FilesMessage::Read { path, id, reader, reply } => {
-                let work = Work::Read { image: None, cursor: None, reader };
+                self.cold.iter().for_each(|cold| cold.begin_loading(dir_of(&path)));
+                let work = Work::Read(Reading::new(reader, self.cold.clone()));
                 self.begin(Job { path, id, reply, work }, ctx)
             }
             FilesMessage::Checkpoint { path, id, kept, fresh, writer, reply } => {
@@ -677,7 +602,8 @@ impl Actor for FilesActor {
                         reply.send(me, FileEvent::Lacking { id, images: Some(absent) });
                         return Ok(());
                     }
-                    let saving = CheckpointWriter::new(path.clone(), kept, fresh, writer);
+                    let saving =
+                        CheckpointWriter::new(path.clone(), kept, fresh, writer, self.cold.clone());
                     let work = Work::Checkpoint(Box::new(saving));
                     self.begin(Job { path, id, reply, work }, ctx)
                 })

@@ -16,6 +16,10 @@ use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use serde::{Deserialize, Serialize};
 
+use crate::cold::{
+    ColdTier,
+    outline::{self, OutlineWriter},
+};
 use crate::disk::{Disk, DiskError};
 use crate::files::{Cursor, FileError, Sink, Stamp, dir_of, stamp};
 use crate::messages::Writer;
@@ -204,6 +208,9 @@ pub(crate) struct CheckpointWriter {
     /// Bytes of the files that are complete.
     bytes: u64,
     any: bool,
+    cold: Option<ColdTier>,
+    /// The outline of the open image.
+    outline: Option<OutlineWriter>,
 }
 
 impl CheckpointWriter {
@@ -212,9 +219,20 @@ impl CheckpointWriter {
         kept: Vec<Image>,
         fresh: Vec<(u32, u64, Writer)>,
         rest: Writer,
+        cold: Option<ColdTier>,
     ) -> Self {
         let (fresh, rest) = (fresh.into(), Some(rest));
-        CheckpointWriter { path, images: kept, fresh, rest, open: None, bytes: 0, any: false }
+        CheckpointWriter {
+            path,
+            images: kept,
+            fresh,
+            rest,
+            open: None,
+            bytes: 0,
+            any: false,
+            cold,
+            outline: None,
+        }
     }
 
     /// Returns the images that the manifest will reference.
@@ -241,6 +259,7 @@ impl CheckpointWriter {
             while left > 0 {
                 let Some(piece) = writer.next() else { break };
                 sink.write(&piece)?;
+                self.outline.iter_mut().for_each(|outline| outline.push(&piece));
                 left = left.saturating_sub(piece.len() as u64);
                 if left == 0 {
                     sink.sync()?;
@@ -253,6 +272,7 @@ impl CheckpointWriter {
                 break;
             };
             let Stamp { bytes, sum } = sink.complete()?;
+            self.outline.take().into_iter().for_each(|it| it.finish(disk, Stamp { bytes, sum }));
             self.bytes += bytes;
             self.images.push(Image { part, index, bytes, sum });
             self.any = true;
@@ -264,8 +284,9 @@ impl CheckpointWriter {
         let dir = dir_of(&self.path);
         disk.create_dir_all(dir)?;
         if let Some((part, index, writer)) = self.fresh.pop_front() {
-            let path = Numbered::Image { part, index }.path(dir);
-            let (image, sink) = (Some((part, index)), Sink::create(disk, &path)?);
+            let name = Numbered::Image { part, index };
+            self.outline = self.cold.as_ref().and_then(|tier| OutlineWriter::new(tier, dir, name));
+            let (image, sink) = (Some((part, index)), Sink::create(disk, &name.path(dir))?);
             self.open = Some(Open { image, sink, writer });
         } else if let Some(rest) = self.rest.take() {
             // The images must be durable before the manifest appears.
@@ -282,7 +303,7 @@ impl CheckpointWriter {
 }
 
 /// Removes a batch of images in `dir` that are neither in `busy` nor referenced by a complete or
-/// incoming manifest. Returns whether more remain.
+/// incoming manifest, and their outlines. Returns whether more remain.
 pub(crate) fn sweep_some(
     disk: &dyn Disk,
     dir: &Path,
@@ -320,11 +341,13 @@ pub(crate) fn sweep_some(
             None => return Ok(false),
         }
     }
-    let mut useless = files.iter().filter(is_image).filter(|file| !needed.contains(file));
+    let outlines = names.iter().filter_map(|name| Some((outline::image_of(name)?, name.clone())));
+    let images = files.iter().filter(is_image).map(|file| (*file, file.to_string()));
+    let mut useless = outlines.chain(images).filter(|(file, _)| !needed.contains(file));
     let mut any = false;
-    for file in useless.by_ref().take(SWEPT_AT_ONCE) {
+    for (_, name) in useless.by_ref().take(SWEPT_AT_ONCE) {
         any = true;
-        match disk.remove(&file.path(dir)) {
+        match disk.remove(&dir.join(name)) {
             Err(error) if error.is_not_found() => {}
             removed => removed?,
         }

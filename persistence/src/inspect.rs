@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::cold;
 use crate::disk::{DirLock, Disk, DiskError, Kind, TEMP_PREFIX};
 use crate::extent::{self, Owner};
 use crate::files::{AtomicReader, FileError, read_atomic};
@@ -148,6 +149,8 @@ fn directory(
             directory(disk, &path, found, read)?;
         } else if journal::is_kept(&name) {
             found.note(&path, "kept for a later segment of the journal; the node removes it");
+        } else if cold::is_cache(&name) {
+            // The node makes these again from its images.
         } else if name.starts_with(TEMP_PREFIX) {
             found.note(&path, "left over from a write that was interrupted; the node removes it");
         } else if matches!(

@@ -15,7 +15,7 @@
 //!   shared    the journal in which several groups commit with one write and one sync
 //!   files     atomic, streamed files; relies only on DISK-1 to DISK-5
 //!   images    checkpoints: images of parts of a state, and the manifest that references them
-//!   cold      single values, read from those images and cached
+//!   cold      single values, read from those images and cached; pages of large collections
 //!   inspect   read-only verification of a directory that is not in use
 //!   scrub     background verification of rarely read files
 //!   disk      the only access to files: trait `Disk`
@@ -48,6 +48,7 @@ mod messages;
 mod numbered;
 pub mod pins;
 mod quarantine;
+mod reading;
 pub mod real;
 mod scrub;
 mod shared;
@@ -57,7 +58,7 @@ mod subscribers;
 mod tracked;
 
 pub use actor::{JournalActor, JournalTimer, RESERVE_SEGMENTS, WAITING_BYTES_MAX};
-pub use cold::ColdTier;
+pub use cold::{ColdTier, scratch::Scratch};
 pub use disk::{DirLock, Disk, DiskError, DiskFile, Kind, remove_leftovers};
 pub use files::{
     AtomicReader, Cursor, FileError, Sink, Stamp, read_atomic, remove_atomic, stamp, write_atomic,

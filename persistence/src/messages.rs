@@ -6,7 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_protocol::{GroupId, Name};
+use quorate_protocol::{
+    GroupId, Name,
+    cold::{Hole, UnexpectedHole},
+};
 use quorate_runtime::Sender;
 
 use crate::{files::Stamp, images::Image};
@@ -156,6 +159,14 @@ pub trait Consumer: Send {
     /// Fails if the piece is invalid, which ends the read.
     fn consume(&mut self, bytes: &[u8]) -> Result<(), ContentError>;
 
+    /// Passes over the next bytes of an image, which the consumer has had left out of its outline.
+    ///
+    /// # Errors
+    /// Fails if no such value comes next, which ends the read.
+    fn skip(&mut self, _hole: Hole) -> Result<(), ContentError> {
+        Err(UnexpectedHole::default().into())
+    }
+
     /// Called at the end of each file. Returns the next image to read from the same directory, or
     /// `None` to finish.
     ///
@@ -182,6 +193,10 @@ impl<C: Consumer> Reader for C {
         self.consume(bytes).map_err(|error| error.to_string())
     }
 
+    fn skip_hole(&mut self, hole: Hole) -> Result<(), String> {
+        self.skip(hole).map_err(|error| error.to_string())
+    }
+
     fn later_images(&self) -> &[Image] {
         self.upcoming()
     }
@@ -202,6 +217,14 @@ pub trait Reader: Send {
     /// # Errors
     /// Fails if the piece is invalid, which ends the read.
     fn feed(&mut self, bytes: &[u8]) -> Result<(), String>;
+
+    /// See [`Consumer::skip`].
+    ///
+    /// # Errors
+    /// Fails if no such value comes next, which ends the read.
+    fn skip_hole(&mut self, _hole: Hole) -> Result<(), String> {
+        Err(UnexpectedHole::default().to_string())
+    }
 
     /// Called at the end of each file. Returns the next image to read from the same directory, or
     /// `None` to finish.

@@ -19,6 +19,8 @@ use direct::Direct;
 /// The name of the lock file in a locked directory. The file remains after the lock is released.
 pub const LOCK_FILE: &str = "lock";
 
+/// A read up to this size is first tried in one system call.
+const BLOCK_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of an unlinked file to free per step.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Files above this size, such as journal segments, are freed in the background.
@@ -150,6 +152,13 @@ impl Disk for RealDisk {
 
     fn read_at(&self, path: &Path, offset: u64, bytes_max: usize) -> Result<Vec<u8>, DiskError> {
         let mut file = opening("read", path, || File::open(path))?;
+        if bytes_max <= BLOCK_BYTES_MAX {
+            let mut bytes = vec![0; bytes_max];
+            match file.read_exact_at(&mut bytes, offset) {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                read => return with_context("read", path, read).map(|()| bytes),
+            }
+        }
         let length = with_context("look at", path, file.metadata())?.len().saturating_sub(offset);
         // Preallocate the known size, because a growing buffer would need many reads.
         let mut bytes = Vec::with_capacity(length.min(bytes_max as u64) as usize);

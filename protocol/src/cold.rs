@@ -1,6 +1,6 @@
-//! Cold values: those that a replica has dropped from memory, because a file of its checkpoint holds them.
+//! Cold values: those that a replica has dropped from memory, because a file holds them.
 //!
-//! The store does no IO, so it reads them through [`BlockFile`].
+//! The store does no IO, so it reaches the files through these traits.
 
 use std::{fmt, sync::Arc};
 
@@ -25,7 +25,30 @@ impl Block {
     }
 }
 
-/// An immutable file. It stays on the disk for as long as this handle exists.
+/// A value that an image's outline leaves out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Hole {
+    /// Where the image has the value.
+    pub block: Block,
+    /// What the image's owner has to know of it.
+    pub tag: [u8; 2],
+}
+
+impl Hole {
+    /// Creates a hole from its fields.
+    pub fn new(block: Block, tag: [u8; 2]) -> Hole {
+        Hole { block, tag }
+    }
+}
+
+/// The error of a reader that leaves no values out.
+#[derive(Clone, Copy, Debug, Default, thiserror::Error)]
+#[error("an outline lacks a value that is needed")]
+#[non_exhaustive]
+pub struct UnexpectedHole;
+
+/// An immutable file, or a part of one. It stays on the disk for as long as this handle exists.
 pub trait BlockFile: fmt::Debug + Send + Sync {
     /// Returns a block from the cache, or else waits for the disk. A block that is missing or damaged is never returned:
     /// the call reports it, and unwinds.
@@ -39,10 +62,53 @@ pub trait BlockFile: fmt::Debug + Send + Sync {
 
     /// Reads a block into the cache. It leaves any error to [`BlockFile::read`].
     fn fetch(&self, block: Block);
-
-    /// The size below which a value is not worth dropping.
-    fn block_bytes_min(&self) -> u32;
 }
 
-/// A block that is not in the cache, and its file.
-pub type MissingBlock = (Arc<dyn BlockFile>, Block);
+/// An image of a checkpoint, whose values may become cold.
+pub trait ColdImage: BlockFile {
+    /// The size below which a value is not worth dropping.
+    fn block_bytes_min(&self) -> u32;
+
+    /// Says that a restart need not read a value. Call it in order, while the image is written or read.
+    fn leave_out(&self, hole: Hole);
+}
+
+/// Keeps pages: the parts of large collections that have left memory. They are not durable.
+pub trait Pager: fmt::Debug + Send + Sync {
+    /// Takes a page, and keeps it until the handle is dropped. It waits for the disk only if many pages are unwritten.
+    fn write(&self, page: Bytes) -> (Arc<dyn BlockFile>, Block);
+
+    /// The size of a full page.
+    fn page_bytes(&self) -> usize;
+
+    /// The bytes of large collections that one replica may keep in memory.
+    fn warm_bytes_max(&self) -> u64;
+
+    /// Keeps the values of a state that takes no checkpoints, and returns the file that consists of them. A node's pager does not.
+    fn spill(&self, _values: &[u8]) -> Option<Arc<dyn ColdImage>> {
+        None
+    }
+
+    /// Whether it can [`spill`](Pager::spill).
+    fn spills(&self) -> bool {
+        false
+    }
+}
+
+/// A block that is not in the cache.
+#[non_exhaustive]
+pub struct MissingBlock {
+    /// Its file.
+    pub file: Arc<dyn BlockFile>,
+    /// Its place there.
+    pub block: Block,
+    /// Finds the further blocks that it points to, once it is in the cache.
+    pub then: Option<Box<dyn FnOnce() -> Vec<MissingBlock> + Send + Sync>>,
+}
+
+impl MissingBlock {
+    /// A block that points to no other.
+    pub fn new(file: Arc<dyn BlockFile>, block: Block) -> MissingBlock {
+        MissingBlock { file, block, then: None }
+    }
+}

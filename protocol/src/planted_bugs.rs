@@ -368,6 +368,8 @@ bugs! {
     StaleColdValue = "stale-cold-value",
     /// A replica drops values from memory before their files are durable.
     DroppedBeforeDurable = "dropped-before-durable",
+    /// The place of a page is given to another one while a collection still points there.
+    PageReusedEarly = "page-reused-early",
 }
 
 impl fmt::Display for Bug {

@@ -10,7 +10,7 @@ use crate::common::{
 };
 
 const MEMORY_BYTES: u64 = 2 << 20;
-/// Strings and as many hashes, of together ten times the memory.
+/// Strings and as many hashes, of together ten times the memory. A large sorted set has as many members.
 const KEYS: u64 = 2600;
 
 fn value(key: u64, round: u64) -> String {
@@ -23,6 +23,7 @@ fn write(cluster: &Cluster, keys: impl Iterator<Item = u64>, round: u64) {
         [
             redis::Cmd::set(format!("s{key}"), &value),
             redis::Cmd::hset(format!("h{key}"), round, &value),
+            redis::Cmd::zadd("board", format!("{key:0500}"), key + round),
         ]
     });
     ask_many::<redis::Value>(&mut cluster.connect(0), commands).unwrap();
@@ -38,6 +39,10 @@ fn check(node: SocketAddr) {
         let strings = ask_many::<String>(connection, (0..KEYS).map(gets)).ok()?;
         Some((strings, ask_many::<BTreeMap<u64, String>>(connection, (0..KEYS).map(getalls)).ok()?))
     });
+    let board: BTreeMap<u64, u64> = wait_until("the large collection", || {
+        redis::Cmd::zrange_withscores("board", 0, -1).query(&mut connect(node).ok()?).ok()
+    });
+    assert!(board == (0..KEYS).map(|key| (key, key + rounds(key).end())).collect(), "at {node}");
     for (key, (string, hash)) in (0..).zip(strings.into_iter().zip(hashes)) {
         assert!(string == value(key, *rounds(key).end()), "s{key} at {node}");
         assert!(
@@ -152,4 +157,35 @@ fn node_that_reads_a_damaged_value_stops_and_heals_from_its_peers() {
     cluster.start(1);
     wait_until("a full member", || is_whole(&cluster, 1));
     assert_eq!(ask::<String>(&cluster, 1, &["GET", "key"]), wanted);
+}
+
+#[test]
+#[ignore = "long"]
+fn maxmemory_bounds_the_store_only_while_a_node_keeps_values_in_memory() {
+    const LIMIT: u64 = 4 << 20;
+    let mut cluster =
+        Cluster::of(Engine::Raft, 3).fixed("values on disk").with_values_on_disk(1 << 30).ready();
+    let set =
+        |cluster: &Cluster| redis::Cmd::set("more", value(0, 0)).exec(&mut cluster.connect(1));
+    wait_until("a limit that counts only keys", || {
+        set(&cluster)
+            .ok()
+            .filter(|()| (1..1000).contains(&figure(cluster.debug(1), "memory_bytes")))
+    });
+    ask::<()>(&cluster, 0, &["CONFIG", "SET", "maxmemory", &LIMIT.to_string()]);
+    write(&cluster, 0..KEYS, 1);
+    write(&cluster, (0..KEYS).step_by(10), 2);
+    check(cluster.resp(1));
+    assert!((1..=LIMIT).contains(&figure(cluster.debug(1), "cache_bytes")));
+    let on = std::mem::take(&mut cluster.settings);
+    for (settings, refusal) in [(String::new(), Some("OOM")), (on, None)] {
+        cluster.kill(2);
+        cluster.settings = settings;
+        cluster.start(2);
+        wait_until("the limit follows the setting", || {
+            (set(&cluster).err().as_ref().map(|error| error.code().unwrap_or("")) == refusal)
+                .then_some(())
+        });
+    }
+    check(cluster.resp(2));
 }

@@ -1,4 +1,4 @@
-//! Every test run repeats some of the suites on a grown and on a growing store.
+//! Every test run repeats some of the suites on a grown store, a growing one, and one with values on disk.
 
 use std::{env, process::Command, time::Duration};
 
@@ -11,16 +11,16 @@ use crate::{
     growth::progress,
 };
 
-/// Runs some of this binary's tests in a child process, because `QUORATE_STORE` applies to a whole
+/// Runs some of this binary's tests in a child process, because the variable applies to a whole
 /// process.
-fn run_on(shape: &str, tests: &[&str]) {
+fn run_on((variable, shape): (&str, &str), tests: &[&str]) {
     let mut program = Command::new(env::current_exe().unwrap());
     program
-        .env(SWITCH, shape)
+        .env(variable, shape)
         .args(["--test-threads", "1", "--include-ignored", "--exact"])
         .args(tests);
     let (code, out, err) = run_within(Duration::from_secs(1800), &mut program);
-    assert_eq!(code, Some(0), "{SWITCH}={shape}\n{out}{err}");
+    assert_eq!(code, Some(0), "{variable}={shape}\n{out}{err}");
     assert!(out.contains(&format!("ok. {} passed", tests.len())), "a name is wrong:\n{out}");
     assert!(!err.contains("keeps its shape") && !err.contains("not growing"), "{err}");
 }
@@ -45,7 +45,7 @@ fn store_has_the_selected_shape() {
 #[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_grown_store() {
     run_on(
-        "grown",
+        (SWITCH, "grown"),
         &[
             "shapes::store_has_the_selected_shape",
             "differential::replies_to_two_clients_match_redis_on_paxos",
@@ -60,11 +60,20 @@ fn sample_of_the_tests_passes_on_a_grown_store() {
 #[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_growing_store() {
     run_on(
-        "growing",
+        (SWITCH, "growing"),
         &[
             "differential::replies_to_two_clients_match_redis_on_raft",
             "client::retry_after_a_lost_reply_executes_once",
             "order::subscriber_sees_writes_pipelined_before_the_publish",
         ],
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn client_libraries_work_while_the_nodes_cache_no_value() {
+    run_on(
+        ("QUORATE_SETTINGS", "values_on_disk = true\nmemory_bytes = 1"),
+        &["libraries::node_js_libraries_work_against_the_store"],
     );
 }

@@ -65,6 +65,7 @@ mod replay_window;
 mod request;
 mod sessionless;
 mod shards;
+mod storage;
 mod store;
 
 pub use actor::KvServer;

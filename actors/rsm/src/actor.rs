@@ -117,6 +117,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             self.driver.core_mut().use_cold_tier();
         }
         self.shell.ports.cold = tier;
+        self.shell.checkpoints.adopt(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.idle = IdleWatch::new(self.shell.ports.log_bytes_max());
         self
     }
@@ -183,6 +184,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             tracing::info!(group = %ports.me.group, level = %core.level(), "feature level raised");
         }
         self.loader.on_progress(core.next(), ports);
+        self.shell.checkpoints.observe(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.save_if_needed(ctx);
         self.watch_idleness(ctx);
     }
@@ -311,8 +313,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             checkpoints.on_installed(position, images);
         }
         self.deliver(Inbound::Install(state), ctx);
-        // The cache makes room for the new state.
-        self.shell.checkpoints.unload(self.driver.core_mut().state_mut().0, &self.shell.ports);
+        self.shell.checkpoints.adopt(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.resume(ctx);
     }
 

@@ -24,7 +24,9 @@ use quorate_persistence::{
     CHECKPOINT_FORMAT, Consumer, Head, Image, Reader, Writer, manifest_head,
 };
 use quorate_protocol::{
-    FeatureLevel, Name, decode,
+    FeatureLevel, Name,
+    cold::{Hole, Pager},
+    decode,
     log::{Index, Position},
 };
 use quorate_runtime::Sender;
@@ -52,7 +54,15 @@ enum CheckpointError {
 impl<M: ReplicatedMachine> Restored<M> {
     /// Returns a reader that decodes a checkpoint and sends the state to `to`.
     pub fn reader(to: Sender<Restored<M>>) -> Box<dyn Reader> {
-        Box::new(CheckpointReader::<M>::new(to, None))
+        Restored::paging_reader(to, None)
+    }
+
+    /// Like `reader`. With a pager, the state need not fit in memory.
+    pub fn paging_reader(
+        to: Sender<Restored<M>>,
+        pager: Option<Arc<dyn Pager>>,
+    ) -> Box<dyn Reader> {
+        Box::new(CheckpointReader::<M>::new(to, None, pager))
     }
 
     /// Returns a writer that encodes this state as a single-file checkpoint.
@@ -160,9 +170,14 @@ pub(crate) struct CheckpointReader<M: ReplicatedMachine> {
 }
 
 impl<M: ReplicatedMachine> CheckpointReader<M> {
-    pub(crate) fn new(to: Sender<Restored<M>>, open: Option<OpenImage>) -> Self {
+    pub(crate) fn new(
+        to: Sender<Restored<M>>,
+        open: Option<OpenImage>,
+        pager: Option<Arc<dyn Pager>>,
+    ) -> Self {
         let (section, partial, scopes) = (Section::Format, vec![], BTreeMap::new());
-        let (machine, images) = (M::restore(), vec![]);
+        let (mut machine, images) = (M::restore(), vec![]);
+        pager.into_iter().for_each(|pager| machine.use_pager(pager));
         CheckpointReader { section, partial, scopes, machine, images, asked: 0, open, to }
     }
 
@@ -245,6 +260,10 @@ impl<M: ReplicatedMachine> Consumer for CheckpointReader<M> {
                 Ok(())
             }
         }
+    }
+
+    fn skip(&mut self, hole: Hole) -> Result<(), RestoreError> {
+        self.machine.skip(hole)
     }
 
     fn end_file(&mut self) -> Result<Option<Image>, RestoreError> {

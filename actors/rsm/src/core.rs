@@ -626,15 +626,23 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
     }
 
-    /// Proposes the machine's own commands, one at a time, if this node is the leader.
+    /// Proposes the machine's own commands, one at a time: its announcement, and any other if this node is the leader.
     fn take_initiative(&mut self, effects: &mut Effects<M>, out: &Out<Self>) {
-        let leads = self.leader == Some(self.node) && !self.level().is_first();
-        if !leads || self.own_request.is_some_and(|own_request| self.own.is_open(own_request)) {
+        if self.level().is_first()
+            || self.own_request.is_some_and(|own_request| self.own.is_open(own_request))
+        {
             return;
         }
-        // The epoch is random.
-        let chance = self.own.in_flight().epoch() ^ self.next().0;
-        self.replica.notify(Input::Initiative { chance }, effects);
+        let members =
+            || self.position.configuration.members().into_iter().map(NodeId::machine).collect();
+        let values = self.replica.cold_values();
+        effects.proposal = values
+            .and_then(|it| it.announcement(self.node.machine(), self.has_cold_tier, &members));
+        if effects.proposal.is_none() && self.leader == Some(self.node) {
+            // The epoch is random.
+            let chance = self.own.in_flight().epoch() ^ self.next().0;
+            self.replica.notify(Input::Initiative { chance }, effects);
+        }
         let Some(command) = effects.proposal.take() else {
             return;
         };

@@ -11,7 +11,11 @@ mod snapshot;
 use std::fmt;
 
 pub use quorate_persistence::{Image, Writer};
-use quorate_protocol::{cold::MissingBlock, log::Index};
+use quorate_protocol::{
+    NodeId,
+    cold::{MissingBlock, Pager},
+    log::Index,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use self::snapshot::NoParts;
@@ -101,6 +105,24 @@ pub trait ColdValues<C> {
 
     /// An estimate of the memory that the state takes.
     fn resident_bytes(&self) -> u64;
+
+    /// The part of that memory which only a checkpoint can free.
+    fn unpaged_bytes(&self) -> u64;
+
+    /// The memory that the state should take at most; 0 for no limit.
+    fn limit_bytes(&self) -> u64;
+
+    /// Gives the pager of its node.
+    fn use_pager(&mut self, pager: std::sync::Arc<dyn Pager>);
+
+    /// Returns the command by which a node tells its group whether it keeps values on disk, if one is due. `members` lists the
+    /// group's nodes.
+    fn announcement(
+        &self,
+        node: NodeId,
+        is_on_disk: bool,
+        members: &dyn Fn() -> Vec<NodeId>,
+    ) -> Option<C>;
 }
 
 /// Where and when a command is applied: the same on every replica.

@@ -81,7 +81,9 @@ impl Access {
         let (location, key) = (self.location(place)?, self.key()?);
         let opened =
             location.open(Arc::new(RealDisk), ATTEMPTS).and_then(|files| Archive::open(files, key));
-        opened.map_err(|error| failure(place, error))
+        opened
+            .map(|archive| archive.with_pager(quorate_node::scratch()))
+            .map_err(|error| failure(place, error))
     }
 }
 

@@ -1,4 +1,9 @@
-//! How a node with `values_on_disk` divides its memory.
+//! How a node with `values_on_disk` divides its memory, and how a tool does that replays a store.
+
+use std::{env, sync::Arc};
+
+use quorate_persistence::Scratch;
+use quorate_protocol::cold::Pager;
 
 use crate::{config::Extras, host::usage::site};
 
@@ -9,6 +14,19 @@ const LOG_PART: u64 = 20;
 /// The memory of a system that does not tell.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
+/// Each group of a replay keeps this part in large collections, and as much in other values.
+const REPLAY_PART: u64 = 32;
+
+/// Returns a pager for a replay outside a node. Its file is in `TMPDIR`, or else in `/var/tmp`, since `/tmp` may be memory.
+pub fn scratch() -> Arc<dyn Pager> {
+    let dir = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
+    Arc::new(Scratch::new(dir.into(), memory_bytes(&Extras::default()) / REPLAY_PART))
+}
+
+fn memory_bytes(extras: &Extras) -> u64 {
+    Some(site(extras).memory_bytes).filter(|bytes| *bytes > 0).unwrap_or(ASSUMED_BYTES)
+}
+
 /// The memory of a node that keeps values on disk.
 #[derive(Clone, Copy)]
 pub(crate) struct ColdBudget(u64);
@@ -16,8 +34,7 @@ pub(crate) struct ColdBudget(u64);
 impl ColdBudget {
     /// Returns `None` if the node keeps all values in memory.
     pub(crate) fn of(extras: &Extras) -> Option<ColdBudget> {
-        let memory = || Some(site(extras).memory_bytes).filter(|bytes| *bytes > 0);
-        extras.values_on_disk.then(|| ColdBudget(memory().unwrap_or(ASSUMED_BYTES)))
+        extras.values_on_disk.then(|| ColdBudget(memory_bytes(extras)))
     }
 
     /// The bytes for keys and values.

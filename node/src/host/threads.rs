@@ -171,8 +171,8 @@ fn fetcher(
     node: &Node,
     budget: ColdBudget,
 ) -> Result<(Arbiter, ColdTier), NodeError> {
-    let (disk, node) = (resources.disk.clone(), node.clone());
-    on_thread(move || ColdTier::spawn(&node, disk, budget.data_bytes(), budget.log_bytes()).0)
+    let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
+    on_thread(move || ColdTier::spawn(&node, disk, &dir, budget.data_bytes(), budget.log_bytes()).0)
 }
 
 fn files(

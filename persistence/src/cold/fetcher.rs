@@ -1,4 +1,4 @@
-//! The fetcher: an actor that reads cold values into the cache, so that no replica waits for the disk.
+//! The fetcher: an actor that reads cold values into the cache and writes pages, so that no replica waits for the disk.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -11,11 +11,17 @@ use crate::disk::Disk;
 pub(super) struct Fetch {
     blocks: Vec<MissingBlock>,
     done: Option<Box<dyn FnOnce() + Send>>,
+    /// Work for the fetcher that a crash may lose.
+    chore: Option<Box<dyn FnOnce() + Send>>,
 }
 
 impl Fetch {
     pub(super) fn new(blocks: Vec<MissingBlock>, done: impl FnOnce() + Send + 'static) -> Fetch {
-        Fetch { blocks, done: Some(Box::new(done)) }
+        Fetch { blocks, done: Some(Box::new(done)), chore: None }
+    }
+
+    pub(super) fn chore(work: impl FnOnce() + Send + 'static) -> Fetch {
+        Fetch { blocks: vec![], done: None, chore: Some(Box::new(work)) }
     }
 }
 
@@ -58,7 +64,7 @@ impl Actor for Fetcher {
     fn receive(&mut self, _: Name, fetch: Fetch, ctx: &mut Context<Self>) {
         // The very first block is read at once anyway.
         let ahead = fetch.blocks.iter().skip(self.announced.is_empty().into());
-        ahead.for_each(|(file, block)| file.read_ahead(*block));
+        ahead.for_each(|missing| missing.file.read_ahead(missing.block));
         if self.announced.is_empty() {
             // A simulated disk takes as long for reads as for a sync.
             match self.disk.sync_delay() {
@@ -74,8 +80,14 @@ impl Actor for Fetcher {
     }
 
     fn flush(&mut self, _: &mut Context<Self>) {
-        for fetch in self.announced.drain(..) {
-            fetch.blocks.iter().for_each(|(file, block)| file.fetch(*block));
+        for mut fetch in self.announced.drain(..) {
+            let read = |missing: &MissingBlock| missing.file.fetch(missing.block);
+            fetch.blocks.iter().for_each(read);
+            let further = fetch.blocks.drain(..).filter_map(|missing| missing.then);
+            let further: Vec<MissingBlock> = further.flat_map(|then| then()).collect();
+            further.iter().skip(1).for_each(|missing| missing.file.read_ahead(missing.block));
+            further.iter().for_each(read);
+            fetch.chore.take().into_iter().for_each(|work| work());
         }
     }
 }

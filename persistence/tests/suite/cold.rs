@@ -3,16 +3,17 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::Duration,
 };
 
 use quorate_persistence::{
-    ColdTier, Disk, FilesActor, FilesMessage, Numbered, SimDisk, files::CHUNK_BYTES, write_atomic,
+    ColdTier, Disk, FilesActor, FilesMessage, Image, Numbered, Reader, SimDisk, files::CHUNK_BYTES,
+    stamp, write_atomic,
 };
 use quorate_protocol::{
     GroupId, Name, NodeId, Role,
-    cold::{Block, BlockFile},
+    cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Pager},
 };
 use quorate_runtime::{PendingActor, Sender};
 
@@ -37,13 +38,14 @@ fn block(content: &[u8], offset: usize, bytes: usize) -> Block {
 }
 
 /// Runs a test with a tier, and the handle of an image. The files actor knows the tier.
-fn with_image(test: impl AsyncFnOnce(&Harness, &SimDisk, ColdTier, Arc<dyn BlockFile>)) {
+fn with_image(test: impl AsyncFnOnce(&Harness, &SimDisk, ColdTier, Arc<dyn ColdImage>)) {
     let disk = SimDisk::new(1);
     disk.create_dir_all(dir()).unwrap();
     write_atomic(&disk, &path(), &content()).unwrap();
     Harness::run(&disk, async |mut harness| {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (tier, _) = ColdTier::spawn(&harness.ctx, shared.clone(), BUDGET_BYTES, BUDGET_BYTES);
+        let (tier, _) =
+            ColdTier::spawn(&harness.ctx, shared.clone(), dir(), BUDGET_BYTES, BUDGET_BYTES);
         let name = Name::new(NodeId(1), GroupId(1), Role::Files);
         let (files, own) = (PendingActor::new(&harness.ctx, name), tier.clone());
         harness.files = files.mailbox();
@@ -124,8 +126,10 @@ fn files_of_a_dropped_replica_are_not_taken_for_damaged() {
 #[test]
 fn cache_takes_what_the_replicas_leave_of_the_budget() {
     with_image(async |harness, _, tier, file| {
-        let (content, (done, is_done)) = (content(), std::sync::mpsc::channel());
-        let blocks = (0..500).map(|n| (file.clone(), block(&content, 1000 * n, 1000))).collect();
+        let (content, (done, is_done)) = (content(), mpsc::channel());
+        let blocks = (0..500)
+            .map(|n| MissingBlock::new(file.clone(), block(&content, 1000 * n, 1000)))
+            .collect();
         tier.fetch(harness.files.name(), blocks, move || done.send(()).unwrap());
         harness.sleep().await;
         assert_eq!(is_done.try_recv(), Ok(()));
@@ -134,5 +138,117 @@ fn cache_takes_what_the_replicas_leave_of_the_budget() {
         tier.set_resident(dir(), BUDGET_BYTES / 2);
         tier.set_resident(Path::new("/data/groups/g2/checkpoint"), BUDGET_BYTES / 4);
         assert!((1..=BUDGET_BYTES / 4).contains(&tier.cache_bytes()));
+    });
+}
+
+fn page_files(disk: &SimDisk) -> Vec<PathBuf> {
+    disk.files().into_iter().filter(|path| path.to_string_lossy().contains("pages-")).collect()
+}
+
+#[test]
+fn pages_keep_their_bytes_while_their_places_are_reused_and_freed() {
+    with_image(async |harness, disk, tier, _| {
+        let (content, mut pages) = (content(), std::collections::VecDeque::new());
+        let stored =
+            || page_files(disk).iter().map(|it| disk.peek(it).unwrap().len()).sum::<usize>();
+        for n in 0..20_000 {
+            let page = &content[n..][..1 + n * 37 % 700];
+            pages.push_back((page, tier.write(page.to_vec().into())));
+            if n % 1000 == 0 {
+                harness.sleep().await;
+            }
+            if pages.len() > 2000 {
+                let (page, (file, block)) = pages.remove(n * 13 % 2000).unwrap();
+                assert!(file.read(block) == page, "at page {n}");
+            }
+        }
+        assert!((2000 * 300..2000 * 600).contains(&stored()), "{} bytes", stored());
+        pages.clear();
+        tier.set_resident(dir(), 0);
+        harness.sleep().await;
+        assert_eq!((stored(), tier.cache_bytes()), (0, 0));
+    });
+}
+
+#[test]
+fn damaged_page_stops_the_node_and_is_never_returned() {
+    with_image(async |harness, disk, tier, _| {
+        // It is too large for the cache.
+        let (page, block) = tier.write(content().into());
+        harness.sleep().await;
+        assert!(is_returned(&*page, block));
+        disk.flip_bit(&page_files(disk)[0], 1000, 3).unwrap();
+        assert!(!is_returned(&*page, block));
+        assert!(harness.fatals.lock().unwrap().concat().contains("wrong checksum"));
+    });
+}
+
+/// Reads the image, and names its holes once it has passed them. It fills a hole that it is given with zeros.
+struct Outlining {
+    image: Option<Image>,
+    file: Arc<dyn ColdImage>,
+    holes: Vec<Hole>,
+    read: Vec<u8>,
+    result: mpsc::Sender<Vec<u8>>,
+}
+
+impl Reader for Outlining {
+    fn feed(&mut self, bytes: &[u8]) -> Result<(), String> {
+        self.read.extend(bytes);
+        let is_passed =
+            |it: &mut Hole| it.block.offset + u64::from(it.block.bytes) <= self.read.len() as u64;
+        self.holes.extract_if(.., is_passed).for_each(|hole| self.file.leave_out(hole));
+        Ok(())
+    }
+
+    fn skip_hole(&mut self, hole: Hole) -> Result<(), String> {
+        assert_eq!(hole, self.holes.remove(0));
+        self.feed(&vec![0; hole.block.bytes as usize])
+    }
+
+    fn next_image(&mut self) -> Result<Option<Image>, String> {
+        Ok(self.image.take())
+    }
+
+    fn finish(self: Box<Self>, _: Name) -> Result<(), String> {
+        self.result.send(self.read).map_err(|error| error.to_string())
+    }
+}
+
+#[test]
+fn image_is_read_without_its_values_unless_its_outline_is_damaged_or_stale() {
+    with_image(async |harness, disk, _, file| {
+        let (manifest, outline) = (dir().join("manifest"), dir().join("outline-1-7"));
+        write_atomic(disk, &manifest, b"").unwrap();
+        let (mut whole, ranges) = (content(), [10..90, 90..91, 200..300_000, 700_000..786_000]);
+        let holes = ranges.clone().map(|it| Hole::new(block(&whole, it.start, it.len()), [3, 200]));
+        let read = async || {
+            let ((result, read), found) = (mpsc::channel(), stamp(disk, &path()).unwrap().unwrap());
+            let image = Some(Image { part: 1, index: 7, bytes: found.bytes, sum: found.sum });
+            let reader = Box::new(Outlining {
+                image,
+                file: file.clone(),
+                holes: holes.into(),
+                read: vec![],
+                result,
+            });
+            let (path, reply) = (manifest.clone(), Sender::from_fn(|_, _| {}));
+            harness.send(FilesMessage::Read { path, id: 1, reader, reply });
+            harness.sleep().await;
+            read.try_recv().unwrap()
+        };
+        let mut outlined = whole.clone();
+        ranges.into_iter().for_each(|range| outlined[range].fill(0));
+        assert!(read().await == whole && read().await == outlined);
+        assert!(disk.peek(&outline).unwrap().len() < 1000);
+        disk.flip_bit(&outline, 100, 0).unwrap();
+        assert!(read().await == whole && read().await == outlined);
+        (whole[0], outlined[0]) = (9, 9);
+        write_atomic(disk, &path(), &whole).unwrap();
+        assert!(read().await == whole && read().await == outlined);
+        drop(file);
+        harness.send(FilesMessage::Sweep { dir: dir().into() });
+        harness.sleep().await;
+        assert_eq!(disk.files(), [manifest]);
     });
 }

@@ -38,7 +38,9 @@ pub const FORMAT: u16 = 3;
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
 
 /// Bytes of collection items encoded per step.
-const ITEMS_BYTES: usize = 32 * 1024;
+const ITEMS_BYTES: usize = CHUNK_BYTES_MAX;
+/// The number of cold values that the disk reads in parallel.
+const VALUES_AHEAD: usize = 64;
 
 /// The machine's state at one moment, or a part of it. It can be sent to another thread and encoded there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,9 +119,17 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// Starts at the first entry of these hash slots.
+    /// Starts at the first entry of these hash slots. The disk reads their cold values ahead.
     pub fn new(slots: Slots) -> Entries {
         Entries { slots, next: (0, 0, 0) }
+    }
+
+    fn read_ahead(&self, slot: usize, leaf: usize) {
+        if let Some(Some(slot)) = self.slots.get(slot)
+            && slot.has_cold()
+        {
+            (0..).map_while(|place| slot.entry(leaf, place).ok()?).for_each(Entry::read_ahead);
+        }
     }
 }
 
@@ -130,6 +140,9 @@ impl Iterator for Entries {
     fn next(&mut self) -> Option<(usize, Entry)> {
         loop {
             let (slot, leaf, place) = self.next;
+            if place == 0 {
+                self.read_ahead(slot, leaf);
+            }
             let found = self.slots.get(slot)?.as_ref().map_or(Err(()), |s| s.entry(leaf, place));
             self.next = match found {
                 Ok(Some(_)) => (slot, leaf, place + 1),
@@ -154,10 +167,16 @@ impl ByKey {
     fn next(&mut self) -> Option<Entry> {
         loop {
             if let Some(entry) = self.entries.next() {
+                self.entries
+                    .as_slice()
+                    .get(VALUES_AHEAD - 1)
+                    .into_iter()
+                    .for_each(Entry::read_ahead);
                 return Some(entry);
             }
             let slot = self.slots.next()?;
             self.entries = slot.map(|slot| slot.by_key()).unwrap_or_default().into_iter();
+            self.entries.as_slice().iter().take(VALUES_AHEAD).for_each(Entry::read_ahead);
         }
     }
 }

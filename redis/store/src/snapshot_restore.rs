@@ -4,17 +4,19 @@ use std::{fmt, ops::Range, sync::Arc};
 
 use bytes::{Buf, BytesMut};
 use quorate_protocol::{
-    cold::BlockFile,
+    cold::{ColdImage, Hole, Pager},
     families::Families,
     planted_bugs::{Bug, is_planted},
 };
 
 use crate::{
-    Database, Deadline, FORMAT, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
+    Database, Deadline, FORMAT, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX,
+    Version,
     snapshot_layout::{
         DATABASE, DELETION_BYTES, HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC,
         TYPE_SHIFT,
     },
+    snapshot_parts::{region_of, slots_of, units_of_region},
     store::{
         Address, Collection, Content, Deletion, Entry,
         cold::{self, ColdFile},
@@ -134,6 +136,8 @@ pub struct Restore {
     /// The file of the current part, if values may stay in it, and the bytes decoded from it.
     file: Option<triomphe::Arc<ColdFile>>,
     decoded: u64,
+    /// The sorted sets below this hash slot have their indexes.
+    indexed: usize,
 }
 
 impl Restore {
@@ -149,11 +153,12 @@ impl Restore {
 
     /// Decodes the next chunk. After an error, the caller must abandon the restore.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), DecodeError> {
+        self.store.page_out();
         // Decode in place if an entry lies within one chunk.
         let mut input = chunk;
         while !input.is_empty() {
             if self.partial.is_empty() {
-                match self.step(input)? {
+                match self.step(input, None)? {
                     0 => {
                         self.partial.extend_from_slice(input);
                         return Ok(());
@@ -167,10 +172,37 @@ impl Restore {
             self.partial.extend_from_slice(&input[..taken]);
             input.advance(taken);
             let partial = std::mem::take(&mut self.partial);
-            if self.step(&partial)? == 0 {
+            if self.step(&partial, None)? == 0 {
                 self.partial = partial;
             }
         }
+        Ok(())
+    }
+
+    /// Passes over the value that comes next, and leaves it in the part's file.
+    pub fn skip(&mut self, hole: Hole) -> Result<(), DecodeError> {
+        let head = std::mem::take(&mut self.partial);
+        let Some((open, left)) = self.open.take() else {
+            let is_value = matches!(self.section, Section::Entries { format, .. } if head.len() >= LENGTHS_BYTES && (format == 1 || head.get(LENGTHS_BYTES).is_some_and(|flags| flags >> TYPE_SHIFT == 0)))
+                && head[4..8] == hole.block.bytes.to_le_bytes()
+                && self.wanted(&head)? == head.len() + hole.block.bytes as usize;
+            return if is_value {
+                self.step(&head, Some(hole)).map(drop)
+            } else {
+                Err(DecodeError::Items)
+            };
+        };
+        let is_whole =
+            head.is_empty() && open.collection.is_empty() && left == u32::from(hole.tag[1]);
+        let head = Entry::of_string(
+            Address::new(open.database, &open.key),
+            &[],
+            open.version,
+            open.deadline,
+        );
+        let entry = cold::skipped(&head, open.collection.form(), self.file.as_ref(), hole);
+        self.store.restore(entry.filter(|_| is_whole).ok_or(DecodeError::Items)?);
+        self.decoded += u64::from(hole.block.bytes);
         Ok(())
     }
 
@@ -192,13 +224,25 @@ impl Restore {
     /// have been restored yet.
     pub fn next_part(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
         self.between_parts()?;
+        // The earlier regions have had all their deltas.
+        self.build_indexes(self.indexed..slots_of(units_of_region(region_of(slots.start))).start)?;
         (self.section, self.last, self.slots) = (Section::Header, None, Some(slots));
         (self.file, self.decoded) = (None, 0);
         Ok(())
     }
 
+    fn build_indexes(&mut self, slots: Range<usize>) -> Result<(), DecodeError> {
+        self.indexed = slots.end;
+        self.store.build_indexes(slots).then_some(()).ok_or(DecodeError::Items)
+    }
+
+    /// See [`Store::use_pager`].
+    pub fn use_pager(&mut self, pager: Arc<dyn Pager>) {
+        self.store.use_pager(pager);
+    }
+
     /// Leaves the values of the part that has just started in its file.
-    pub fn leave_values_in(&mut self, file: Arc<dyn BlockFile>) {
+    pub fn leave_values_in(&mut self, file: Arc<dyn ColdImage>) {
         self.file = Some(ColdFile::new(file));
     }
 
@@ -213,8 +257,10 @@ impl Restore {
     }
 
     /// Returns the store. Fails if the input is incomplete.
-    pub fn finish(self) -> Result<Store, DecodeError> {
-        self.missing().map(|()| self.store)
+    pub fn finish(mut self) -> Result<Store, DecodeError> {
+        self.missing()?;
+        self.build_indexes(0..HASH_SLOT_COUNT.into())?;
+        Ok(self.store)
     }
 
     /// Returns the bytes needed for the next step. This exceeds the input length unless the header
@@ -259,17 +305,14 @@ impl Restore {
     }
 
     /// Decodes the header, a number or one entry. Returns the bytes consumed, or 0 if more input is
-    /// needed.
-    fn step(&mut self, input: &[u8]) -> Result<usize, DecodeError> {
+    /// needed. With a hole, the input lacks the value.
+    fn step(&mut self, input: &[u8], hole: Option<Hole>) -> Result<usize, DecodeError> {
         let is_header = self.section == Section::Header;
         if is_header && !input.starts_with(&MAGIC[..MAGIC.len().min(input.len())]) {
             return Err(DecodeError::NotASnapshot);
         }
         let wanted = self.wanted(input)?;
-        if input.len() < wanted {
-            return Ok(0);
-        }
-        let mut fields = &input[..wanted];
+        let Some(mut fields) = input.get(..wanted).or(hole.map(|_| input)) else { return Ok(0) };
         self.decoded += wanted as u64;
         if let Some((mut open, left)) = self.open.take() {
             let is_last = left == 1 && !open.collection.is_empty();
@@ -277,6 +320,7 @@ impl Restore {
             if !is_lost && !open.collection.push_item(&fields[4..]) {
                 return Err(DecodeError::Items);
             }
+            open.collection.fit(self.store.pager());
             match left - 1 {
                 0 => self.close(open)?,
                 left => self.open = Some((open, left)),
@@ -327,7 +371,11 @@ impl Restore {
                 if flags >> TYPE_SHIFT == 0 {
                     let entry = Entry::of_string(address, value, version, deadline);
                     let offset = self.decoded - value.len() as u64;
-                    let entry = cold::restored(entry, self.file.as_ref(), offset);
+                    let entry = match hole {
+                        Some(hole) => cold::skipped(&entry, 0, self.file.as_ref(), hole)
+                            .ok_or(DecodeError::Items)?,
+                        None => cold::restored(entry, self.file.as_ref(), offset),
+                    };
                     self.store.change(slot.index(), |slot| slot.insert(entry));
                 } else {
                     let collection = Collection::of_form(value[0]);
@@ -364,12 +412,13 @@ impl Restore {
     /// Stores a collection after its last item.
     fn close(&mut self, open: PartialCollection) -> Result<(), DecodeError> {
         let PartialCollection { database, key, version, deadline, mut collection, offset } = open;
-        if !collection.complete() {
+        if !self.store.complete(&mut collection) {
             return Err(DecodeError::Items);
         }
-        let content = Content::Collection(&triomphe::Arc::new(collection));
-        let entry = Entry::new(Address { database, key: &key }, content, version, deadline);
+        let address = Address { database, key: &key };
+        let entry = Entry::new(address, Content::Collection(&collection.into()), version, deadline);
         self.store.restore(cold::restored(entry, self.file.as_ref(), offset));
+        self.store.page_out();
         Ok(())
     }
 

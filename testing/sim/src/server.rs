@@ -267,7 +267,8 @@ impl World {
         } else {
             if let Some(budget) = self.budgets.borrow().get(&node) {
                 let (disk, log_bytes) = (Arc::new(self.disk(node)), self.options.log_bytes_max);
-                let (tier, abort) = ColdTier::spawn(&ctx, disk, *budget, log_bytes);
+                let _ = remove_leftovers(&*disk, DATA.as_ref());
+                let (tier, abort) = ColdTier::spawn(&ctx, disk, DATA.as_ref(), *budget, log_bytes);
                 aborts.push(abort);
                 cold = Some(tier);
             }

@@ -40,7 +40,7 @@ impl ColdFacts {
             false => Finding::look(
                 ABOUT,
                 text,
-                "keys, small values and large collections stay in memory: give the node more, or add nodes",
+                "keys and small values stay in memory: give the node more, or add nodes",
             ),
         }
     }

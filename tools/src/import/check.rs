@@ -26,6 +26,9 @@ use super::{
 };
 use crate::{clock, output::thousands};
 
+/// The memory of a key whose value is on disk.
+const COLD_KEY_BYTES: u64 = 100;
+
 /// How long `--check` looks at keys. An import looks for a fifth of that, since it sees all keys later.
 const SAMPLING: Duration = Duration::from_secs(3);
 /// The newest versions whose files and commands are known.
@@ -220,7 +223,14 @@ impl Check<'_> {
             self.find("memory", Verdict::Problem, why.to_string());
         }
         let used = |info: &Info| info.number("used_memory_dataset").or(info.number("used_memory"));
-        let need: u64 = masters.values().filter_map(|info| used(info).ok()).sum();
+        let mut need: u64 = masters.values().filter_map(|info| used(info).ok()).sum();
+        let mut what = "data";
+        if store.number("cold_keys").is_ok()
+            && let Ok(counts) = self.source.counts()
+        {
+            let keys: u64 = counts.values().map(|(keys, _)| keys).sum();
+            (need, what) = (need.min(keys * COLD_KEY_BYTES), "keys without their values");
+        }
         // INFO shows a new limit only after a moment.
         let limit =
             self.target.run(&Batch::of(Mode::Plain, &[b"CONFIG", b"GET", b"maxmemory"])).ok();
@@ -242,7 +252,7 @@ impl Check<'_> {
         self.find(
             "memory",
             verdict,
-            format!("Redis has {need} MiB of data, and Quorate has {room} MiB{advice}"),
+            format!("Redis has {need} MiB of {what}, and Quorate has {room} MiB{advice}"),
         );
     }
 

@@ -15,7 +15,7 @@ use quorate_redis::Store;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::{FunctionLibraries, MemoryLimit, Op, Reply, users::Users};
+use crate::{FunctionLibraries, MemoryLimit, Op, Reply, storage::Storage, users::Users};
 
 /// The shared state at one version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ struct Broadcast {
 
 /// Metadata of a group's copy of the shared state. It keeps its default value below feature level
 /// 5.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Sharing {
     /// Whether all groups have reached the level. Until then, each shard executes a change
     /// separately.
@@ -61,8 +61,25 @@ pub(crate) struct Sharing {
     pub(super) able: BTreeSet<GroupId>,
     version: u64,
     broadcast: Option<Broadcast>,
-    #[serde(default, skip_serializing_if = "FamilyState::is_unused")]
+    #[serde(default)]
     family_state: FamilyState,
+    /// It decides what the memory limit counts in this group.
+    #[serde(default)]
+    pub(crate) storage: Storage,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Sharing {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Sharing { is_enabled, able, version, broadcast, family_state, storage } = self;
+        if *storage != Storage::default() {
+            (is_enabled, able, version, broadcast, family_state, storage).serialize(serializer)
+        } else if !family_state.is_unused() {
+            (is_enabled, able, version, broadcast, family_state).serialize(serializer)
+        } else {
+            (is_enabled, able, version, broadcast).serialize(serializer)
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

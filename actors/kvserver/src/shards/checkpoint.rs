@@ -19,7 +19,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use quorate_protocol::{cold::BlockFile, log::Index};
+use quorate_protocol::{
+    cold::{ColdImage, Hole, Pager},
+    log::Index,
+};
 use quorate_redis::{
     DeltaRestore, Dirty, Restore as StoreRestore, Totals,
     snapshot_parts::{self, UNITS, Unit},
@@ -193,10 +196,21 @@ impl Decoder<Machine> for MachineRestore {
         Ok(self.store.next_part(snapshot_parts::slots_of(units))?)
     }
 
-    fn leave_values_in(&mut self, file: Arc<dyn BlockFile>) {
+    fn leave_values_in(&mut self, file: Arc<dyn ColdImage>) {
         match &mut self.delta {
             Some(delta) => delta.leave_values_in(file),
             None => self.store.leave_values_in(file),
+        }
+    }
+
+    fn use_pager(&mut self, pager: Arc<dyn Pager>) {
+        self.store.use_pager(pager);
+    }
+
+    fn skip(&mut self, hole: Hole) -> Result<(), RestoreError> {
+        match &mut self.delta {
+            Some(delta) => Ok(delta.skip(self.store.between_parts()?, hole)?),
+            None => Ok(self.store.skip(hole)?),
         }
     }
 
@@ -287,6 +301,7 @@ impl Decoder<Machine> for MachineRestore {
         // The next delta begins here.
         store.take_unsaved();
         store.set_unix(unix);
+        store.set_on_disk(self.loans.sharing.storage.is_on_disk());
         *store.limit_mut() = limit;
         *store.functions_mut() = self.functions;
         *store.users_mut() = self.users;

@@ -2,7 +2,6 @@
 //! other groups use.
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
-use quorate_redis::ENTRY_BYTES;
 use quorate_shardmaster::ShardId;
 
 use super::{
@@ -26,10 +25,8 @@ impl Machine {
     pub(super) fn memory_use(&self, table: &Table) -> MemoryUse {
         let MemoryLimit { bytes: limit, policy } = self.store.limit();
         let is_here = |shard: &ShardId| !matches!(table.state(*shard), ShardState::Absent);
-        let size = |shard: ShardId| {
-            let (keys, bytes) = self.store.load(self.slots(shard));
-            (shard, bytes + keys * ENTRY_BYTES)
-        };
+        let size =
+            |shard: ShardId| (shard, self.store.counted_bytes(self.store.load(self.slots(shard))));
         MemoryUse {
             limit,
             can_evict: self.store.can_evict(),

@@ -119,6 +119,15 @@ pub enum Command {
     },
     /// From the placement or an operator: merge these wishes into the group's. Requires feature level 5.
     Wish(Arc<Wishes>),
+    /// From any replica's rsm: how its node keeps values. Requires feature level 5.
+    Storage {
+        /// The node.
+        node: quorate_protocol::NodeId,
+        /// Whether it keeps them on disk.
+        is_on_disk: bool,
+        /// Nodes that have left the group.
+        gone: Vec<quorate_protocol::NodeId>,
+    },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     Holdings,
@@ -321,6 +330,7 @@ impl fmt::Display for Command {
             Command::Capture => f.write_str("capture"),
             Command::Share { neighbours, .. } => write!(f, "share with {} bytes", neighbours.bytes),
             Command::Regroup { families, .. } => write!(f, "families {}", families.epoch()),
+            Command::Storage { node, .. } => write!(f, "storage of {node}"),
             Command::Wish(_) => f.write_str("wish"),
             Command::Holdings => f.write_str("holdings"),
             Command::Partners => f.write_str("partners"),

@@ -232,9 +232,10 @@ impl StateMachine for Machine {
             Command::Loan { message, .. } => message.feature_level(),
             Command::Cut(_) | Command::CaptureOf(_) => Op::LOANS,
             Command::Round { .. } | Command::Skip { .. } => FeatureLevel::GROWTH,
-            Command::Share { .. } | Command::Regroup { .. } | Command::Wish(_) => {
-                FeatureLevel::ONE_STORE
-            }
+            Command::Share { .. }
+            | Command::Regroup { .. }
+            | Command::Wish(_)
+            | Command::Storage { .. } => FeatureLevel::ONE_STORE,
             _ => return None,
         };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))
@@ -250,6 +251,7 @@ impl StateMachine for Machine {
         self.store.at(at.index, at.time_ms);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
         self.store.forget_old_deletions();
+        self.store.page_out();
         self.loans.consistent_snapshots.expire(at.time_ms);
     }
 
@@ -354,6 +356,7 @@ impl StateMachine for Machine {
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
         self.store.at(at.index, at.time_ms);
+        self.store.page_out();
         self.store.allow_edit_lists(self.loans.is_one_store());
         match command {
             Command::Op(op) => self.apply_op(caller, op, scopes),
@@ -366,6 +369,11 @@ impl StateMachine for Machine {
             Command::Regroup { number, families } => self.with_loans(scopes, |loans, parts| {
                 loans.begin_regrouping(caller, number, families, parts)
             }),
+            Command::Storage { node, is_on_disk, gone } => {
+                self.loans.sharing.storage.record(node, is_on_disk, &gone);
+                self.store.set_on_disk(self.loans.sharing.storage.is_on_disk());
+                Reply::Count(1)
+            }
             Command::Wish(wishes) => {
                 self.loans.sharing.merge_wishes(&wishes);
                 Reply::Count(1)

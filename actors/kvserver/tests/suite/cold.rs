@@ -4,15 +4,16 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
-use quorate_kvserver::Value;
+use quorate_kvserver::{Machine, Value};
+use quorate_persistence::Scratch;
 use quorate_protocol::{
     FeatureLevel,
-    cold::{Block, BlockFile},
+    cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Pager},
 };
 use quorate_rsm::{StateMachine, machine::ColdValues};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
@@ -20,30 +21,63 @@ use rand_chacha::ChaCha8Rng;
 
 use super::deltas::{RARE, Saved, USUAL, bytes_of, fill};
 
-/// A file without a cache. It counts its reads.
-#[derive(Debug)]
+/// A disk that counts the reads of blocks which were not fetched.
+#[derive(Clone, Debug, Default)]
+struct Disk {
+    reads: Arc<AtomicUsize>,
+    page_bytes: usize,
+    warm_bytes_max: u64,
+}
+
+/// An image or a page.
+#[derive(Debug, Default)]
 struct File {
     content: OnceLock<Bytes>,
-    reads: Arc<AtomicUsize>,
+    is_fetched: AtomicBool,
+    holes: Mutex<Vec<Hole>>,
+    disk: Disk,
 }
 
 impl BlockFile for File {
     fn read(&self, block: Block) -> Bytes {
-        self.reads.fetch_add(1, Relaxed);
+        self.disk.reads.fetch_add((!self.is_cached(block)).into(), Relaxed);
         let content = self.content.get().expect("the file is written");
         content.slice(block.offset as usize..).slice(..block.bytes as usize)
     }
 
     fn is_cached(&self, _: Block) -> bool {
-        false
+        self.is_fetched.load(Relaxed)
     }
 
     fn read_ahead(&self, _: Block) {}
 
-    fn fetch(&self, _: Block) {}
+    fn fetch(&self, _: Block) {
+        self.is_fetched.store(true, Relaxed);
+    }
+}
 
+impl ColdImage for File {
     fn block_bytes_min(&self) -> u32 {
         1
+    }
+
+    fn leave_out(&self, hole: Hole) {
+        self.holes.lock().unwrap().push(hole);
+    }
+}
+
+impl Pager for Disk {
+    fn write(&self, page: Bytes) -> (Arc<dyn BlockFile>, Block) {
+        let block = Block::new(0, page.len() as u32, 0);
+        (Arc::new(File { content: page.into(), disk: self.clone(), ..File::default() }), block)
+    }
+
+    fn page_bytes(&self) -> usize {
+        self.page_bytes
+    }
+
+    fn warm_bytes_max(&self) -> u64 {
+        self.warm_bytes_max
     }
 }
 
@@ -59,14 +93,42 @@ struct Cold {
 
 impl Cold {
     fn new(image_bytes: u64) -> Cold {
+        Cold::with_pages(image_bytes, 8192, u64::MAX / 2)
+    }
+
+    fn with_pages(image_bytes: u64, page_bytes: usize, warm_bytes_max: u64) -> Cold {
         let (files, reads) = (Arc::<Mutex<Files>>::default(), Arc::<AtomicUsize>::default());
-        let (mut saved, all, count) =
-            (Saved::new(FeatureLevel::NEWEST, image_bytes), files.clone(), reads.clone());
+        let (mut saved, all) = (Saved::new(FeatureLevel::NEWEST, image_bytes), files.clone());
+        let disk = Disk { reads: reads.clone(), page_bytes, warm_bytes_max };
+        saved.log.machine.use_pager(Arc::new(disk.clone()));
+        saved.pager = Some(Arc::new(disk.clone()));
         saved.open = Some(Arc::new(move |part, index| {
-            let new = || Arc::new(File { content: OnceLock::new(), reads: count.clone() });
+            let new = || Arc::new(File { disk: disk.clone(), ..File::default() });
             all.lock().unwrap().entry((part, index)).or_insert_with(new).clone()
         }));
         Cold { saved, files, reads }
+    }
+
+    /// Restores the last checkpoint without the values that outlines would leave out. Returns the bytes that it has read.
+    fn restart(&mut self) -> usize {
+        let read = std::cell::Cell::new(0);
+        self.saved.log.machine = self.saved.restored_by(|decoder, image| {
+            let holes = self.files.lock().unwrap()[&(image.part, image.index)]
+                .holes
+                .lock()
+                .unwrap()
+                .clone();
+            let (content, mut at) = (&self.saved.files[&image], 0);
+            read.set(read.get() + content.len());
+            for hole in holes {
+                let Some(before) = content.get(at..hole.block.offset as usize) else { break };
+                decoder.feed(before).and_then(|()| decoder.skip(hole)).unwrap();
+                at += before.len() + hole.block.bytes as usize;
+                read.set(read.get() - hole.block.bytes as usize);
+            }
+            decoder.feed(&content[at..]).unwrap();
+        });
+        read.get()
     }
 
     /// Takes a checkpoint, but leaves its values in memory.
@@ -124,10 +186,23 @@ const ON_VALUES: &[&str] = &[
     "zadd y# 1 $",
     "zpopmin y#",
     "zunion 2 y# t# withscores",
-    "object encoding y#",
+    "eval return(redis.call('object','encoding','y#')) 0",
+    "eval return(redis.call('zscan','y#',0)) 0",
     "xadd e# * f #",
     "xrange e# - +",
     "lrange l@ 0 -1",
+    "lpos l@ same rank -2",
+    "linsert l@ before same #",
+    "hscan h@ #0000000",
+    "hget h@ f#",
+    "sadd s@ $",
+    "sinter s0 s1",
+    "zadd z@ 5 $",
+    "zrangebyscore z@ (# +inf limit 2 9",
+    "zrank z@ m#",
+    "xrevrange x@ + - count 9",
+    "xautoclaim x@ g@ c@ 0 0 count 3",
+    "xtrim x@ maxlen #",
     "eval return(redis.call('get','k#')) 0",
 ];
 
@@ -136,13 +211,18 @@ fn cold_values_give_the_replies_and_snapshots_of_values_in_memory() {
     let (mut reads, mut deltas) = (0, 0);
     for seed in 0..8 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
-        let mut cold = Cold::new([0, 0, 0, 500][seed as usize % 4]);
+        let (page_bytes, warm_bytes_max) =
+            [(100, 0), (8192, 5000), (700, 50_000)][seed as usize % 3];
+        let mut cold =
+            Cold::with_pages([0, 0, 0, 500][seed as usize % 4], page_bytes, warm_bytes_max);
         let mut twin = Saved::new(FeatureLevel::NEWEST, 0);
         for _ in 0..5000 {
             let usual = if rng.random() { USUAL } else { ON_VALUES };
             let template = if rng.random_ratio(1, 300) { RARE } else { usual }.choose(rng).unwrap();
             let value_bytes = if rng.random_ratio(1, 400) { 60_000 } else { 30 * seed as usize };
             let line = fill(template, [20, 100][seed as usize / 2 % 2], value_bytes, rng);
+            let command = cold.saved.log.call(&line).into();
+            cold.saved.log.machine.find_missing(&command, &mut vec![]);
             assert!(cold.saved.run(&line) == twin.run(&line), "seed {seed}: {template}");
             // Commands run between a checkpoint and the end of its unloading.
             if rng.random_ratio(1, 10) {
@@ -153,6 +233,8 @@ fn cold_values_give_the_replies_and_snapshots_of_values_in_memory() {
                 deltas += cold.saved.deltas();
                 if rng.random_ratio(1, 4) {
                     cold.saved.log.machine = cold.saved.restored(rng.random_range(3..3000));
+                } else if rng.random_ratio(1, 4) {
+                    cold.restart();
                 }
             }
         }
@@ -194,6 +276,8 @@ fn values_of_all_types_leave_memory_after_an_image_a_delta_and_a_restore() {
     assert!(cold.saved.deltas() > 0);
     assert_eq!(cold.figure("cold_keys"), all);
     cold.saved.log.machine = cold.saved.restored(1000);
+    assert_eq!(cold.figure("cold_keys"), all);
+    assert!((cold.restart() as u64) < full / 20, "a restart reads no value");
     assert_eq!(cold.figure("cold_keys"), all);
 }
 
@@ -253,7 +337,7 @@ fn only_commands_that_need_a_value_read_it_and_its_block_is_foreseen() {
 }
 
 #[test]
-fn large_collections_and_expiring_fields_stay_in_memory() {
+fn large_collections_and_expiring_fields_get_no_stub() {
     let mut cold = Cold::new(1000);
     for n in 0..200 {
         cold.saved.run(&format!("rpush many {n}"));
@@ -266,4 +350,156 @@ fn large_collections_and_expiring_fields_stay_in_memory() {
     cold.save();
     cold.unload();
     assert_eq!(cold.figure("cold_keys"), 0);
+}
+
+/// Adds items of about 100 bytes to a collection of each type.
+fn grow_all_types(saved: &mut Saved, numbers: impl Iterator<Item = usize>) {
+    for n in numbers {
+        for line in ["hset h f@ $", "rpush l $", "sadd s $", "zadd z @ $", "xadd x @-1 f $"] {
+            saved.run(&with_number(line, n));
+        }
+    }
+}
+
+fn with_number(line: &str, n: usize) -> String {
+    line.replace('@', &n.to_string()).replace('$', &format!("{n:.<100}"))
+}
+
+#[test]
+fn large_collections_stay_within_their_memory_through_deltas_and_restarts() {
+    let (mut cold, mut twin) =
+        (Cold::with_pages(1000, 8192, 200_000), Saved::new(FeatureLevel::NEWEST, 1000));
+    for round in 0..12 {
+        let written = [&mut cold.saved, &mut twin].map(|saved| {
+            grow_all_types(saved, 1500 * round..1500 * (round + 1));
+            for line in [
+                "ltrim l 200 -150",
+                "xtrim x minid @00",
+                "zremrangebyrank z 700 900",
+                "zincrby z 5000 $",
+            ] {
+                saved.run(&with_number(line, round));
+            }
+            saved.save()
+        });
+        assert!(written[0] < 2 * written[1], "round {round} has written {written:?}");
+        if round % 5 == 4 {
+            cold.restart();
+            twin.log.machine = twin.restored(3000);
+        }
+        let (resident, all) = (cold.saved.log.machine.resident_bytes(), twin.log.machine.size().1);
+        assert!(resident < 260_000 + all / 20, "round {round}: {resident} of {all} bytes");
+    }
+    let fields: String = (0..20_000).step_by(7).map(|n| format!(" f{n}")).collect();
+    for line in [
+        &*format!("hmget h{fields}"),
+        "dump h",
+        "dump l",
+        "dump s",
+        "dump z",
+        "dump x",
+        "zscan z 0 count 99999",
+    ] {
+        assert!(cold.saved.run(line) == twin.run(line), "{line}");
+    }
+}
+
+#[test]
+fn pages_of_common_commands_are_foreseen() {
+    for line in [
+        "hget h f@",
+        "hmget h f1 f@",
+        "hset h new v f@ v",
+        "hdel h f@",
+        "hscan h 99999999",
+        "sismember s $",
+        "srem s $",
+        "lindex l @",
+        "lrange l 200 250",
+        "lpush l v",
+        "rpop l 3",
+        "lmove l l left right",
+        "ltrim l 100 -100",
+        "zscore z $",
+        "zrank z $",
+        "zadd z gt 500.5 $",
+        "zincrby z -400 $",
+        "zrem z $",
+        "zpopmin z",
+        "zrevrange z 50 90",
+        "zrangebyscore z 200 +inf limit 0 30",
+        "zrange z 400 350 byscore rev",
+        "zcount z 100 500",
+        "xrange x @ + count 30",
+        "xrevrange x @ - count 30",
+        "xread count 5 streams x @",
+        "xlen x",
+        "xdel x 400-1",
+        "xadd x * f v",
+        "xreadgroup group g c count 3 streams x >",
+    ] {
+        let mut cold = Cold::with_pages(1000, 2000, 20_000);
+        grow_all_types(&mut cold.saved, 0..600);
+        cold.saved.run("xgroup create x g 200");
+        // These push all other items out of memory.
+        (0..20).for_each(|n| _ = cold.saved.run(&format!("rpush other{n} {n:017000}")));
+        let (line, mut blocks) = (with_number(line, 300), vec![]);
+        let command = cold.saved.log.call(&line).into();
+        cold.reads.store(0, Relaxed);
+        cold.saved.log.machine.find_missing(&command, &mut blocks);
+        assert!((1..12).contains(&blocks.len()), "{line}: {} pages", blocks.len());
+        let fetch = |missing: &MissingBlock| missing.file.fetch(missing.block);
+        blocks.iter().for_each(fetch);
+        blocks.into_iter().filter_map(|it| it.then).for_each(|then| then().iter().for_each(fetch));
+        cold.saved.run(&line);
+        assert_eq!(cold.reads.load(Relaxed), 0, "{line}");
+    }
+}
+
+#[test]
+fn state_without_checkpoints_spills_its_values_to_a_scratch_file() {
+    for dir in [std::env::temp_dir(), "/no/such/directory".into()] {
+        let mut saved = [(); 2].map(|()| Saved::new(FeatureLevel::NEWEST, 1000));
+        let pager = Arc::new(Scratch::new(dir, 100_000));
+        saved[0].log.machine.use_pager(pager.clone());
+        for saved in &mut saved {
+            grow_all_types(saved, 0..2000);
+            for line in ["set k@ $$$$$$$$$$$$$$$$", "rpush q@ $$$$$$$$ $$$$$$$$", "append k@ x"] {
+                (0..1000).for_each(|n| _ = saved.run(&with_number(line, n)));
+            }
+        }
+        let [spilled, mut plain] = saved;
+        assert!(bytes_of(spilled.log.machine.snapshot()) == bytes_of(plain.log.machine.snapshot()));
+        plain.save();
+        plain.pager = Some(pager);
+        for machine in [spilled.log.machine, plain.restored(5000)] {
+            assert!(machine.resident_bytes() < machine.size().1 / 8);
+        }
+    }
+}
+
+#[test]
+fn restore_refuses_a_hole_that_is_not_a_value() {
+    let (mut cold, rng) = (Cold::new(0), &mut ChaCha8Rng::seed_from_u64(1));
+    for round in 0..2 {
+        write_all_types(&mut cold, 0..10 + 10 * round);
+        cold.save();
+    }
+    let (head, files) = (bytes_of(cold.saved.log.machine.head()), cold.files.lock().unwrap());
+    assert!(cold.saved.deltas() > 0);
+    for (image, content) in cold.saved.files.iter().cycle().take(2000) {
+        let file = &files[&(image.part, image.index)];
+        let right = file.holes.lock().unwrap()[0];
+        let mut hole = right;
+        match rng.random_range(0..3) {
+            0 => hole.block.offset = rng.random_range(0..right.block.offset + 20),
+            1 => hole.tag[0] = rng.random(),
+            _ => {}
+        }
+        let mut decoder = <Machine as quorate_rsm::machine::ReplicatedMachine>::restore();
+        decoder.feed(&head).and_then(|()| decoder.begin_part(image.part)).unwrap();
+        decoder.leave_values_in(file.clone());
+        decoder.feed(&content[..hole.block.offset as usize]).unwrap();
+        assert_eq!(decoder.skip(hole).is_ok(), hole == right, "{hole:?} of {image:?}");
+    }
 }

@@ -1,12 +1,12 @@
 //! Checkpoints write deltas. They restore the same state as a snapshot (STORE-6), and their cost follows the changes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_kvserver::{Machine, Value};
-use quorate_protocol::{FeatureLevel, log::Index};
+use quorate_protocol::{FeatureLevel, cold::Pager, log::Index};
 use quorate_rsm::{
     StateMachine, Writer,
-    machine::{self, Image, OpenImage, Plan},
+    machine::{self, Decoder, Image, OpenImage, Plan},
 };
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -24,6 +24,7 @@ pub(crate) struct Saved {
     pub(crate) files: BTreeMap<Image, Vec<u8>>,
     /// `Some` if values become cold.
     pub(crate) open: Option<OpenImage>,
+    pub(crate) pager: Option<Arc<dyn Pager>>,
     checkpoints: u32,
 }
 
@@ -31,7 +32,7 @@ impl Saved {
     pub(crate) fn new(level: FeatureLevel, image_bytes: u64) -> Saved {
         let mut log = Log::new();
         log.machine.on_feature_level(level);
-        Saved { log, image_bytes, files: BTreeMap::new(), open: None, checkpoints: 0 }
+        Saved { log, image_bytes, files: BTreeMap::new(), open: None, pager: None, checkpoints: 0 }
     }
 
     pub(crate) fn run(&mut self, line: &str) -> Value {
@@ -68,9 +69,17 @@ impl Saved {
 
     /// Restores the checkpoint that was just taken, and compares it with the machine.
     pub(crate) fn restored(&self, chunk_bytes: usize) -> Machine {
+        self.restored_by(|decoder, image| {
+            self.files[&image].chunks(chunk_bytes).for_each(|chunk| decoder.feed(chunk).unwrap());
+        })
+    }
+
+    /// Like `restored`. `feed` gives the decoder an image.
+    pub(crate) fn restored_by(&self, feed: impl Fn(&mut dyn Decoder<Machine>, Image)) -> Machine {
         let (live, mut decoder) =
             (&self.log.machine, <Machine as machine::ReplicatedMachine>::restore());
         let mut images: Vec<Image> = self.files.keys().copied().collect();
+        self.pager.iter().for_each(|pager| decoder.use_pager(pager.clone()));
         decoder.sort(&mut images);
         decoder.set_marks(Index(0), &live.marks());
         decoder.feed(&bytes_of(live.head())).unwrap();
@@ -79,7 +88,7 @@ impl Saved {
             self.open
                 .iter()
                 .for_each(|open| decoder.leave_values_in(open(image.part, image.index)));
-            self.files[&image].chunks(chunk_bytes).for_each(|chunk| decoder.feed(chunk).unwrap());
+            feed(&mut *decoder, image);
         }
         let mut restored = decoder.finish().unwrap();
         restored.on_feature_level(live.store().level());
@@ -238,4 +247,17 @@ fn files_shrink_with_a_store_that_is_deleted_key_by_key() {
     }
     assert!(saved.stored() < before / 5, "{} of {before} bytes are left", saved.stored());
     assert!(saved.save() < before / 20 && saved.restored(100).size().0 == 100);
+}
+
+#[test]
+fn script_scans_a_shrunk_sorted_set_alike_before_and_after_a_restore() {
+    let mut saved = Saved::new(FeatureLevel::NEWEST, 1000);
+    (0..200).for_each(|n| _ = saved.run(&format!("zadd z {n} m{n}")));
+    saved.run("zremrangebyrank z 50 -1");
+    let script = "eval return{redis.call('zscan','z',0),redis.call('object','encoding','z')} 0";
+    let before = saved.run(script);
+    assert!(matches!(before, Value::Array(_)), "{before:?}");
+    saved.save();
+    saved.log.machine = saved.restored(1000);
+    assert_eq!(saved.run(script), before);
 }

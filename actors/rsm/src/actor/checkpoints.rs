@@ -22,6 +22,8 @@ use crate::{
 const PACE_MAX: u64 = 64 << 20;
 /// Below this pace, most writes would miss their deadlines.
 const PACE_MIN: u64 = 1 << 20;
+/// Commands that bring long values back are slowed by up to this further factor.
+const GROWTH_MAX: u64 = 256;
 /// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
 const COLD_LOGS_MAX: u64 = 4;
 
@@ -31,6 +33,11 @@ pub(crate) struct Checkpoints {
     bytes_since: u64,
     /// Bytes of state deleted since then. The last checkpoint may still contain them.
     garbage_bytes: u64,
+    /// The memory that values which await a checkpoint have gained since then. A short command may bring a long one back.
+    grown_bytes: u64,
+    /// What the machine's `ColdValues` have last reported.
+    unpaged_bytes: u64,
+    limit_bytes: u64,
     /// The checkpoint being written.
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
@@ -73,6 +80,9 @@ impl Checkpoints {
             is_hurried: false,
             bytes_since: 0,
             garbage_bytes: 0,
+            grown_bytes: 0,
+            unpaged_bytes: 0,
+            limit_bytes: 0,
             saving: None,
             started_at: Duration::ZERO,
             generation_bytes: 0,
@@ -138,7 +148,7 @@ impl Checkpoints {
     /// is kept for lagging replicas. Deleted state counts too, because it stays on disk until then.
     pub(crate) fn is_needed(&self, now: Duration, ports: &Ports) -> bool {
         let log_bytes_max = self.log_bytes_max(now, ports);
-        let bytes = self.bytes_since.saturating_add(self.garbage_bytes);
+        let bytes = self.unsaved_bytes().saturating_add(self.garbage_bytes);
         log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1) && !self.is_unloading
     }
 
@@ -146,10 +156,40 @@ impl Checkpoints {
     pub(crate) fn pace(&self, now: Duration, ports: &Ports) -> Option<u64> {
         let tier = ports.cold.as_ref().filter(|_| self.saving.is_some())?;
         let allowed = self.log_bytes_max(now, ports).max(tier.log_bytes_max()) / 2;
-        (self.bytes_since > allowed).then(|| {
-            let share = allowed as f64 / self.bytes_since as f64;
-            PACE_MIN.max((PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas())
+        (self.unsaved_bytes() > allowed).then(|| {
+            let share = allowed as f64 / self.unsaved_bytes() as f64;
+            let pace = PACE_MIN.max((PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas());
+            // The pace counts bytes of the log.
+            pace / (self.unsaved_bytes() / self.bytes_since.max(1)).min(GROWTH_MAX)
         })
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        self.bytes_since.max(self.grown_bytes)
+    }
+
+    /// Connects a new machine with the cold tier.
+    pub(crate) fn adopt<M: ReplicatedMachine>(&mut self, replica: &mut Replica<M>, ports: &Ports) {
+        if let Some((pager, values)) = ports.pager().zip(replica.cold_values()) {
+            values.use_pager(pager);
+            self.unload(replica, ports);
+            self.observe(replica, ports);
+            self.grown_bytes = 0;
+        }
+    }
+
+    /// Notes what the last entries have done to the machine's memory and its limit.
+    pub(crate) fn observe<M: ReplicatedMachine>(
+        &mut self,
+        replica: &mut Replica<M>,
+        ports: &Ports,
+    ) {
+        let Some((tier, values)) = ports.cold.as_ref().zip(replica.cold_values()) else { return };
+        let before = std::mem::replace(&mut self.unpaged_bytes, values.unpaged_bytes());
+        self.grown_bytes = (self.grown_bytes + self.unpaged_bytes).saturating_sub(before);
+        if std::mem::replace(&mut self.limit_bytes, values.limit_bytes()) != self.limit_bytes {
+            tier.set_limit(&ports.config.checkpoints, self.limit_bytes);
+        }
     }
 
     pub(crate) fn is_unloading(&self) -> bool {
@@ -167,6 +207,7 @@ impl Checkpoints {
             return false;
         };
         self.is_unloading = was_unloading && values.unload();
+        self.unpaged_bytes = values.unpaged_bytes();
         if !self.is_unloading {
             tier.set_resident(&ports.config.checkpoints, values.resident_bytes());
         }
@@ -193,6 +234,7 @@ impl Checkpoints {
         // The next plan would forget the rest.
         while self.is_unloading && self.unload(replica, ports) {}
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
+        self.grown_bytes = 0;
         (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.last = position.clone();

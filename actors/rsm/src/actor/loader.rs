@@ -82,7 +82,11 @@ impl<M: ReplicatedMachine> Loader<M> {
 
     pub(crate) fn read(&mut self, index: Index, ports: &Ports) {
         self.reading = Reading::File(index);
-        let reader = Box::new(CheckpointReader::new(self.receiver.clone(), ports.open_image()));
+        let reader = Box::new(CheckpointReader::new(
+            self.receiver.clone(),
+            ports.open_image(),
+            ports.pager(),
+        ));
         let path = ports.path(index);
         ports.files(FilesMessage::Read { path, id: index.0, reader, reply: ports.reply.clone() });
     }

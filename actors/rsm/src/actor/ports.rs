@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Numbered};
 use quorate_protocol::{
     Name,
+    cold::Pager,
     log::{Index, Request as ToEngine},
 };
 use quorate_runtime::Sender;
@@ -40,6 +41,10 @@ impl Ports {
     pub(crate) fn open_image(&self) -> Option<OpenImage> {
         let (tier, dir) = (self.cold.clone()?, self.config.checkpoints.clone());
         Some(Arc::new(move |part, index| tier.open(&dir, part, index)))
+    }
+
+    pub(crate) fn pager(&self) -> Option<Arc<dyn Pager>> {
+        Some(Arc::new(self.cold.clone()?))
     }
 
     pub(crate) fn files(&self, message: FilesMessage) {

@@ -4,7 +4,10 @@ use std::{error::Error, sync::Arc};
 
 use quorate_persistence::{Image, Writer};
 pub use quorate_protocol::log::Part;
-use quorate_protocol::{cold::BlockFile, log::Index};
+use quorate_protocol::{
+    cold::{ColdImage, Hole, Pager, UnexpectedHole},
+    log::Index,
+};
 
 /// What a snapshot covers. The head and all parts, in order, form the whole state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +62,7 @@ pub struct Plan {
 }
 
 /// Returns the handle of the image with this part number and index.
-pub type OpenImage = Arc<dyn Fn(u32, u64) -> Arc<dyn BlockFile> + Send + Sync>;
+pub type OpenImage = Arc<dyn Fn(u32, u64) -> Arc<dyn ColdImage> + Send + Sync>;
 
 impl Plan {
     /// Returns the previous image that has a part's current content (RSM-6).
@@ -106,8 +109,19 @@ pub trait Decoder<M>: Send {
         Err(NoParts(part).into())
     }
 
+    /// Gives a pager, before the first bytes.
+    fn use_pager(&mut self, _pager: Arc<dyn Pager>) {}
+
     /// Gives the file of the part that has just started, on a node that has a cold tier.
-    fn leave_values_in(&mut self, _file: Arc<dyn BlockFile>) {}
+    fn leave_values_in(&mut self, _file: Arc<dyn ColdImage>) {}
+
+    /// Passes over a value that the machine has had left out of that file's outline.
+    ///
+    /// # Errors
+    /// No such value comes next.
+    fn skip(&mut self, _hole: Hole) -> Result<(), RestoreError> {
+        Err(UnexpectedHole::default().into())
+    }
 
     /// Ends the input and returns the machine.
     ///

@@ -12,7 +12,7 @@ use crate::{
     number::mix,
     store::{
         Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Loads, Now,
-        PutBackError, Stream, Text, Typed, Unix, View,
+        PutBackError, SortedSet, Stream, Text, Typed, Unix, View,
     },
 };
 
@@ -137,6 +137,11 @@ impl Reader<'_> {
         frequency.filter(|_| self.is_alone)
     }
 
+    /// Whether a sorted set counts as small. One that has shrunk keeps its index until a restore, so replicas differ in that.
+    pub(super) fn is_small(&self, set: &SortedSet) -> bool {
+        set.is_small() || self.is_redis_8() && !self.is_alone && !set.needs_index()
+    }
+
     /// Returns a seed for random replies that clients cannot predict.
     pub(super) fn chance(&self) -> u64 {
         mix(self.unix_us)
@@ -246,6 +251,8 @@ impl Writer<'_> {
     ) -> Result<T, Value> {
         self.check_key(key)?;
         let address = Address { database: self.database, key };
+        // What was read shares its leaves with the store, which would have to copy them.
+        self.loads = Loads::default();
         let changed = self.store.change_collection(address, next, change);
         changed.ok_or_else(|| Value::error(errors::WRONG_TYPE))
     }

@@ -16,11 +16,13 @@ use crate::{
 /// Defines an OBJECT subcommand that inspects an existing key.
 macro_rules! object {
     ($name:literal, $of:expr) => {
-        read($name, 3, |reader, args| reader.entry(&args[2]).map_or(Ok(Value::Null), $of))
-            .keys(2, 2, 1)
-            .uses(&["RO"])
-            .flags("readonly")
-            .since("2.2.3")
+        read($name, 3, |reader, args| {
+            reader.entry(&args[2]).map_or(Ok(Value::Null), |it| $of(reader, it))
+        })
+        .keys(2, 2, 1)
+        .uses(&["RO"])
+        .flags("readonly")
+        .since("2.2.3")
     };
 }
 
@@ -87,7 +89,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
                     "key",
                     "Returns a key's access frequency on the replying node; needs an LFU policy",
                 ),
-            object!("object|idletime", |_| Ok(Value::Integer(0)))
+            object!("object|idletime", |_, _| Ok(Value::Integer(0)))
                 .says("key", "Returns 0, because idle time is not tracked"),
             object!("object|refcount", refcount)
                 .says("key", "Returns 1, or Redis' constant for small integers"),
@@ -286,7 +288,7 @@ const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access 
 /// Maximum size of a list that is reported as packed.
 const PACKED_LIST_BYTES: u64 = 8192;
 
-fn encoding(entry: &Entry) -> Answer {
+fn encoding(reader: &Reader<'_>, entry: &Entry) -> Answer {
     let Some(collection) = entry.collection() else {
         return Ok(Value::bulk(match entry.taken_for_text().value() {
             text if canonical_i64(text).is_some() => "int",
@@ -304,7 +306,7 @@ fn encoding(entry: &Entry) -> Answer {
         Collection::Set(Set(members)) => of(members),
         Collection::List(List(items)) if items.bytes() <= PACKED_LIST_BYTES => "listpack",
         Collection::List(_) => "quicklist",
-        Collection::SortedSet(set) if set.is_small() => "listpack",
+        Collection::SortedSet(set) if reader.is_small(set) => "listpack",
         Collection::SortedSet(_) => "skiplist",
         Collection::Stream(_) => "stream",
     }))
@@ -320,7 +322,7 @@ fn memory_usage(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(entry.map_or(Value::Null, |entry| Value::count(entry.weight() + ENTRY_BYTES)))
 }
 
-fn refcount(entry: &Entry) -> Answer {
+fn refcount(_: &Reader<'_>, entry: &Entry) -> Answer {
     // Redis shares small integers.
     let number = entry.text().and_then(|text| canonical_i64(text.value()));
     let is_shared = number.is_some_and(|number| (0..10_000).contains(&number));

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     Value,
-    store::{Items, List},
+    store::{Item, Items, List},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -267,7 +267,7 @@ fn linsert(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if items.is_empty() {
         return Ok(Value::Integer(0));
     }
-    let Some(at) = items.iter().position(|item| item == args[3]) else {
+    let Some(at) = items.scan(..).position(|item| *item == args[3]) else {
         return Ok(Value::Integer(-1));
     };
     let len = writer.change(&args[1], |List(items): &mut List| {
@@ -298,13 +298,13 @@ fn lrem(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let items = &writer.typed::<List>(&args[1])?.0;
     let most = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let is_it = |(_, item): &(usize, &[u8])| *item == args[3];
+    let is_it = |(_, item): &(usize, Item<'_>)| **item == args[3];
     let mut found: Vec<usize> = if count < 0 {
         let last = items.len().wrapping_sub(1);
-        let from_end = items.iter().rev().enumerate().filter(is_it).take(most);
+        let from_end = items.scan(..).rev().enumerate().filter(is_it).take(most);
         from_end.map(|(nth, _)| last - nth).collect()
     } else {
-        items.iter().enumerate().filter(is_it).take(most).map(|(at, _)| at).collect()
+        items.scan(..).enumerate().filter(is_it).take(most).map(|(at, _)| at).collect()
     };
     if found.is_empty() {
         return Ok(Value::Integer(0));
@@ -323,8 +323,8 @@ fn ltrim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let kept = places(start, end, len);
     if kept != (0..len) {
         writer.change(&args[1], |List(items): &mut List| {
-            (kept.end..len).for_each(|_| drop(End::Right.pop(items)));
-            (0..kept.start).for_each(|_| drop(End::Left.pop(items)));
+            items.remove_range(kept.end..len);
+            items.remove_range(0..kept.start);
         })?;
     } else if len > 0 {
         writer.note(&args[1], "ltrim");
@@ -371,12 +371,12 @@ fn lpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let most = if most == 0 { usize::MAX } else { most };
     let (skipped, wanted) = (rank.unsigned_abs() as usize - 1, count.unwrap_or(1));
     let wanted = if wanted == 0 { usize::MAX } else { wanted };
-    let is_it = |(_, item): &(usize, &[u8])| *item == args[2];
+    let is_it = |(_, item): &(usize, Item<'_>)| **item == args[2];
     let found: Vec<usize> = if rank > 0 {
-        let found = items.iter().enumerate().take(most).filter(is_it);
+        let found = items.scan(..).enumerate().take(most).filter(is_it);
         found.skip(skipped).take(wanted).map(|(at, _)| at).collect()
     } else {
-        let found = items.iter().rev().enumerate().take(most).filter(is_it);
+        let found = items.scan(..).rev().enumerate().take(most).filter(is_it);
         found.skip(skipped).take(wanted).map(|(nth, _)| items.len() - 1 - nth).collect()
     };
     let mut found = found.into_iter().map(|at| Value::count(at as u64));

@@ -39,6 +39,7 @@ mod packed_hashes;
 pub(crate) mod packed_streams;
 mod polygon;
 pub mod rdb;
+pub(crate) mod reach;
 pub mod scripts;
 mod sets;
 mod single_key;

@@ -702,7 +702,10 @@ fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
-    let (next, found) = found.scan(scan.cursor, scan.count);
+    let (next, found) = match reader.is_small(found) {
+        true => (0, found.iter().collect()),
+        false => found.scan(scan.cursor, scan.count),
+    };
     let found = found.into_iter().filter(|(member, _)| scan.fits(member));
     // Scores are strings in both RESP2 and RESP3, as in Redis.
     Scan::answer(

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Buf;
-use quorate_protocol::cold::BlockFile;
+use quorate_protocol::cold::{ColdImage, Hole};
 use triomphe::Arc;
 
 use super::{
@@ -96,12 +96,13 @@ impl DeltaRestore {
     }
 
     /// Leaves the delta's values in its file. Call it before the first chunk.
-    pub fn leave_values_in(&mut self, file: std::sync::Arc<dyn BlockFile>) {
+    pub fn leave_values_in(&mut self, file: std::sync::Arc<dyn ColdImage>) {
         self.file = Some(ColdFile::new(file));
     }
 
     /// Applies the next chunk. After an error, the caller must abandon the store.
     pub fn feed(&mut self, store: &mut Store, mut input: &[u8]) -> Result<(), DeltaError> {
+        store.page_out();
         while !input.is_empty() {
             if self.partial.is_empty()
                 && let Some(record) = input.split_off(..wanted(input)?)
@@ -120,6 +121,28 @@ impl DeltaRestore {
         Ok(())
     }
 
+    /// Passes over the value that ends the current record, and leaves it in the delta's file.
+    pub fn skip(&mut self, store: &mut Store, hole: Hole) -> Result<(), DeltaError> {
+        let head = std::mem::take(&mut self.partial);
+        let length = head.len() + hole.block.bytes as usize;
+        if head.len() < RECORD_BYTES || wanted(&head)? != length {
+            return Err(DeltaError::Truncated);
+        }
+        self.decoded += length as u64;
+        self.skip_in(store, &head, hole).ok_or(DeltaError::Record(head[0]))
+    }
+
+    fn skip_in(&mut self, store: &mut Store, record: &[u8], hole: Hole) -> Option<()> {
+        if record[0] == STRING {
+            self.close_collection(store)?;
+            return self.entry(store, STRING, &record[RECORD_BYTES..], Some(hole));
+        }
+        let is_whole = record[0] == SPLICE && self.whole_at == Some(hole.block.offset);
+        let (head, collection) = self.open.take().filter(|_| is_whole)?;
+        let entry = cold::skipped(&head, collection.form(), self.file.as_ref(), hole)?;
+        store.change(self.place?.0, |slot| slot.insert(entry)).is_none().then_some(())
+    }
+
     /// Fails if the input is incomplete.
     pub fn finish(self) -> Result<(), DeltaError> {
         (self.has_ended && self.partial.is_empty()).then_some(()).ok_or(DeltaError::Truncated)
@@ -130,11 +153,12 @@ impl DeltaRestore {
         self.decoded += record.len() as u64;
         if kind == SPLICE {
             self.splices += 1;
-            return self.splice(body);
+            self.splice(body)?;
+            return self.open.as_mut().map(|(_, collection)| collection.fit(store.pager()));
         }
         self.close_collection(store)?;
         if kind == STRING || kind == COLLECTION {
-            return self.entry(store, kind, body);
+            return self.entry(store, kind, body, None);
         }
         self.clear_place(store);
         (self.place, self.former) = (None, None);
@@ -162,7 +186,13 @@ impl DeltaRestore {
         }));
     }
 
-    fn entry(&mut self, store: &mut Store, kind: u8, mut body: &[u8]) -> Option<()> {
+    fn entry(
+        &mut self,
+        store: &mut Store,
+        kind: u8,
+        mut body: &[u8],
+        hole: Option<Hole>,
+    ) -> Option<()> {
         let flags =
             body.try_get_u8().ok().filter(|flags| flags & !(DATABASE | HAS_DEADLINE) == 0)?;
         let version = take_version(&mut body)?;
@@ -179,12 +209,15 @@ impl DeltaRestore {
                 self.former.get_or_insert_default();
             }
             self.clear_place(store);
-            if self.file.is_some() {
+            if self.file.is_some() || hole.is_some() {
                 let entry = Entry::new(address, value, version, deadline);
                 let offset = self.decoded - body.len() as u64;
-                store.change(at, |slot| {
-                    slot.insert(cold::restored(entry, self.file.as_ref(), offset))
-                });
+                let entry = match hole {
+                    Some(hole) => cold::skipped(&entry, 0, self.file.as_ref(), hole)
+                        .filter(|_| body.is_empty())?,
+                    None => cold::restored(entry, self.file.as_ref(), offset),
+                };
+                store.change(at, |slot| slot.insert(entry));
             } else {
                 store.change(at, |slot| slot.put(address, value, deadline, |_| version));
             }
@@ -219,13 +252,14 @@ impl DeltaRestore {
 
     fn close_collection(&mut self, store: &mut Store) -> Option<()> {
         let Some((head, mut collection)) = self.open.take() else { return Some(()) };
-        let collection = collection.complete().then(|| Arc::new(collection))?;
+        let collection = store.complete(&mut collection).then(|| Arc::new(collection))?;
         let content = Content::Collection(&collection);
         let mut entry = Entry::new(head.address(), content, head.version(), head.deadline());
         if let Some(offset) = self.whole_at.filter(|_| self.splices == 1) {
             entry = cold::restored(entry, self.file.as_ref(), offset);
         }
-        store.change(self.place?.0, |slot| slot.insert(entry)).is_none().then_some(())
+        drop(collection);
+        store.change(self.place?.0, |slot| slot.insert(entry)).is_none().then(|| store.page_out())
     }
 
     fn deletions(&self, store: &mut Store, body: &mut &[u8]) -> Option<()> {

@@ -123,10 +123,10 @@ impl Delta {
             out.put_u8(sequence);
             out.put_u32_le(inserted.start as u32);
             out.put_u32_le(removed as u32);
-            let mut items = collection.sequence(sequence).0.range(inserted.clone());
+            let mut items = collection.sequence(sequence).0.scan(inserted.clone());
             while let Some(item) = items.next().filter(|_| out.len() < end) {
                 out.put_u32_le(item.len() as u32);
-                out.put_slice(item);
+                out.put_slice(&item);
                 inserted.start += 1;
             }
         });

@@ -6,23 +6,34 @@
 //!       └─────────────────────────── a command changes it ───────────────────────────┘
 //! ```
 //! A string or a small collection is one [`Block`]. Images and deltas both have it in one piece, so they need no format for
-//! it. Large collections, and hashes whose fields expire, stay in memory.
+//! it. Other collections leave memory in pages: see `paging`.
 
 use std::{
     collections::VecDeque,
+    ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use quorate_protocol::{
-    cold::{Block, BlockFile, MissingBlock},
+    cold::{Block, ColdImage, Hole, MissingBlock, Pager},
     planted_bugs::{Bug, is_planted},
 };
 
-use super::{Address, Collection, CollectionPart, ENTRY_BYTES, Entry, Kind, Store, fields::FEW};
-use crate::RedisCall;
+use super::{
+    Address, Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, Wanted,
+    fields::FEW, paging::Hand,
+};
+use crate::{RedisCall, commands::reach};
 
 /// The size of the largest collection that is one block. Each command on it decodes all of it.
 const COLLECTION_BYTES_MAX: u64 = 16 * 1024;
+
+/// A smaller collection would fill too little of a page.
+const PAGED_BYTES_MIN: u64 = 1024;
+
+/// A spill takes the values of this size, in runs of that one.
+const SPILLED_BYTES_MIN: u64 = 64;
+const RUN_BYTES: usize = 256 * 1024;
 
 /// The size of an encoded [`Stub`].
 pub(super) const STUB_BYTES: usize = 16;
@@ -56,6 +67,10 @@ impl Stub {
         Stub { form: bytes[0], items: bytes[1], block }
     }
 
+    fn hole(self) -> Hole {
+        Hole::new(self.block, [self.form, self.items])
+    }
+
     pub(super) fn kind(self) -> Kind {
         Kind::ALL[usize::from(self.form & 0x0f)]
     }
@@ -66,23 +81,33 @@ impl Stub {
     }
 }
 
+fn fits_one_block(collection: &Collection) -> bool {
+    let items = collection.items();
+    items.len() <= FEW
+        && items.bytes() <= COLLECTION_BYTES_MAX
+        && collection.carried_len() == items.len()
+}
+
 /// Whether a collection is small, and its items alone give the same collection again.
 fn is_one_block(collection: &Collection) -> bool {
-    let items = collection.items();
-    let is_rebuilt = match collection {
-        // A set that has shrunk keeps its index, which shows in its encoding.
-        Collection::SortedSet(set) => set.is_small() != set.needs_index(),
-        _ => collection.carried_len() == items.len(),
-    };
-    is_rebuilt && items.len() <= FEW && items.bytes() <= COLLECTION_BYTES_MAX
+    // A set that has shrunk keeps its index, which shows in its encoding.
+    fits_one_block(collection)
+        && !matches!(collection, Collection::SortedSet(set) if set.is_small() == set.needs_index())
+}
+
+/// Whether a collection leaves memory in pages.
+#[inline]
+pub(super) fn is_large(collection: &Collection) -> bool {
+    collection.items().bytes() >= PAGED_BYTES_MIN && !fits_one_block(collection)
+        || collection.is_paged()
 }
 
 /// A file that holds cold values. Each of their entries has one word that points here.
 #[derive(Debug)]
-pub(crate) struct ColdFile(pub(super) Arc<dyn BlockFile>);
+pub(crate) struct ColdFile(pub(super) Arc<dyn ColdImage>);
 
 impl ColdFile {
-    pub(crate) fn new(file: Arc<dyn BlockFile>) -> triomphe::Arc<ColdFile> {
+    pub(crate) fn new(file: Arc<dyn ColdImage>) -> triomphe::Arc<ColdFile> {
         triomphe::Arc::new(ColdFile(file))
     }
 
@@ -90,6 +115,11 @@ impl ColdFile {
     pub(crate) fn takes(&self, entry: &Entry) -> bool {
         let bytes = entry.weight() - entry.key().len() as u64;
         bytes >= self.0.block_bytes_min().max(1).into() && entry.resident().is_none_or(is_one_block)
+    }
+
+    /// Like `stub`, and tells the file that a restart can skip the value.
+    fn leave_out(&self, entry: &Entry, offset: u64) -> Option<Stub> {
+        self.stub(entry, offset).inspect(|stub| self.0.leave_out(stub.hole()))
     }
 
     /// Describes an entry's value, which begins at `offset` of this file.
@@ -113,8 +143,19 @@ impl ColdFile {
 
 /// Returns an entry that was just read from a file, without its value if that is worth dropping. The value begins at `offset`.
 pub(crate) fn restored(entry: Entry, file: Option<&triomphe::Arc<ColdFile>>, offset: u64) -> Entry {
-    let cold = file.and_then(|file| Some(entry.with_stub(file, file.stub(&entry, offset)?)));
+    let cold = file.and_then(|file| Some(entry.with_stub(file, file.leave_out(&entry, offset)?)));
     cold.unwrap_or(entry)
+}
+
+/// Returns the entry with this head whose value a restore has skipped. Returns `None` if the hole has another form.
+pub(crate) fn skipped(
+    head: &Entry,
+    form: u8,
+    file: Option<&triomphe::Arc<ColdFile>>,
+    hole: Hole,
+) -> Option<Entry> {
+    let stub = Stub { form, items: hole.tag[1], block: hole.block };
+    file.filter(|_| stub.hole() == hole).map(|file| head.with_stub(file, stub))
 }
 
 /// An entry, and where a checkpoint has written its value.
@@ -150,18 +191,23 @@ impl Placer {
 
     /// Notes that an entry's value is written in one piece, from `offset` on.
     pub(crate) fn place(&self, entry: &Entry, offset: u64) {
-        if let Some(stub) = self.file.stub(entry, offset) {
+        if let Some(stub) = self.file.leave_out(entry, offset) {
             let (entry, file, stub) = (entry.clone(), self.file.clone(), stub.to_bytes());
             self.placements.lock().push_back(Placed { entry, file, stub });
         }
     }
 }
 
-/// The number and the bytes of cold values. Replicas differ in them, so comparisons ignore them.
+/// Where the values are. Replicas differ in that, so comparisons ignore it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ColdTotals {
-    keys: u64,
+    /// The keys that have a stub or pages, and their bytes on disk.
+    pub(super) keys: u64,
     bytes: u64,
+    /// The memory that it takes to find those bytes.
+    directory: u64,
+    /// The bytes of large collections in memory.
+    pub(super) warm: u64,
 }
 
 impl PartialEq for ColdTotals {
@@ -173,17 +219,42 @@ impl PartialEq for ColdTotals {
 impl Eq for ColdTotals {}
 
 impl ColdTotals {
+    #[inline]
     pub(super) fn of(entry: &Entry) -> ColdTotals {
-        let of = |(_, stub): (_, Stub)| ColdTotals { keys: 1, bytes: stub.block.bytes.into() };
+        if let Some(collection) = entry.resident().filter(|found| is_large(found)) {
+            let (items, warm) = (collection.items(), collection.warm_bytes());
+            let directory = collection.trees().map(Items::directory_bytes).sum();
+            // A sorted set's size includes an estimate of its index.
+            let all = if let Collection::SortedSet(set) = collection {
+                set.bytes()
+            } else {
+                items.bytes()
+            };
+            return ColdTotals {
+                keys: (directory > 0).into(),
+                bytes: all.saturating_sub(warm),
+                directory,
+                warm,
+            };
+        }
+        let directory = STUB_BYTES as u64;
+        let of = |(_, stub): (_, Stub)| ColdTotals {
+            keys: 1,
+            bytes: stub.block.bytes.into(),
+            directory,
+            warm: 0,
+        };
         entry.stub().map(of).unwrap_or_default()
     }
 
     pub(super) fn add(&mut self, other: ColdTotals) {
         (self.keys, self.bytes) = (self.keys + other.keys, self.bytes + other.bytes);
+        (self.directory, self.warm) = (self.directory + other.directory, self.warm + other.warm);
     }
 
     pub(super) fn subtract(&mut self, other: ColdTotals) {
         (self.keys, self.bytes) = (self.keys - other.keys, self.bytes - other.bytes);
+        (self.directory, self.warm) = (self.directory - other.directory, self.warm - other.warm);
     }
 }
 
@@ -195,6 +266,26 @@ pub(super) struct ColdState {
     /// The cold values that commands have needed: those in the cache, and the others.
     hits: u64,
     misses: u64,
+    pub(super) pager: Option<Arc<dyn Pager>>,
+    pub(super) hand: Hand,
+    /// The unpaged bytes after the last spill.
+    unspilled_bytes: u64,
+}
+
+impl Entry {
+    /// Adds the block of a stub, or the pages of `count` items.
+    fn want(&self, first: usize, count: usize, wanted: &mut Wanted) {
+        match (self.stub(), self.resident()) {
+            (Some((file, stub)), _) if file.is_cached(stub.block) => wanted.has_cached = true,
+            (Some((file, stub)), _) => {
+                wanted.missing.push(MissingBlock::new(file.clone(), stub.block))
+            }
+            (_, Some(collection)) => {
+                _ = collection.items().want(first..first.saturating_add(count), wanted)
+            }
+            (None, None) => {}
+        }
+    }
 }
 
 impl Store {
@@ -204,7 +295,7 @@ impl Store {
     }
 
     /// Returns the placer for a file of the checkpoint that is being planned.
-    pub fn placer(&mut self, file: Arc<dyn BlockFile>) -> Placer {
+    pub fn placer(&mut self, file: Arc<dyn ColdImage>) -> Placer {
         let placements = self.cold.placements.get_or_insert_default().clone();
         Placer { file: ColdFile::new(file), placements }
     }
@@ -229,28 +320,90 @@ impl Store {
         self.cold.placements.is_some()
     }
 
+    /// Gives the pager the values that a checkpoint would take, if it wants them and they have outgrown its budget.
+    pub(super) fn spill(&mut self, pager: &dyn Pager) {
+        if !pager.spills()
+            || self.unpaged_bytes() <= self.cold.unspilled_bytes + pager.warm_bytes_max()
+        {
+            return;
+        }
+        let is_taken = |entry: &Entry| {
+            entry.stub().is_none()
+                && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
+                && entry.resident().is_none_or(is_one_block)
+        };
+        let all = self.slots.iter().flatten().flat_map(|slot| slot.iter());
+        let mut entries = Vec::from_iter(all.filter(|entry| is_taken(entry)).cloned()).into_iter();
+        while entries.len() > 0 {
+            let (mut run, mut placed) = (vec![], vec![]);
+            while run.len() < RUN_BYTES
+                && let Some(entry) = entries.next()
+            {
+                placed.push((entry.clone(), run.len() as u64));
+                match entry.part(0, usize::MAX, 0) {
+                    Some((_, items, _)) => run.extend_from_slice(&items),
+                    None => run.extend_from_slice(entry.tail()),
+                }
+            }
+            let Some(placer) = pager.spill(&run).map(|file| self.placer(file)) else { break };
+            placed.iter().for_each(|(entry, offset)| placer.place(entry, *offset));
+            self.unload(usize::MAX);
+        }
+        self.cold.unspilled_bytes = self.unpaged_bytes();
+    }
+
     /// Adds the blocks that a command would wait for, as far as it names their keys.
     pub fn find_missing(&mut self, call: &RedisCall, blocks: &mut Vec<MissingBlock>) {
         if self.totals.cold.keys == 0 {
             return;
         }
         for key in call.value_keys() {
-            let entry = self.stored(Address::new(call.database, key));
-            match entry.and_then(Entry::stub) {
-                Some((file, stub)) if file.is_cached(stub.block) => self.cold.hits += 1,
-                Some((file, stub)) => {
-                    blocks.push((file.clone(), stub.block));
-                    self.cold.misses += 1;
-                }
-                None => {}
+            let Some(entry) = self.stored(Address::new(call.database, key)) else { continue };
+            let mut wanted = Wanted::default();
+            match entry.resident().filter(|found| found.is_paged()).and_then(|_| entry.collection())
+            {
+                Some(collection) => wanted = reach::pages(call, collection),
+                None => entry.want(0, 0, &mut wanted),
+            }
+            match wanted.missing.is_empty() {
+                true => self.cold.hits += u64::from(wanted.has_cached),
+                false => self.cold.misses += 1,
+            }
+            blocks.append(&mut wanted.missing);
+        }
+    }
+
+    /// Adds the missing blocks of about `bytes` of values, in the order of [`Store::entries_from`]. The first one begins
+    /// at `item`.
+    pub fn find_missing_from(
+        &self,
+        slots: RangeInclusive<u16>,
+        (place, mut item): ((u16, u32), usize),
+        mut bytes: u64,
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        let mut wanted = Wanted::default();
+        for (_, entry) in self.entries_from(slots, place) {
+            let item_bytes = (entry.weight() / entry.item_count().max(1) as u64).max(1);
+            entry.want(item, (bytes / item_bytes) as usize + 1, &mut wanted);
+            let rest = entry.item_count().saturating_sub(std::mem::take(&mut item)) as u64;
+            bytes = bytes.saturating_sub(rest * item_bytes);
+            if bytes == 0 {
+                break;
             }
         }
+        blocks.append(&mut wanted.missing);
     }
 
     /// An estimate of the memory that the keys and the other values take.
     pub fn resident_bytes(&self) -> u64 {
         let (totals, cold) = (&self.totals, self.totals.cold);
-        totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.keys * STUB_BYTES as u64
+        totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.directory
+    }
+
+    /// The part of it that is not in large collections. Only a checkpoint lowers it.
+    pub fn unpaged_bytes(&self) -> u64 {
+        self.resident_bytes().saturating_sub(self.totals.cold.warm)
     }
 
     /// The statistics that are not 0.

@@ -9,7 +9,7 @@
 use std::{fmt, hint::black_box, iter::repeat_n};
 
 use bytes::Bytes;
-use quorate_protocol::cold::BlockFile;
+use quorate_protocol::cold::ColdImage;
 use triomphe::{Arc, ArcUnion, ThinArc};
 
 use super::{
@@ -178,7 +178,8 @@ impl Entry {
 
     /// Like `is`, for a lent key, whose every change raises its version. It still holds after the value has become cold.
     pub(super) fn is_still(&self, former: &Entry) -> bool {
-        self.is(former) || self.stub().is_some() && self.version() == former.version()
+        let is_cold = self.stub().is_some() || self.resident().is_some_and(Collection::is_paged);
+        self.is(former) || is_cold && self.version() == former.version()
     }
 
     /// Loads the first bytes into the processor's cache.
@@ -229,7 +230,7 @@ impl Entry {
         self.0.header.header.as_ref()
     }
 
-    /// Returns the collection, if it is in memory.
+    /// Returns the collection, unless it has a stub. Read its items through [`Entry::collection`].
     #[inline]
     pub(super) fn resident(&self) -> Option<&Collection> {
         Some(self.outside()?.as_first()?.get())
@@ -237,18 +238,27 @@ impl Entry {
 
     /// Returns where the value is, if it is cold.
     #[inline]
-    pub(super) fn stub(&self) -> Option<(&std::sync::Arc<dyn BlockFile>, Stub)> {
+    pub(super) fn stub(&self) -> Option<(&std::sync::Arc<dyn ColdImage>, Stub)> {
         Some((&self.outside()?.as_second()?.get().0, Stub::from_bytes(self.tail())))
     }
 
     /// Returns the collection, or `None` for a string. A cold one is read from its file.
     pub(crate) fn collection(&self) -> Option<Arc<Collection>> {
         if let Some(collection) = self.outside()?.as_first() {
-            return Some(collection.clone_arc());
+            // The pages that the caller reads are freed with its copy.
+            return Some(match collection.is_paged() {
+                true => Arc::new(collection.get().clone()),
+                false => collection.clone_arc(),
+            });
         }
         let (file, stub) = self.stub().filter(|(_, stub)| stub.kind() != Kind::String)?;
         let collection = stub.collection(&file.read(stub.block));
         Some(Arc::new(collection.expect("STORE-7: a block has the items of its collection")))
+    }
+
+    /// Tells the disk that the value will be read soon, if it has a stub.
+    pub(crate) fn read_ahead(&self) {
+        self.stub().into_iter().for_each(|(file, stub)| file.read_ahead(stub.block));
     }
 
     /// Returns the value. A cold one is read from its file.
@@ -314,7 +324,9 @@ impl Entry {
             let outside = block.header_mut();
             let taken = outside.take().and_then(|taken| Some(taken.as_first()?.clone_arc()));
             let mut collection = taken.expect("STORE-5: it is a string");
-            let answer = change(Arc::make_mut(&mut collection));
+            let own = Arc::make_mut(&mut collection);
+            let answer = change(own);
+            own.unpin();
             *outside = Some(Outside::from_first(collection));
             answer
         })

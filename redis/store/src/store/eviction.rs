@@ -15,6 +15,8 @@ use crate::{Key, Watched, number::mix};
 const EVICTED_KEYS_MAX: usize = 1000;
 /// Number of keys sampled to choose each victim.
 const SAMPLES: usize = 8;
+/// The bytes that are assumed for the name and the stub of a cold key. Replicas must agree, whatever each has in memory.
+const COLD_KEY_BYTES: u64 = 40;
 
 impl Store {
     /// Sets this group's share of the memory limit.
@@ -49,7 +51,17 @@ impl Store {
 
     /// Bytes that count towards the limit.
     pub(crate) fn limited_bytes(&self) -> u64 {
-        self.totals.bytes + self.totals.keys * ENTRY_BYTES
+        self.counted_bytes((self.totals.keys, self.totals.bytes))
+    }
+
+    /// What the limit counts for this many keys, which have this many bytes with their values.
+    pub fn counted_bytes(&self, (keys, bytes): (u64, u64)) -> u64 {
+        keys * ENTRY_BYTES + if self.is_on_disk { bytes.min(keys * COLD_KEY_BYTES) } else { bytes }
+    }
+
+    /// Sets whether all replicas keep their values on disk.
+    pub fn set_on_disk(&mut self, is_on_disk: bool) {
+        self.is_on_disk = is_on_disk;
     }
 
     /// The bytes by which the limit is exceeded if other groups use `beside` bytes.
@@ -121,7 +133,7 @@ impl Store {
             chosen.insert(entry.address());
             let key = Key::copy_from_slice(key);
             found.push(Watched { database, key, version: entry.version() });
-            surplus = surplus.saturating_sub(entry.weight() + ENTRY_BYTES);
+            surplus = surplus.saturating_sub(self.counted_bytes((1, entry.weight())));
         }
         found
     }

@@ -6,7 +6,9 @@
 //! As in Redis, small maps keep insertion order, and small integer sets keep numeric order. Large
 //! maps are ordered by hash, so a scan can resume despite concurrent changes.
 
-use std::ops::Range;
+use std::{cmp::Reverse, collections::BinaryHeap, ops::Range, sync::Arc};
+
+use quorate_protocol::cold::Pager;
 
 use super::{
     items::{Items, Key},
@@ -86,6 +88,33 @@ impl Fields {
         fields
     }
 
+    /// Merges maps in hash order, within the pager's memory. Returns `None` if a field is there twice.
+    pub(crate) fn merged(maps: &[Fields], pager: &Arc<dyn Pager>) -> Option<Fields> {
+        let mut scans: Vec<_> = maps.iter().map(|map| map.items.scan(..)).collect();
+        let mut next_of = |map: usize| scans[map].next().map(|item| Reverse((item, map)));
+        let mut firsts: BinaryHeap<_> = (0..maps.len()).filter_map(&mut next_of).collect();
+        let (mut all, bytes_max) = (Fields::new(Order::Hashes), pager.warm_bytes_max() / 4);
+        while let Some(Reverse((item, map))) = firsts.pop() {
+            firsts.extend(next_of(map));
+            if firsts.peek().is_some_and(|Reverse((next, _))| parts(next).0 == parts(&item).0) {
+                return None;
+            }
+            all.items.push(&[&item]);
+            all.items.page_out_above(bytes_max, pager);
+        }
+        Some(all)
+    }
+
+    /// See [`Items::around`].
+    pub(crate) fn around(&self, field: &[u8]) -> Range<usize> {
+        if self.order == Order::Hashes { self.items.around(&head(field)) } else { 0..self.len() }
+    }
+
+    /// The items, for a change that keeps their content.
+    pub(super) fn tree_mut(&mut self) -> &mut Items {
+        &mut self.items
+    }
+
     pub(crate) fn order(&self) -> Order {
         self.order
     }
@@ -156,6 +185,12 @@ impl Fields {
 
     pub(crate) fn has(&self, field: &[u8]) -> bool {
         self.item(&head(field)).is_some()
+    }
+
+    /// Like `has`, but first frees the pages of earlier lookups.
+    pub(crate) fn has_unpinned(&mut self, field: &[u8]) -> bool {
+        self.items.unpin();
+        self.has(field)
     }
 
     /// Returns the field and value at an index.

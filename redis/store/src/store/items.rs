@@ -2,21 +2,26 @@
 //!
 //! Items are packed into the leaves of a tree, and each branch counts the items below its children.
 //! So finding, inserting or removing one of a million reads a few hundred bytes, at any position. A
-//! clone is a few pointers. A change to a clone copies only the path to the item.
+//! clone is a few pointers. A change to a clone copies only the path to the item. Leaves may be on disk: see [`pages`].
 
 mod difference;
 mod leaf;
+mod pages;
+mod scan;
 
 use std::{
     cmp::Ordering,
     mem,
-    ops::{Bound, RangeBounds},
+    ops::{Bound, Range, RangeBounds},
     sync::Arc,
 };
 
 pub(crate) use difference::Splice;
 pub(crate) use leaf::Key;
 use leaf::{LEAF_BYTES_MAX, LEAF_ITEMS_MAX, Leaf, prefix, search};
+pub(crate) use pages::Wanted;
+use pages::{Page, Paging};
+pub(crate) use scan::Item;
 
 /// Maximum children per branch.
 const CHILDREN_MAX: usize = 64;
@@ -29,11 +34,14 @@ pub(crate) struct Items {
     root: Node,
     len: usize,
     bytes: u64,
+    /// `Some` once a leaf may have become a page.
+    paging: Option<Box<Paging>>,
 }
 
 #[derive(Clone, Debug)]
 enum Node {
     Leaf(Leaf),
+    Page(Page),
     Branch(Vec<Child>),
 }
 
@@ -52,7 +60,9 @@ impl Default for Items {
 #[derive(Clone, Debug)]
 struct Child {
     /// Number of items in the subtree.
-    len: usize,
+    items: u32,
+    /// Whether the subtree is known to have only pages.
+    is_cold: bool,
     /// Prefix of the subtree's first item, which decides most comparisons.
     prefix: u64,
     node: Arc<Node>,
@@ -85,7 +95,8 @@ impl Node {
     fn len(&self) -> usize {
         match self {
             Node::Leaf(leaf) => leaf.len(),
-            Node::Branch(children) => children.iter().map(|child| child.len).sum(),
+            Node::Page(page) => page.len(),
+            Node::Branch(children) => children.iter().map(Child::len).sum(),
         }
     }
 
@@ -95,12 +106,15 @@ impl Node {
             Node::Leaf(leaf) => {
                 leaf.len() <= LEAF_ITEMS_MAX / 2 && leaf.bytes.len() <= LEAF_BYTES_MAX / 2
             }
+            Node::Page(_) => false,
             Node::Branch(children) => children.len() <= CHILDREN_MAX / 2,
         }
     }
 
+    /// The first item, or its head if it is in a page.
     fn first(&self) -> &[u8] {
         match self {
+            Node::Page(page) => page.head(),
             Node::Leaf(leaf) if leaf.len() == 0 => &[],
             Node::Leaf(leaf) => leaf.get(0),
             // The parent is about to remove an empty branch.
@@ -108,12 +122,31 @@ impl Node {
         }
     }
 
-    /// Returns the leaf that contains index `at`, and the index of its first item.
-    fn leaf(&self, at: usize) -> (&Leaf, usize) {
+    /// Compares the first item with a key.
+    fn cmp_first(&self, key: Key<'_>) -> Ordering {
+        match self {
+            Node::Leaf(_) => key.of(self.first()).cmp(key.bytes()),
+            Node::Page(page) => page.cmp_first(key),
+            Node::Branch(children) => children[0].node.cmp_first(key),
+        }
+    }
+
+    /// Returns the leaf or page that contains a position.
+    fn bottom(&self, mut place: Place<'_>) -> &Node {
+        let mut node = self;
+        while let Node::Branch(children) = node {
+            let (child, within) = place.below(children);
+            (node, place) = (&children[child].node, within);
+        }
+        node
+    }
+
+    /// Returns the leaf or page that contains index `at`, and the index of its first item.
+    fn bottom_at(&self, at: usize) -> (&Node, usize) {
         let (mut node, mut first) = (self, 0);
         loop {
             match node {
-                Node::Leaf(leaf) => return (leaf, first),
+                Node::Leaf(_) | Node::Page(_) => return (node, first),
                 Node::Branch(children) => {
                     let (child, within) = child_at(children, at - first);
                     (node, first) = (&children[child].node, at - within);
@@ -127,13 +160,14 @@ impl Node {
     fn put(&mut self, place: Place<'_>, item: &[&[u8]]) -> Option<Put> {
         let children = match self {
             Node::Leaf(leaf) => return leaf.put(place, item),
+            Node::Page(_) => return self.paged_in().put(place, item),
             Node::Branch(children) => children,
         };
         let (child, within) = place.below(children);
         let Put { former, is_first, upper } =
             Arc::make_mut(&mut children[child].node).put(within, item)?;
         let Some(upper) = upper else {
-            children[child].count(is_first, isize::from(former.is_none()));
+            children[child].count(is_first, i32::from(former.is_none()));
             return Some(Put { former, is_first: is_first && child == 0, upper: None });
         };
         children[child].refresh();
@@ -154,12 +188,13 @@ impl Node {
     fn remove(&mut self, place: Place<'_>) -> (Vec<u8>, bool) {
         let children = match self {
             Node::Leaf(leaf) => return leaf.take(place),
+            Node::Page(_) => return self.paged_in().remove(place),
             Node::Branch(children) => children,
         };
         let (child, within) = place.below(children);
         let (removed, is_first) = Arc::make_mut(&mut children[child].node).remove(within);
         children[child].count(is_first, -1);
-        if children[child].len == 0 {
+        if children[child].len() == 0 {
             children.remove(child);
         } else if children[child].node.is_small() {
             // Try the right neighbour, then the left.
@@ -193,10 +228,10 @@ impl<'a> Place<'a> {
 fn child_at(children: &[Child], at: usize) -> (usize, usize) {
     let mut within = at;
     for (place, child) in children.iter().enumerate() {
-        if within < child.len {
+        if within < child.len() {
             return (place, within);
         }
-        within -= child.len;
+        within -= child.len();
     }
     panic!("STORE-4: there is no item {at}");
 }
@@ -210,7 +245,7 @@ fn child_of(children: &[Child], key: Key<'_>) -> usize {
         _ => children[at].prefix,
     };
     let is_before = |at: usize| match prefix(at).cmp(&wanted) {
-        Ordering::Equal => first(at) <= key.bytes(),
+        Ordering::Equal => children[at].node.cmp_first(key).is_le(),
         order => order.is_lt(),
     };
     search(children.len(), wanted, prefix, is_before).max(1) - 1
@@ -245,13 +280,18 @@ fn join(children: &mut Vec<Child>, at: usize) -> bool {
 
 impl Child {
     fn new(node: Node) -> Child {
-        Child { len: node.len(), prefix: prefix(node.first()), node: Arc::new(node) }
+        let (items, is_cold) = (node.len() as u32, matches!(node, Node::Page(_)));
+        Child { items, is_cold, prefix: prefix(node.first()), node: Arc::new(node) }
+    }
+
+    fn len(&self) -> usize {
+        self.items as usize
     }
 
     /// Adjusts the item count by `more`, and updates the prefix if the first item changed.
-    fn count(&mut self, is_first: bool, more: isize) {
-        let len = self.len.checked_add_signed(more);
-        self.len = len.expect("STORE-4: there are fewer items");
+    fn count(&mut self, is_first: bool, more: i32) {
+        self.items = self.items.checked_add_signed(more).expect("STORE-4: there are fewer items");
+        self.is_cold = false;
         if is_first {
             self.prefix = prefix(self.node.first());
         }
@@ -259,13 +299,14 @@ impl Child {
 
     /// Recomputes the count and the prefix.
     fn refresh(&mut self) {
-        (self.len, self.prefix) = (self.node.len(), prefix(self.node.first()));
+        (self.items, self.prefix) = (self.node.len() as u32, prefix(self.node.first()));
+        self.is_cold = false;
     }
 }
 
 impl Items {
     pub(crate) const fn new() -> Items {
-        Items { root: Node::Leaf(Leaf::new()), len: 0, bytes: 0 }
+        Items { root: Node::Leaf(Leaf::new()), len: 0, bytes: 0, paging: None }
     }
 
     /// Returns a shared empty sequence.
@@ -287,27 +328,37 @@ impl Items {
         self.bytes
     }
 
+    /// Returns the leaf that contains index `at`, and the index of its first item.
+    fn leaf_at(&self, at: usize) -> (&Leaf, usize) {
+        let (node, first) = self.root.bottom_at(at);
+        (self.leaf(node), first)
+    }
+
     pub(crate) fn get(&self, at: usize) -> Option<&[u8]> {
-        (at < self.len).then(|| {
-            let (leaf, first) = self.root.leaf(at);
-            leaf.get(at - first)
-        })
+        let (node, first) = (at < self.len).then(|| self.root.bottom_at(at))?;
+        self.pick(node, |_| Some(at - first))
     }
 
     /// Returns the number of items less than `bytes`. The items must be sorted.
     pub(crate) fn search(&self, bytes: &[u8]) -> usize {
+        let (node, before) = self.descend(bytes, |node| node.cmp_first(Key::Whole(bytes)).is_lt());
+        before + self.peek(node).search(bytes)
+    }
+
+    /// Returns the last leaf or page that begins before `bytes`, and the index of its first item.
+    fn descend(&self, bytes: &[u8], begins_before: impl Fn(&Node) -> bool) -> (&Node, usize) {
         let (mut node, mut before, wanted) = (&self.root, 0, prefix(bytes));
         loop {
             match node {
-                Node::Leaf(leaf) => return before + leaf.search(bytes),
+                Node::Leaf(_) | Node::Page(_) => return (node, before),
                 Node::Branch(children) => {
                     let prefix = |at: usize| children[at].prefix;
                     let is_before = |at: usize| match prefix(at).cmp(&wanted) {
-                        Ordering::Equal => children[at].node.first() < bytes,
+                        Ordering::Equal => begins_before(&children[at].node),
                         order => order.is_lt(),
                     };
                     let behind = search(children.len(), wanted, prefix, is_before).max(1);
-                    before += children[..behind - 1].iter().map(|child| child.len).sum::<usize>();
+                    before += children[..behind - 1].iter().map(Child::len).sum::<usize>();
                     node = &children[behind - 1].node;
                 }
             }
@@ -316,13 +367,7 @@ impl Items {
 
     /// The item of a key.
     pub(crate) fn of(&self, key: Key<'_>) -> Option<&[u8]> {
-        let mut node = &self.root;
-        loop {
-            match node {
-                Node::Leaf(leaf) => return leaf.find(key).ok().map(|at| leaf.get(at)),
-                Node::Branch(children) => node = &children[child_of(children, key)].node,
-            }
-        }
+        self.pick(self.root.bottom(Place::Of(key)), |leaf| leaf.find(key).ok())
     }
 
     /// Inserts an item, given in parts, at index `at`.
@@ -345,6 +390,7 @@ impl Items {
     }
 
     fn put_at(&mut self, place: Place<'_>, item: &[&[u8]]) {
+        self.before_change(place);
         let Some(Put { former, upper, .. }) = self.root.put(place, item) else {
             self.remove_at(place);
             let place = if let Place::At(at) = place { Place::Before(at) } else { place };
@@ -373,21 +419,38 @@ impl Items {
 
     /// Removes and returns the item for `key`, if any.
     pub(crate) fn take(&mut self, key: Key<'_>) -> Option<Vec<u8>> {
+        self.unpin();
         self.of(key)?;
         Some(self.remove_at(Place::Of(key)))
     }
 
     fn remove_at(&mut self, place: Place<'_>) -> Vec<u8> {
+        self.before_change(place);
         let (removed, _) = self.root.remove(place);
         self.len -= 1;
         self.bytes -= ITEM_BYTES + removed.len() as u64;
+        self.shorten();
+        removed
+    }
+
+    /// Removes a range of items. Pages that lie within it stay unread.
+    pub(crate) fn remove_range(&mut self, mut range: Range<usize>) {
+        while !range.is_empty() {
+            range.end -= self.remove_page(range.clone()).unwrap_or_else(|| {
+                self.remove(range.start);
+                1
+            });
+        }
+    }
+
+    /// Drops roots that have at most one child.
+    fn shorten(&mut self) {
         while let Node::Branch(children) = &mut self.root
             && children.len() <= 1
         {
             self.root =
                 children.pop().map_or_else(Node::default, |child| Arc::unwrap_or_clone(child.node));
         }
-        removed
     }
 
     /// Returns a double-ended iterator over a range of indexes.
@@ -414,7 +477,7 @@ impl Items {
 impl PartialEq for Items {
     /// Compares the items, ignoring the tree's shape.
     fn eq(&self, other: &Items) -> bool {
-        (self.len, self.bytes) == (other.len, other.bytes) && self.iter().eq(other.iter())
+        (self.len, self.bytes) == (other.len, other.bytes) && self.scan(..).eq(other.scan(..))
     }
 }
 
@@ -435,7 +498,7 @@ impl<'a> Iter<'a> {
         let is_there = |(leaf, first): &(&Leaf, usize)| (*first..first + leaf.len()).contains(&at);
         let (leaf, first) = match self.leaf.filter(is_there) {
             Some(leaf) => leaf,
-            None => *self.leaf.insert(self.items.root.leaf(at)),
+            None => *self.leaf.insert(self.items.leaf_at(at)),
         };
         leaf.get(at - first)
     }
@@ -485,6 +548,7 @@ mod tests {
     /// Checks the invariants of every node. Returns the depth.
     fn check(node: &Node) -> usize {
         match node {
+            Node::Page(_) => 1,
             Node::Leaf(leaf) => {
                 let longest = (0..leaf.len()).map(|at| leaf.get(at).len()).max().unwrap_or(0);
                 assert!(leaf.len() <= LEAF_ITEMS_MAX, "{} items", leaf.len());
@@ -496,7 +560,7 @@ mod tests {
                 assert!((1..=CHILDREN_MAX).contains(&children.len()));
                 let depths: Vec<usize> = children.iter().map(|child| check(&child.node)).collect();
                 for child in children {
-                    assert!(child.len > 0 && child.len == child.node.len());
+                    assert!(child.len() > 0 && child.len() == child.node.len());
                     assert_eq!(child.prefix, prefix(child.node.first()));
                 }
                 assert!(depths.iter().all(|depth| *depth == depths[0]));
@@ -669,6 +733,7 @@ mod tests {
         // Packing keeps the memory overhead small.
         fn memory(node: &Node) -> usize {
             match node {
+                Node::Page(_) => 0,
                 Node::Leaf(leaf) => leaf.bytes.capacity() + 4 * leaf.ends.capacity() + 64,
                 Node::Branch(children) => {
                     children.iter().map(|child| memory(&child.node) + size_of::<Child>()).sum()

@@ -85,9 +85,9 @@ impl Loads {
     #[inline]
     pub(crate) fn view<'a>(&'a self, entry: &'a Entry) -> View<'a> {
         match entry.resident() {
-            Some(collection) => View::Collection(collection),
+            Some(collection) if !collection.is_paged() => View::Collection(collection),
             None if entry.stub().is_none() => View::String(entry.tail()),
-            None => match self.load(entry) {
+            _ => match self.load(entry) {
                 Loaded::String(text) => View::String(text.value()),
                 Loaded::Collection(collection) => View::Collection(collection),
             },

@@ -30,6 +30,7 @@ mod items;
 mod key_hash;
 mod limit;
 mod loaded;
+mod paging;
 mod part;
 mod put_back;
 mod remote;
@@ -88,7 +89,7 @@ pub(crate) use self::{
     fields::{Fields, Order},
     functions::Collision,
     hash::Hash,
-    items::{Items, Splice},
+    items::{Item, Items, Splice, Wanted},
     loaded::{Loaded, Loads, View},
     put_back::PutBackError,
     sorted_set::SortedSet,
@@ -169,6 +170,8 @@ pub struct Store {
     users: Arc<Users>,
     /// This group's part of the memory limit.
     share: Share,
+    /// Whether all replicas keep their values on disk, so that the limit counts only keys.
+    is_on_disk: bool,
     uses: AccessClock,
     /// Numbers of keys expired and evicted since this replica started.
     expired: u64,
@@ -232,6 +235,7 @@ impl Store {
             functions: Arc::default(),
             users: Arc::default(),
             share: Share::OneOf(1),
+            is_on_disk: false,
             uses: AccessClock::default(),
             expired: 0,
             evicted: 0,
@@ -510,9 +514,11 @@ impl Store {
         if !is_of_type {
             return None;
         }
+        let pager = self.pager().cloned();
         let (answer, is_empty) = self.change_key(at, address.key, |slot| {
             slot.change_collection(place, next, |collection| {
                 let answer = C::of_mut(collection).map(change);
+                collection.fit(pager.as_ref());
                 (answer, collection.is_empty())
             })
         })?;

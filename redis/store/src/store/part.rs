@@ -56,7 +56,7 @@ impl Collection {
             (Collection::Hash(hash), Some(from)) => {
                 let _ = hash.deadline_items(from, since).all(|item| put(&item));
             }
-            _ => _ = self.items().range(from..).all(put),
+            _ => _ = self.items().scan(from..).all(|item| put(&item)),
         }
         let (form, from, is_last) = (self.form(), from as u64, to == self.carried_len());
         (CollectionPart { form, from, is_last }, items.freeze(), to)

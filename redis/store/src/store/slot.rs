@@ -425,13 +425,15 @@ impl Slot {
         let entry = self.entry_at(place).filter(|entry| entry.kind() != Kind::String)?;
         let cold = ColdTotals::of(entry);
         self.held.cold.subtract(cold);
-        let (answer, before, after, version) = self.change(leaf, |leaf| {
+        let (answer, before, after, version, cold) = self.change(leaf, |leaf| {
             let entry = &mut leaf.rows[row].entry;
             let (before, version) = (entry.weight(), next(entry.version()));
             let (answer, after) = (entry.change(version, change), entry.weight());
+            let cold = ColdTotals::of(entry);
             leaf.set_deadline(row, leaf.rows[row].due());
-            (answer, before, after, version)
+            (answer, before, after, version, cold)
         });
+        self.held.cold.add(cold);
         self.held.bytes = self.held.bytes - before + after;
         self.highest = self.highest.max(version);
         Some(answer)
@@ -561,6 +563,16 @@ impl Slot {
     /// The mean size of the entries, unless one is a collection. It spares a lookup where an estimate will do.
     pub(super) fn mean_string_bytes(&self) -> Option<u64> {
         self.held.bytes.checked_div(self.held.keys).filter(|_| self.held.collections() == 0)
+    }
+
+    /// The bytes of its large collections that are in memory.
+    pub(super) fn warm_bytes(&self) -> u64 {
+        self.held.cold.warm
+    }
+
+    /// Whether some of its values are on disk.
+    pub(crate) fn has_cold(&self) -> bool {
+        self.held.cold.keys > 0
     }
 
     /// The slot's totals.

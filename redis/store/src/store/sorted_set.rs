@@ -6,9 +6,15 @@
 //! Members with equal scores are thus ordered by their bytes, as in Redis. Large sets also have an
 //! index by member.
 
-use std::ops::Bound;
+use std::{
+    ops::{Bound, Range},
+    sync::Arc,
+};
 
-use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_protocol::{
+    cold::Pager,
+    planted_bugs::{Bug, is_planted},
+};
 
 use super::{
     fields::{FEW, Fields, SHORT_BYTES},
@@ -16,6 +22,8 @@ use super::{
 };
 
 const SCORE_BYTES: usize = 8;
+/// Sorting a member takes this much memory besides its copies.
+const SORTED_BYTES: u64 = 96;
 const SIGN: u64 = 1 << 63;
 
 /// Members with their scores. No score is NaN.
@@ -66,6 +74,21 @@ impl SortedSet {
         &self.items
     }
 
+    /// The index by member, if there is one.
+    pub(crate) fn scores(&self) -> Option<&Fields> {
+        self.scores.as_ref()
+    }
+
+    /// The items and the index, for a change that keeps their content.
+    pub(super) fn trees_mut(&mut self) -> [Option<&mut Items>; 2] {
+        [Some(&mut self.items), self.scores.as_mut().map(Fields::tree_mut)]
+    }
+
+    /// See [`Items::around`].
+    pub(crate) fn around(&self, member: &[u8], score: f64) -> Range<usize> {
+        self.items.around(&item(member, score))
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
@@ -82,7 +105,7 @@ impl SortedSet {
 
     /// Whether a new set of these members would have an index.
     pub(crate) fn needs_index(&self) -> bool {
-        self.len() > FEW || self.iter().any(|(member, _)| member.len() > SHORT_BYTES)
+        self.len() > FEW || self.items.scan(..).any(|item| parts(&item).0.len() > SHORT_BYTES)
     }
 
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
@@ -183,7 +206,7 @@ impl SortedSet {
     /// Iterates over a range of ranks.
     pub(crate) fn range(
         &self,
-        places: std::ops::Range<usize>,
+        places: Range<usize>,
     ) -> impl ExactSizeIterator<Item = (&[u8], f64)> + DoubleEndedIterator + Clone {
         self.items.range(places).map(parts)
     }
@@ -210,14 +233,13 @@ impl SortedSet {
     }
 
     /// Like [`Items::splice`], but also checks the items. [`SortedSet::complete`] must follow the last splice.
-    pub(crate) fn splice(&mut self, range: std::ops::Range<usize>, items: &[&[u8]]) -> bool {
+    pub(crate) fn splice(&mut self, range: Range<usize>, items: &[&[u8]]) -> bool {
         if !items.iter().all(|item| is_item(item)) {
             return false;
         }
         if let Some(scores) = &mut self.scores {
-            for (score, member) in
-                self.items.range(range.clone()).map(|item| item.split_at(SCORE_BYTES))
-            {
+            for item in self.items.scan(range.clone()) {
+                let (score, member) = item.split_at(SCORE_BYTES);
                 // An earlier splice may have given the member its new score.
                 if scores.get(member) == Some(score) {
                     scores.remove(member);
@@ -233,6 +255,30 @@ impl SortedSet {
     /// Builds the index now if the set needs one. Later items then extend it, and no single step takes long.
     pub(crate) fn index_early(&mut self) -> bool {
         self.scores.is_some() || self.len() <= FEW || self.complete()
+    }
+
+    /// Whether the set is large, and its restore has not built the index yet.
+    pub(crate) fn lacks_index(&self) -> bool {
+        self.scores.is_none() && self.len() > FEW
+    }
+
+    /// Like `complete`, within the pager's memory: it sorts the members in runs, and merges those.
+    pub(crate) fn complete_within(&mut self, pager: &Arc<dyn Pager>) -> bool {
+        let member_bytes = 3 * self.items.bytes() / self.len() as u64 + SORTED_BYTES;
+        let run_len = ((pager.warm_bytes_max() / member_bytes) as usize).max(FEW);
+        if self.len() <= run_len {
+            return self.complete();
+        }
+        let run = |first| {
+            let items: Vec<_> = self.items.scan(first..first + run_len).collect();
+            let pairs = items.iter().map(|item| (&item[SCORE_BYTES..], &item[..SCORE_BYTES]));
+            let mut run = Fields::hashed(pairs);
+            run.tree_mut().page_out_above(0, pager);
+            run
+        };
+        let runs: Vec<Fields> = (0..self.len()).step_by(run_len).map(run).collect();
+        self.scores = Fields::merged(&runs, pager);
+        self.scores.is_some()
     }
 
     /// Finishes a restore. Returns `false` if a member is duplicated.

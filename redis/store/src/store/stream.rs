@@ -256,6 +256,21 @@ impl Stream {
         &self.0
     }
 
+    /// The items, for a change that keeps their content.
+    pub(super) fn tree_mut(&mut self) -> &mut Items {
+        &mut self.0
+    }
+
+    /// The indexes around an entry; see [`Items::around`].
+    pub(crate) fn around(&self, id: Id) -> Range<usize> {
+        self.0.around(&key(ENTRY, &[], Some(id)))
+    }
+
+    /// The indexes around a group's pending entry.
+    pub(crate) fn around_pending(&self, group: &[u8], id: Id) -> Range<usize> {
+        self.0.around(&key(PENDING, &[group], Some(id)))
+    }
+
     /// Appends an encoded item. Returns `false` if it is invalid or out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let is_next = is_item(item) && self.0.search(item) == self.0.len();
@@ -292,10 +307,6 @@ impl Stream {
 
     fn unset(&mut self, key: &[u8]) -> bool {
         self.0.take(Key::Beginning(key)).is_some()
-    }
-
-    fn clear(&mut self, places: Range<usize>) {
-        places.clone().for_each(|_| drop(self.0.remove(places.start)));
     }
 
     pub(crate) fn head(&self) -> Head {
@@ -390,7 +401,7 @@ impl Stream {
             return;
         }
         let first = self.0.search(&[ENTRY]);
-        self.clear(first..first + count);
+        self.0.remove_range(first..first + count);
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<Group> {
@@ -406,7 +417,7 @@ impl Stream {
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
         let was_there = self.group(name).is_some();
         for tag in [GROUP, CONSUMER, PENDING, OWNED] {
-            self.clear(self.row(key(tag, &[name], None)));
+            self.0.remove_range(self.row(key(tag, &[name], None)));
         }
         was_there
     }

@@ -1,5 +1,6 @@
 //! Executes a schedule, heals the cluster, and checks the result.
 
+mod damage;
 mod injection;
 
 use std::{
@@ -227,6 +228,8 @@ struct Player {
     down: RefCell<BTreeSet<NodeId>>,
     down_for: RefCell<BTreeMap<NodeId, Duration>>,
     healed: Cell<bool>,
+    /// The servers whose cold files are damaged.
+    damaged: RefCell<BTreeMap<NodeId, Vec<damage::Flip>>>,
     sync_delay_max: Duration,
     /// Present only in runs that copy disks.
     copies: Option<RefCell<Copies>>,
@@ -257,6 +260,7 @@ impl Player {
             down: RefCell::default(),
             down_for: RefCell::default(),
             healed: Cell::default(),
+            damaged: RefCell::default(),
             sync_delay_max: Duration::from_millis(schedule.sync_ms_max),
         })
     }

@@ -2,7 +2,7 @@
 
 use std::{cmp::Ordering, collections::BTreeMap, ops::Range, ptr};
 
-use super::{Items, Node};
+use super::{Item, Items, Node};
 
 /// Replaces `removed` items at the start of `inserted` with that range of the new sequence. Splices apply in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ type Subtree<'a> = (&'a Node, usize);
 
 fn height(node: &Node) -> usize {
     match node {
-        Node::Leaf(_) => 0,
+        Node::Leaf(_) | Node::Page(_) => 0,
         Node::Branch(children) => 1 + children.first().map_or(0, |child| height(&child.node)),
     }
 }
@@ -28,9 +28,9 @@ fn descend<'a>(row: &[Subtree<'a>], from: usize) -> Vec<Subtree<'a>> {
     }
     let children = row.iter().flat_map(|(node, _)| match node {
         Node::Branch(children) => &children[..],
-        Node::Leaf(_) => &[],
+        Node::Leaf(_) | Node::Page(_) => &[],
     });
-    children.map(|child| (&*child.node, child.len)).collect()
+    children.map(|child| (&*child.node, child.len())).collect()
 }
 
 struct Comparison<'a> {
@@ -82,7 +82,7 @@ impl Comparison<'_> {
 
     fn items(&mut self, old: usize, new: usize) {
         let end = (self.done.0 + old, self.done.1 + new);
-        let (old, new) = (self.old.range(self.done.0..end.0), self.new.range(self.done.1..end.1));
+        let (old, new) = (self.old.scan(self.done.0..end.0), self.new.scan(self.done.1..end.1));
         let mut tail = 0;
         if self.is_sorted || old.len() == new.len() {
             let (mut old, mut new) = (old.peekable(), new.peekable());
@@ -98,7 +98,7 @@ impl Comparison<'_> {
                 new.next_if(|_| inserts);
             }
         } else {
-            let is_same = |(one, other): &(&[u8], &[u8])| one == other;
+            let is_same = |(one, other): &(Item<'_>, Item<'_>)| one == other;
             let head = old.clone().zip(new.clone()).take_while(is_same).count();
             let rest = old.len().min(new.len()) - head;
             tail = old.rev().zip(new.rev()).take(rest).take_while(is_same).count();
@@ -127,9 +127,9 @@ impl Items {
             if at < range.end { self.replace(at, &[item]) } else { self.insert(at, &[item]) }
         }
         let end = range.start + items.len();
-        (end..range.end).for_each(|_| drop(self.remove(end)));
+        self.remove_range(end..range.end);
         !is_sorted
             || items.is_empty()
-            || self.range(range.start.saturating_sub(1)..=end).is_sorted_by(|a, b| a < b)
+            || self.scan(range.start.saturating_sub(1)..=end).is_sorted_by(|a, b| a < b)
     }
 }

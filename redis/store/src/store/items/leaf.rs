@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use super::{Node, Place, Put};
 
-/// Maximum bytes per leaf, excluding its longest item.
+/// Maximum bytes per leaf, excluding its longest item. One that was a page has more until it splits.
 pub(super) const LEAF_BYTES_MAX: usize = 2048;
 /// Maximum items per leaf.
 pub(super) const LEAF_ITEMS_MAX: usize = 128;
@@ -188,7 +188,8 @@ impl Leaf {
     fn replace(&mut self, at: usize, item: &[&[u8]]) -> Option<usize> {
         let (start, end, all) = (self.start(at), self.ends[at] as usize, self.bytes.len());
         let (former, length) = (end - start, item.iter().map(|part| part.len()).sum::<usize>());
-        if length < former / 2 || !Leaf::fits(self.len(), all - former + length) {
+        if length < former / 2 || length > former && !Leaf::fits(self.len(), all - former + length)
+        {
             return None;
         }
         if length != former {
@@ -214,6 +215,8 @@ impl Leaf {
         let mut upper =
             Leaf { ends: self.ends.drain(at..).collect(), bytes: self.bytes.split_off(start) };
         upper.ends.iter_mut().for_each(|end| *end -= start as u32);
+        // A leaf that was a page is several times the usual size.
+        self.bytes.shrink_to(LEAF_BYTES_MAX);
         upper
     }
 

@@ -91,6 +91,6 @@ impl Stream {
     }
 
     pub(super) fn clear_notes(&mut self, start: &Name) {
-        self.clear(self.note_places(start));
+        self.0.remove_range(self.note_places(start));
     }
 }

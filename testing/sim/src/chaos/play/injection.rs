@@ -54,6 +54,7 @@ impl Player {
         let is_full =
             |fault: &Fault| matches!(fault, Fault::DiskFull { node: on, .. } if *on == node);
         let full = self.active.borrow().values().any(is_full);
+        self.repair_images(node);
         self.world.start(node, false);
         if let Some(copies) = &self.copies {
             copies.borrow_mut().on_start(&[node]);
@@ -183,6 +184,7 @@ impl Player {
                 true
             }
             Fault::Checkpoint { node } => {
+                self.damage_cold_files(*node);
                 groups::take_checkpoints(world, *node);
                 true
             }
@@ -353,6 +355,7 @@ impl Player {
         for node in self.world.servers() {
             self.world.disk(node).disarm();
         }
+        self.stop_damaged();
         self.healed.set(true);
         self.world.trace.on_healed();
         let down: Vec<NodeId> = self.down.borrow().iter().copied().collect();

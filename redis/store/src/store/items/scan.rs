@@ -1,0 +1,120 @@
+//! Iterates over any number of items with at most one page in memory.
+
+use std::{
+    cmp::Ordering,
+    ops::{Deref, Range, RangeBounds},
+    rc::Rc,
+};
+
+use super::{Items, Iter, Leaf, Node};
+
+#[derive(Clone, Debug)]
+enum Source<'a> {
+    Leaf(&'a Leaf),
+    Page(Rc<Leaf>),
+}
+
+/// An item that keeps its page in memory.
+#[derive(Clone, Debug)]
+pub(crate) struct Item<'a>(Source<'a>, usize);
+
+impl Deref for Item<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            Source::Leaf(leaf) => leaf.get(self.1),
+            Source::Page(leaf) => leaf.get(self.1),
+        }
+    }
+}
+
+impl Ord for Item<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (**self).cmp(other)
+    }
+}
+
+impl PartialOrd for Item<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Item<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Item<'_> {}
+
+/// The number of pages that a long scan lets the disk read in parallel.
+const PAGES_AHEAD: usize = 32;
+
+/// See [`Items::scan`].
+#[derive(Clone, Debug)]
+pub(crate) struct Scan<'a> {
+    items: &'a Items,
+    rest: Range<usize>,
+    /// The last leaf read, and the indexes of its items.
+    current: Option<(Source<'a>, Range<usize>)>,
+    /// The number of pages read.
+    pages: usize,
+}
+
+impl Items {
+    /// Like [`Items::range`], which keeps every page that it has passed.
+    pub(crate) fn scan(&self, places: impl RangeBounds<usize>) -> Scan<'_> {
+        let Iter { from, to, .. } = self.range(places);
+        Scan { items: self, rest: from..to, current: None, pages: 0 }
+    }
+}
+
+impl<'a> Scan<'a> {
+    #[inline]
+    fn at(&mut self, at: usize) -> Item<'a> {
+        match &self.current {
+            Some((source, range)) if range.contains(&at) => Item(source.clone(), at - range.start),
+            _ => self.enter(at),
+        }
+    }
+
+    fn enter(&mut self, at: usize) -> Item<'a> {
+        let (node, first) = self.items.root.bottom_at(at);
+        let range = first..first + node.len();
+        let source = match node {
+            Node::Page(page) => {
+                if self.pages % PAGES_AHEAD == 2 {
+                    let next = self.items.pages(range.end..self.rest.end).take(PAGES_AHEAD);
+                    next.for_each(|page| page.read_ahead());
+                }
+                self.pages += 1;
+                Source::Page(Rc::new(page.read()))
+            }
+            leaf => Source::Leaf(self.items.leaf(leaf)),
+        };
+        self.current = Some((source.clone(), range));
+        Item(source, at - first)
+    }
+}
+
+impl<'a> Iterator for Scan<'a> {
+    type Item = Item<'a>;
+
+    fn next(&mut self) -> Option<Item<'a>> {
+        self.rest.next().map(|at| self.at(at))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.rest.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Scan<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.rest.next_back().map(|at| self.at(at))
+    }
+}
+
+impl ExactSizeIterator for Scan<'_> {}
