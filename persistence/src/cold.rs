@@ -57,6 +57,12 @@ const WARM_PART_MIN: u64 = 32;
 /// Once there are pages, the cache leaves room for this many further copies of that part. Deltas keep up to three older
 /// versions, and leaves have spare capacity.
 const WARM_COPIES: u64 = 4;
+/// The values that await a checkpoint may take this part of the budget. That is above what the logs allow, so only commands
+/// that are shorter than their values reach it.
+const UNSPILLED_PART: u64 = 5;
+const UNSPILLED_BYTES_MIN: u64 = 2048;
+/// One request fetches at most this many bytes, or half of the cache. More would push each other out of it.
+const FETCHED_BYTES_MIN: u64 = 16 << 20;
 /// The logs take at most this part of a memory limit.
 const LOG_PART: u64 = 2;
 /// A lower memory limit would leave no room to work.
@@ -95,6 +101,7 @@ struct Shared {
     /// What follows from `replicas`, for the readers that cannot afford a lock.
     limit_bytes: AtomicU64,
     warm_bytes_max: AtomicU64,
+    unspilled_bytes_max: AtomicU64,
 }
 
 /// The replicas by their checkpoint directories.
@@ -147,6 +154,7 @@ impl ColdTier {
             replicas,
             pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
             opened: 0.into(),
+            unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),
             limit_bytes: u64::MAX.into(),
             warm_bytes_max: (budget_bytes / WARM_PART).into(),
         };
@@ -176,9 +184,14 @@ impl ColdTier {
     pub fn fetch(
         &self,
         from: Name,
-        blocks: Vec<MissingBlock>,
+        mut blocks: Vec<MissingBlock>,
         done: impl FnOnce() + Send + 'static,
     ) {
+        let (most, mut bytes) = (FETCHED_BYTES_MIN.max(lock(&self.0.cache).capacity() / 2), 0);
+        blocks.retain(|missing| {
+            bytes += u64::from(missing.block.bytes);
+            bytes <= most
+        });
         self.0.fetcher.send(from, Fetch::new(blocks, done));
     }
 
@@ -212,6 +225,8 @@ impl ColdTier {
         let free = budget.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
         let warm = (free / WARM_PART).max(budget / WARM_PART_MIN);
         self.0.warm_bytes_max.store(warm / replicas.len() as u64, Relaxed);
+        let unspilled = self.0.budget_bytes / UNSPILLED_PART / replicas.len() as u64;
+        self.0.unspilled_bytes_max.store(unspilled.max(UNSPILLED_BYTES_MIN), Relaxed);
         let reserved = match self.0.pages.is_in_use() {
             _ if replicas.values().any(|replica| replica.is_loading) => free,
             true => warm * WARM_COPIES,

@@ -84,15 +84,14 @@ pub trait Pager: fmt::Debug + Send + Sync {
     /// The bytes of large collections that one replica may keep in memory.
     fn warm_bytes_max(&self) -> u64;
 
-    /// Keeps the values of a state that takes no checkpoints, and returns the file that consists of them. A node's pager does not.
-    fn spill(&self, _values: &[u8]) -> Option<Arc<dyn ColdImage>> {
-        None
-    }
+    /// Keeps whole values that cannot wait for a checkpoint, and returns the file that consists of them.
+    fn spill(&self, values: Bytes) -> Arc<dyn ColdImage>;
 
-    /// Whether it can [`spill`](Pager::spill).
-    fn spills(&self) -> bool {
-        false
-    }
+    /// The bytes of such values that one replica may keep in memory.
+    fn unspilled_bytes_max(&self) -> u64;
+
+    /// Says that a command needs this much memory for a moment.
+    fn make_room(&self, _bytes: u64) {}
 }
 
 /// A block that is not in the cache.

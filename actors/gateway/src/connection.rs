@@ -144,6 +144,7 @@ impl Connection {
             self.answered.push(answered);
             self.slow.extend(begun.end(node));
         }
+        self.replies.long_replies.is_on_disk = node.replicas.cold.is_some();
         let mut submissions = Vec::new();
         loop {
             self.replies.release_messages(&mut self.session.outbox.published);

@@ -273,7 +273,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             return out.send(Outbound::Answers(reply, answers));
         }
         let since = out.now;
-        let mut refused = vec![];
+        let (mut refused, is_critical) = (vec![], self.pace.is_critical(out.now));
         for (token, request) in requests {
             // A command that the local state refuses would probably be refused when applied. Not
             // proposing it guarantees that it has no effect.
@@ -290,6 +290,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             let is_read = M::is_read(&request.command);
             if self.is_full && !is_read && !M::Policy::frees_room(&request.command) {
                 refused.push((token, Outcome::Full));
+                continue;
+            }
+            if is_critical
+                && self.replica.cold_values().is_some_and(|it| it.can_wait(&request.command))
+            {
+                refused.push((token, Outcome::Busy));
                 continue;
             }
             let waiter = Waiter { token, reply: Some(reply.clone()), since };

@@ -112,6 +112,9 @@ pub trait ColdValues<C> {
     /// The memory that the state should take at most; 0 for no limit.
     fn limit_bytes(&self) -> u64;
 
+    /// Whether no client waits for a write, and its sender tries again after a refusal.
+    fn can_wait(&self, command: &C) -> bool;
+
     /// Gives the pager of its node.
     fn use_pager(&mut self, pager: std::sync::Arc<dyn Pager>);
 

@@ -7,6 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_protocol::NodeId;
 
+/// Below this pace, many writes miss their deadlines. A replica asks for less only if it is far behind.
+pub(crate) const PACE_MIN: u64 = 1 << 20;
 /// The announcement that ends a pace.
 const UNLIMITED: u64 = u64::MAX;
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
@@ -69,6 +71,11 @@ impl Pace {
         self.slowest(now).map_or(usize::MAX, of)
     }
 
+    /// Whether a replica is so far behind that commands which can wait are refused. At any pace they would fill its memory.
+    pub(crate) fn is_critical(&self, now: Duration) -> bool {
+        self.slowest(now).is_some_and(|pace| pace < PACE_MIN)
+    }
+
     fn slowest(&self, now: Duration) -> Option<u64> {
         let valid = self.learned.values().filter(|(_, lapses_at)| now < *lapses_at);
         valid.map(|(pace, _)| *pace).chain(self.own).min()
@@ -81,6 +88,15 @@ mod tests {
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn pace_is_critical_while_any_replica_is_far_behind() {
+        let mut pace = Pace::default();
+        pace.set_own(Some(PACE_MIN));
+        assert!(!pace.is_critical(ms(0)));
+        pace.learn(NodeId(2), PACE_MIN / 2, ms(0));
+        assert!(pace.is_critical(ms(1)) && !pace.is_critical(LAPSES_AFTER));
     }
 
     #[test]

@@ -25,8 +25,8 @@ use crate::{
 const FORMAT: u32 = 1;
 /// A longer stretch between two holes is not copied.
 const COPIED_BYTES_MAX: usize = 16 * 1024;
-/// The bytes that are held back, since a hole may be named after its last byte. No value is longer.
-const HELD_BYTES_MAX: usize = (16 << 20) + CHUNK_BYTES;
+/// The bytes that are held back, since a reader names a hole only after its last byte. A longer value then gets none.
+const HELD_BYTES: usize = 2 << 20;
 
 /// Some bytes of an image: how many the outline has copied, and then the length and the checksum of a block. With a tag, that
 /// block is a hole. Otherwise it is read from the image.
@@ -85,8 +85,8 @@ impl OutlineWriter {
                 self.add(gap as usize, block.bytes, block.crc, Some(u16::from_le_bytes(tag)));
             }
         }
-        if self.held.len() > HELD_BYTES_MAX + CHUNK_BYTES {
-            self.add(self.held.len() - CHUNK_BYTES, 0, 0, None);
+        if self.holes.is_empty() && self.held.len() >= HELD_BYTES + CHUNK_BYTES {
+            self.add(self.held.len() - HELD_BYTES, 0, 0, None);
         }
     }
 

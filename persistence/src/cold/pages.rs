@@ -12,11 +12,11 @@ use std::{
 use bytes::Bytes;
 use quorate_protocol::{
     Name,
-    cold::{Block, BlockFile, Pager},
+    cold::{Block, BlockFile, ColdImage, Hole, Pager},
     planted_bugs::{Bug, is_planted},
 };
 
-use super::{ColdTier, Fetch, Key, Loaded, lock};
+use super::{BLOCK_BYTES_MIN, ColdTier, Fetch, Key, Loaded, lock};
 use crate::{
     disk::{DiskError, DiskFile},
     files,
@@ -136,7 +136,7 @@ impl ColdTier {
         padded[..page.len()].copy_from_slice(&page);
         file.write_at(place.offset(), &padded)?;
         let mut state = lock(&pages.state);
-        if state.settle(number) {
+        if state.settle(number) && page.len() <= self.page_bytes() {
             lock(&self.0.cache).insert((number, 0), page);
         }
         Ok(true)
@@ -168,13 +168,11 @@ impl ColdTier {
             tier.write_pages()
         });
     }
-}
 
-impl Pager for ColdTier {
-    fn write(&self, page: Bytes) -> (Arc<dyn BlockFile>, Block) {
+    fn keep(&self, page: Bytes) -> Arc<Page> {
         let (pages, bytes) = (&self.0.pages, page.len() as u32);
         let size = bytes.next_multiple_of((bytes.next_power_of_two() / 4).max(pages.unit_bytes));
-        let (number, crc) = (self.0.opened.fetch_add(1, Relaxed), crc32fast::hash(&page));
+        let number = self.0.opened.fetch_add(1, Relaxed);
         let mut state = lock(&pages.state);
         let places = state.by_size.entry(size).or_default();
         let place = Place { size, index: places.take() };
@@ -194,10 +192,29 @@ impl Pager for ColdTier {
         if is_first {
             self.at_fetcher(ColdTier::write_pages);
         }
-        (
-            Arc::new(Page { tier: self.clone(), number, place }),
-            Block::new(place.offset(), bytes, crc),
-        )
+        Arc::new(Page { tier: self.clone(), number, place, bytes })
+    }
+}
+
+impl Pager for ColdTier {
+    fn write(&self, page: Bytes) -> (Arc<dyn BlockFile>, Block) {
+        let block = Block::new(0, page.len() as u32, crc32fast::hash(&page));
+        (self.keep(page), block)
+    }
+
+    fn spill(&self, values: Bytes) -> Arc<dyn ColdImage> {
+        self.keep(values)
+    }
+
+    fn unspilled_bytes_max(&self) -> u64 {
+        self.0.unspilled_bytes_max.load(Relaxed)
+    }
+
+    fn make_room(&self, bytes: u64) {
+        let mut cache = lock(&self.0.cache);
+        let capacity = cache.capacity();
+        cache.set_capacity(capacity.saturating_sub(bytes).max(1));
+        cache.set_capacity(capacity);
     }
 
     fn page_bytes(&self) -> usize {
@@ -209,49 +226,64 @@ impl Pager for ColdTier {
     }
 }
 
-/// The handle of one page. Dropping it frees the place.
+/// The handle of one page, or of spilled values. Dropping it frees the place.
 #[derive(Debug)]
 struct Page {
     tier: ColdTier,
     number: u64,
     place: Place,
+    bytes: u32,
 }
 
 impl Page {
-    fn key(&self) -> Key {
-        (self.number, 0)
+    /// The first of several values must not be taken for all.
+    fn key(&self, block: Block) -> Key {
+        (self.number, block.offset + u64::from(block.bytes < self.bytes))
     }
 
     fn load(&self, block: Block) -> Loaded {
-        let tier = &self.tier.0;
+        let (tier, offset) = (&self.tier.0, self.place.offset() + block.offset);
         if let Some((_, page)) = lock(&tier.pages.state).unwritten.get(&self.number) {
-            return Ok(page.clone());
+            return Ok(Bytes::copy_from_slice(
+                &page[block.offset as usize..][..block.bytes as usize],
+            ));
         }
         let path = tier.pages.path(self.place.size);
-        let bytes = tier.disk.read_at(&path, block.offset, block.bytes as usize)?;
-        files::checked(bytes, block, &path, block.offset).map(Bytes::from)
+        let bytes = tier.disk.read_at(&path, offset, block.bytes as usize)?;
+        files::checked(bytes, block, &path, offset).map(Bytes::from)
     }
 }
 
 impl BlockFile for Page {
     fn read(&self, block: Block) -> Bytes {
-        self.tier.0.read(self.key(), || self.load(block), || true)
+        self.tier.0.read(self.key(block), || self.load(block), || true)
     }
 
-    fn is_cached(&self, _: Block) -> bool {
-        lock(&self.tier.0.cache).get(&self.key()).is_some()
+    fn is_cached(&self, block: Block) -> bool {
+        lock(&self.tier.0.cache).get(&self.key(block)).is_some()
     }
 
     fn read_ahead(&self, block: Block) {
-        let (tier, end) = (&self.tier.0, block.offset + u64::from(block.bytes));
-        if !tier.has(self.key()) {
-            tier.disk.read_ahead_at(&tier.pages.path(self.place.size), block.offset..end);
+        let (tier, offset) = (&self.tier.0, self.place.offset() + block.offset);
+        if !tier.has(self.key(block)) {
+            tier.disk.read_ahead_at(
+                &tier.pages.path(self.place.size),
+                offset..offset + u64::from(block.bytes),
+            );
         }
     }
 
     fn fetch(&self, block: Block) {
-        self.tier.0.fetch(self.key(), || self.load(block));
+        self.tier.0.fetch(self.key(block), || self.load(block));
     }
+}
+
+impl ColdImage for Page {
+    fn block_bytes_min(&self) -> u32 {
+        BLOCK_BYTES_MIN
+    }
+
+    fn leave_out(&self, _: Hole) {}
 }
 
 impl Drop for Page {
@@ -259,6 +291,6 @@ impl Drop for Page {
         let mut state = lock(&self.tier.0.pages.state);
         state.settle(self.number);
         state.by_size.entry(self.place.size).or_default().release(self.place.index);
-        lock(&self.tier.0.cache).remove(&self.key());
+        lock(&self.tier.0.cache).remove(&(self.number, 0));
     }
 }

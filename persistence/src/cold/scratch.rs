@@ -16,7 +16,7 @@ use super::{
     pages::{PAGE_UNITS, UNIT_BYTES},
 };
 
-/// A pager that also takes all other values. What it cannot write stays in memory.
+/// A pager without a cache. What it cannot write stays in memory.
 #[derive(Clone, Debug)]
 pub struct Scratch(Arc<Shared>);
 
@@ -70,12 +70,12 @@ impl Pager for Scratch {
         self.0.warm_bytes_max
     }
 
-    fn spill(&self, values: &[u8]) -> Option<Arc<dyn ColdImage>> {
-        Some(self.keep(values))
+    fn spill(&self, values: Bytes) -> Arc<dyn ColdImage> {
+        self.keep(&values)
     }
 
-    fn spills(&self) -> bool {
-        true
+    fn unspilled_bytes_max(&self) -> u64 {
+        self.0.warm_bytes_max
     }
 }
 

@@ -25,7 +25,7 @@
 //! STORE-5. A collection is modified only as its own type, and an empty collection is removed.
 //! STORE-6. Every change since the last checkpoint is in its region's [`Unsaved`], or the region has none.
 //! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot.
-//! STORE-8. In a replica, a stub replaces a value only if a durable file holds it, and its key has not changed since.
+//! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed since.
 
 mod call;
 pub mod commands;

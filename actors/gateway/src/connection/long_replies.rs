@@ -16,30 +16,47 @@ pub(super) struct LongReplies {
     in_flight: usize,
     /// The estimated size of one reply. It rises at once, and falls slowly.
     bytes: usize,
+    /// The requests in flight that return whole values. Those are copies only if the values are on disk.
+    lookups: usize,
+    pub(super) is_on_disk: bool,
 }
 
 impl LongReplies {
     pub(super) fn new() -> LongReplies {
-        LongReplies { in_flight: 0, bytes: IN_FLIGHT_BYTES_MAX / FIRST_REQUESTS }
+        LongReplies {
+            in_flight: 0,
+            bytes: IN_FLIGHT_BYTES_MAX / FIRST_REQUESTS,
+            lookups: 0,
+            is_on_disk: false,
+        }
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.in_flight.saturating_mul(self.bytes) < IN_FLIGHT_BYTES_MAX
+        let in_flight = self.in_flight + if self.is_on_disk { self.lookups } else { 0 };
+        in_flight.saturating_mul(self.bytes) < IN_FLIGHT_BYTES_MAX
     }
 
     pub(super) fn begin(&mut self, command: &str) {
         self.in_flight += usize::from(copies_values(command));
+        self.lookups += usize::from(returns_values(command));
     }
 
     pub(super) fn end(&mut self, command: &str, reply: &Value) {
-        if copies_values(command) {
-            self.in_flight -= 1;
-            // An error tells nothing about the data.
-            if !matches!(reply, Value::Error(_)) {
-                self.bytes = reply.weight().max(self.bytes - self.bytes / 8);
-            }
+        let (is_copy, is_lookup) = (copies_values(command), returns_values(command));
+        self.in_flight -= usize::from(is_copy);
+        self.lookups -= usize::from(is_lookup);
+        // An error tells nothing about the data.
+        if (is_copy || is_lookup && self.is_on_disk) && !matches!(reply, Value::Error(_)) {
+            self.bytes = reply.weight().max(self.bytes - self.bytes / 8);
         }
     }
+}
+
+fn returns_values(command: &str) -> bool {
+    matches!(
+        command,
+        "get" | "getdel" | "getex" | "getset" | "mget" | "vget" | "hget" | "hmget" | "lindex"
+    )
 }
 
 /// Whether a command's reply may be a copy of much data. That of `GET` shares its bytes with the store.
@@ -88,4 +105,20 @@ fn copies_values(command: &str) -> bool {
             | "fcall"
             | "fcall_ro"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gets_are_limited_only_if_values_are_on_disk() {
+        let window = |is_on_disk| {
+            let mut replies = LongReplies { is_on_disk, ..LongReplies::new() };
+            replies.begin("get");
+            replies.end("get", &Value::bulk(vec![0; 1 << 20]));
+            (0..1000).map_while(|_| replies.has_room().then(|| replies.begin("get"))).count()
+        };
+        assert_eq!([true, false].map(window), [16, 1000]);
+    }
 }

@@ -65,7 +65,7 @@ enum Answer {
 #[derive(Debug)]
 pub(super) struct ReplyQueue {
     under_way: UnderWay,
-    long_replies: LongReplies,
+    pub(super) long_replies: LongReplies,
     /// The reads that went through the log since the last other request.
     ordered_in_a_row: usize,
     /// Published messages that wait for earlier requests, and their bytes.

@@ -9,7 +9,7 @@ use quorate_protocol::{
 use quorate_redis::snapshot_parts::units_of;
 use quorate_rsm::machine::{ColdValues, Plan, Writer};
 
-use super::{Command, Cursor, Machine};
+use super::{Chunk, Command, Cursor, Machine};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -76,6 +76,12 @@ impl ColdValues<Command> for Machine {
 
     fn limit_bytes(&self) -> u64 {
         self.store.limit().bytes
+    }
+
+    /// A moving shard is served until its last round.
+    fn can_wait(&self, command: &Command) -> bool {
+        let Command::Receive { piece, .. } = command else { return false };
+        Chunk::parse(piece).is_ok_and(|chunk| chunk.round.is_some_and(|round| !round.is_last))
     }
 
     fn use_pager(&mut self, pager: Arc<dyn Pager>) {

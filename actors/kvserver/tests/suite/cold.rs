@@ -72,6 +72,14 @@ impl Pager for Disk {
         (Arc::new(File { content: page.into(), disk: self.clone(), ..File::default() }), block)
     }
 
+    fn spill(&self, values: Bytes) -> Arc<dyn ColdImage> {
+        Arc::new(File { content: values.into(), disk: self.clone(), ..File::default() })
+    }
+
+    fn unspilled_bytes_max(&self) -> u64 {
+        self.warm_bytes_max.max(3000)
+    }
+
     fn page_bytes(&self) -> usize {
         self.page_bytes
     }
@@ -197,6 +205,10 @@ const ON_VALUES: &[&str] = &[
     "hget h@ f#",
     "sadd s@ $",
     "sinter s0 s1",
+    "sunion t# s0 integers s1 s0",
+    "sdiffstore s2 s0 s1",
+    "zinterstore z2 2 z0 s0",
+    "zremrangebyscore z@ # #",
     "zadd z@ 5 $",
     "zrangebyscore z@ (# +inf limit 2 9",
     "zrank z@ m#",
@@ -308,6 +320,7 @@ fn only_commands_that_need_a_value_read_it_and_its_block_is_foreseen() {
         "exists s0 h0",
         "type h0",
         "ttl s0",
+        "strlen s0",
         "memory usage l0",
         "scan 0 type hash count 99",
         "set s1 new",
@@ -501,5 +514,38 @@ fn restore_refuses_a_hole_that_is_not_a_value() {
         decoder.leave_values_in(file.clone());
         decoder.feed(&content[..hole.block.offset as usize]).unwrap();
         assert_eq!(decoder.skip(hole).is_ok(), hole == right, "{hole:?} of {image:?}");
+    }
+}
+
+#[test]
+fn short_commands_on_long_values_stay_within_memory_during_a_checkpoint() {
+    let mut cold = Cold::with_pages(1000, 8192, 500_000);
+    for line in ["setrange k@ 99999 a", "append k@ b", "append k@ c"] {
+        cold.saved.save();
+        for n in 0..100 {
+            cold.saved.run(&with_number(line, n));
+            assert!(cold.saved.log.machine.resident_bytes() < 700_000, "{line}");
+        }
+    }
+    assert_eq!(cold.saved.run("getrange k7 -3 -1"), Value::bulk("abc"));
+}
+
+#[test]
+fn refused_or_limited_command_reads_only_the_start_of_a_large_collection() {
+    let mut cold = Cold::with_pages(1000, 8192, 0);
+    for n in 0..100 {
+        for head in ["sadd s", "xadd x * f"] {
+            cold.saved.run(&format!("{head} {n}{}", ".".repeat(1 << 20)));
+        }
+    }
+    cold.saved.run("xgroup create x g 0");
+    for (line, most) in [
+        ("xreadgroup group g c streams x >", 70),
+        ("smembers s", 70),
+        ("sintercard 1 s limit 2", 3),
+    ] {
+        cold.reads.store(0, Relaxed);
+        cold.saved.run(line);
+        assert!((1..most).contains(&cold.reads.load(Relaxed)), "{line}: {:?}", cold.reads);
     }
 }

@@ -14,14 +14,13 @@ use crate::{
     checkpoint::{self, Metadata},
     machine::{Layout, Plan, ReplicatedMachine, Section},
     messages::Status,
+    pace::PACE_MIN,
     replica::Replica,
     sessions::Scopes,
 };
 
 /// The bytes a second to which writes are slowed when they begin to outrun a checkpoint. A node's replicas share them.
 const PACE_MAX: u64 = 64 << 20;
-/// Below this pace, most writes would miss their deadlines.
-const PACE_MIN: u64 = 1 << 20;
 /// Commands that bring long values back are slowed by up to this further factor.
 const GROWTH_MAX: u64 = 256;
 /// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
@@ -158,7 +157,8 @@ impl Checkpoints {
         let allowed = self.log_bytes_max(now, ports).max(tier.log_bytes_max()) / 2;
         (self.unsaved_bytes() > allowed).then(|| {
             let share = allowed as f64 / self.unsaved_bytes() as f64;
-            let pace = PACE_MIN.max((PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas());
+            let wanted = (PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas();
+            let pace = if wanted < PACE_MIN / 4 { PACE_MIN / 2 } else { wanted.max(PACE_MIN) };
             // The pace counts bytes of the log.
             pace / (self.unsaved_bytes() / self.bytes_since.max(1)).min(GROWTH_MAX)
         })

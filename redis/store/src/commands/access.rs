@@ -12,7 +12,7 @@ use crate::{
 /// Commands that need only a key's existence or version.
 const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
 /// Further commands that need only what stays in memory when a value is cold.
-const ON_STUBS: [&str; 17] = [
+const ON_STUBS: [&str; 18] = [
     "copy",
     "expire",
     "expireat",
@@ -28,6 +28,7 @@ const ON_STUBS: [&str; 17] = [
     "pttl",
     "rename",
     "renamenx",
+    "strlen",
     "ttl",
     "type",
 ];

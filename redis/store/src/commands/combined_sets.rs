@@ -10,8 +10,8 @@ use super::{
     floats::ReadFloat,
 };
 use crate::{
-    Value,
-    store::{Collection, SortedSet, Typed, View},
+    Store, Value,
+    store::{Collection, Item, SortedSet, Typed, View},
 };
 
 /// How sets are combined.
@@ -53,10 +53,10 @@ impl<'a> Either<'a> {
         }
     }
 
-    fn members(self) -> Box<dyn Iterator<Item = (&'a [u8], f64)> + 'a> {
+    fn members(self) -> Box<dyn Iterator<Item = (Item<'a>, f64)> + 'a> {
         match self {
-            Either::Set(set) => Box::new(set.0.iter().map(|(member, _)| (member, 1.0))),
-            Either::Sorted(set) => Box::new(set.iter()),
+            Either::Set(set) => Box::new(set.0.members().map(|member| (member, 1.0))),
+            Either::Sorted(set) => Box::new(set.members()),
         }
     }
 }
@@ -123,7 +123,7 @@ impl<'a> Combine<'a> {
         Ok(wanted)
     }
 
-    fn run(&self, of: SetOperation) -> SortedSet {
+    fn run(&self, of: SetOperation, store: &Store) -> SortedSet {
         let (sets, mut found) = (&self.sets, SortedSet::new());
         let weigh = |score: f64, weight: f64| {
             let weighed = if self.counts { weight } else { score * weight };
@@ -135,17 +135,17 @@ impl<'a> Combine<'a> {
                 let members = first.members();
                 let left = members
                     .filter(|(member, _)| !others.iter().any(|set| set.score(member).is_some()));
-                left.for_each(|(member, score)| found.put(member, score));
+                left.for_each(|(member, score)| found.put_within(&member, score, store.pager()));
             }
             SetOperation::Intersection => {
                 let Some(least) = sets.iter().min_by_key(|set| set.len()) else { return found };
                 for (member, _) in least.members() {
                     let scores = sets.iter().zip(&self.weights);
                     let scores =
-                        scores.map(|(set, weight)| Some(weigh(set.score(member)?, *weight)));
+                        scores.map(|(set, weight)| Some(weigh(set.score(&member)?, *weight)));
                     let scores: Option<Vec<f64>> = scores.collect();
                     if let Some(score) = scores.and_then(|s| s.into_iter().reduce(self.together)) {
-                        found.put(member, score);
+                        found.put_within(&member, score, store.pager());
                     }
                 }
             }
@@ -153,11 +153,9 @@ impl<'a> Combine<'a> {
                 for (set, weight) in sets.iter().zip(&self.weights) {
                     for (member, score) in set.members() {
                         let score = weigh(score, *weight);
-                        let former = found.score(member);
-                        found.put(
-                            member,
-                            former.map_or(score, |other| (self.together)(other, score)),
-                        );
+                        let former = found.score(&member);
+                        let score = former.map_or(score, |other| (self.together)(other, score));
+                        found.put_within(&member, score, store.pager());
                     }
                 }
             }
@@ -174,7 +172,7 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
         |key| reader.view(key),
         (reader.float(), reader.is_redis_8()),
     )?;
-    let found = wanted.run(of);
+    let found = wanted.run(of, reader.store);
     match wanted.with_scores {
         true => pairs(found.iter().map(with_score), Value::Pairs),
         false => many(found.iter().map(|(member, _)| bulk(member)), Value::Array),
@@ -183,8 +181,8 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
 
 pub(super) fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let find = |key: &[u8]| writer.view(key);
-    let found =
-        Combine::read(args, 2, (of, true), find, (writer.float(), writer.is_redis_8()))?.run(of);
+    let found = Combine::read(args, 2, (of, true), find, (writer.float(), writer.is_redis_8()))?
+        .run(of, writer.store);
     let count = found.len();
     writer.put_collection(&args[1], found.into_collection())?;
     Ok(Value::count(count as u64))

@@ -258,7 +258,8 @@ impl Writer<'_> {
     }
 
     /// Overwrites a key with a collection. An empty collection removes the key.
-    pub(super) fn put_collection(&mut self, key: &[u8], collection: Collection) -> Answer {
+    pub(super) fn put_collection(&mut self, key: &[u8], mut collection: Collection) -> Answer {
+        collection.unpin();
         if collection.is_empty() {
             self.remove(key);
             return Ok(Value::OK);

@@ -11,6 +11,7 @@ use crate::{Form, RedisCall, Store, Value, store::Loads};
 
 /// Executes a command.
 pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
+    store.page_out();
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
     if store.records_access()
         && let Some(reply) = access::record(store, call)

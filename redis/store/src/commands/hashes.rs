@@ -26,8 +26,8 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly fast")
         .says("key field", "Returns the value of a field"),
     read("hgetall", 2, |r, args| {
-        let fields = r.typed::<Hash>(&args[1])?.fields().iter();
-        pairs(fields.map(|(field, value)| (bulk(field), bulk(value))), Value::Map)
+        let fields = r.typed::<Hash>(&args[1])?.fields();
+        pairs(fields.each(|(field, value)| (bulk(field), bulk(value))), Value::Map)
     })
     .says("key", "Returns all fields of a hash with their values"),
     write("hincrby", 4, hincrby)
@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.6.0")
         .says("key field increment", "Adds to the decimal number in a field"),
     read("hkeys", 2, |r, args| {
-        many(r.typed::<Hash>(&args[1])?.fields().iter().map(|(field, _)| bulk(field)), Value::Array)
+        many(r.typed::<Hash>(&args[1])?.fields().each(|(field, _)| bulk(field)), Value::Array)
     })
     .says("key", "Returns all fields of a hash"),
     read("hlen", 2, |r, args| Ok(Value::count(r.typed::<Hash>(&args[1])?.fields().len() as u64)))
@@ -79,7 +79,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("3.2.0")
     .says("key field", "Returns the length of the value of a field"),
     read("hvals", 2, |r, args| {
-        many(r.typed::<Hash>(&args[1])?.fields().iter().map(|(_, value)| bulk(value)), Value::Array)
+        many(r.typed::<Hash>(&args[1])?.fields().each(|(_, value)| bulk(value)), Value::Array)
     })
     .says("key", "Returns all values of a hash"),
 ];

@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("lrange", 4, |r, args| {
         let (start, end) = (integer(args, 2)?, integer(args, 3)?);
         let items = &r.typed::<List>(&args[1])?.0;
-        many(items.range(places(start, end, items.len())).map(bulk), Value::Array)
+        many(items.scan(places(start, end, items.len())).map(|item| bulk(&item)), Value::Array)
     })
     .says("key start stop", "Returns the elements in an index range"),
     write("lrem", 4, lrem)

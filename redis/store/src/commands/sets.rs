@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Value,
     number::mix,
-    store::{Set, Typed},
+    store::{Item, Set, Typed},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -196,36 +196,46 @@ fn sets<'a>(reader: &'a Reader<'_>, keys: &[Bytes]) -> Result<Vec<&'a Set>, Valu
 }
 
 /// A set operation, such as union.
-type SetOperation = for<'a> fn(&[&'a Set]) -> Vec<&'a [u8]>;
+type SetOperation = for<'a> fn(&'a [&'a Set]) -> Members<'a>;
+/// They come one by one, since the sets need not fit in memory.
+type Members<'a> = Box<dyn Iterator<Item = Item<'a>> + 'a>;
 
-fn members(set: &Set) -> impl Iterator<Item = &[u8]> {
-    set.0.iter().map(|(member, _)| member)
+fn union<'a>(sets: &'a [&'a Set]) -> Members<'a> {
+    // Keep the first occurrence of each member. A set that has pages is asked, and the others' members are remembered.
+    let (mut seen, mut paged) = (Set::default(), Vec::from_iter(sets.iter().zip(0..)));
+    paged.retain(|(set, _)| set.0.items().is_paged());
+    let all = sets.iter().zip(0..).flat_map(|(set, at)| set.0.members().map(move |it| (it, at)));
+    let firsts = all.filter(move |(member, at): &(Item<'_>, usize)| {
+        let mut earlier = paged.iter().take_while(|(_, other)| other < at);
+        let is_remembered = at + 1 < sets.len() && !sets[*at].0.items().is_paged();
+        !earlier.any(|(set, _)| set.0.has(member))
+            && if is_remembered { seen.0.put(member, b"") } else { !seen.0.has(member) }
+    });
+    Box::new(firsts.map(|(member, _)| member))
 }
 
-fn union<'a>(sets: &[&'a Set]) -> Vec<&'a [u8]> {
-    let mut found = Set::default();
-    // Keep the first occurrence of each member.
-    sets.iter().flat_map(|set| members(set)).filter(|member| found.0.put(member, b"")).collect()
+fn intersection<'a>(sets: &'a [&'a Set]) -> Members<'a> {
+    let least = sets.iter().copied().min_by_key(|set| set.0.len()).unwrap_or(Set::none());
+    let others = sets.iter().filter(move |set| !std::ptr::eq(**set, least));
+    Box::new(least.0.members().filter(move |member| others.clone().all(|set| set.0.has(member))))
 }
 
-fn intersection<'a>(sets: &[&'a Set]) -> Vec<&'a [u8]> {
-    let Some(least) = sets.iter().min_by_key(|set| set.0.len()) else { return vec![] };
-    members(least).filter(|member| sets.iter().all(|set| set.0.has(member))).collect()
-}
-
-fn difference<'a>(sets: &[&'a Set]) -> Vec<&'a [u8]> {
-    let Some((first, others)) = sets.split_first() else { return vec![] };
-    members(first).filter(|member| !others.iter().any(|set| set.0.has(member))).collect()
+fn difference<'a>(sets: &'a [&'a Set]) -> Members<'a> {
+    let members = sets.iter().take(1).flat_map(|first| first.0.members());
+    Box::new(members.filter(|member| !sets[1..].iter().any(|set| set.0.has(member))))
 }
 
 fn answer(sets: &[&Set], of: SetOperation) -> Answer {
-    many(of(sets).into_iter().map(bulk), Value::Set)
+    many(of(sets).map(|member| bulk(&member)), Value::Set)
 }
 
 fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {
     let sets = args[2..].iter().map(|key| writer.typed(key)).collect::<Result<Vec<_>, _>>()?;
     let mut found = Set::default();
-    of(&sets).into_iter().for_each(|member| _ = found.0.put(member, b""));
+    for member in of(&sets) {
+        found.0.put(&member, b"");
+        found.0.tree_mut().fit(writer.store.pager());
+    }
     let count = found.0.len();
     writer.put_collection(&args[1], found.into_collection())?;
     Ok(Value::count(count as u64))
@@ -243,6 +253,6 @@ fn sintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
-    let found = intersection(&sets(reader, keys)?).len();
-    Ok(Value::count(if most == 0 { found } else { found.min(most) } as u64))
+    let most = if most == 0 { usize::MAX } else { most };
+    Ok(Value::count(intersection(&sets(reader, keys)?).take(most).count() as u64))
 }

@@ -342,9 +342,7 @@ fn remove(
 ) -> Answer {
     let places = places(writer.typed(key)?);
     if !places.is_empty() {
-        writer.change(key, |set: &mut SortedSet| {
-            places.clone().for_each(|_| drop(set.remove_at(places.start)));
-        })?;
+        writer.change(key, |set: &mut SortedSet| set.remove_range(places.clone()))?;
     }
     Ok(Value::count(places.len() as u64))
 }

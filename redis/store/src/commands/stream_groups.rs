@@ -366,14 +366,16 @@ fn fresh(
     let claimed: Vec<_> = claimable(stream, wanted, visit.now).take(wanted.count).collect();
     let last = stream.group(visit.group).map_or(Id::MAX, |group| group.last);
     let entries = behind(stream, last).take(wanted.count - claimed.len());
-    let new: Vec<Id> = entries.clone().map(|(id, _)| id).collect();
+    let mut new = vec![];
     let described = |entry, counts: [u64; 2]| match shown(entry) {
         Value::Array(parts) if wanted.min_idle.is_some() => {
             Value::Array(parts.into_iter().chain(counts.map(Value::count)).collect())
         }
         plain => plain,
     };
-    if !claimed.is_empty() || !new.is_empty() {
+    if !claimed.is_empty() || entries.clone().next().is_some() {
+        // A reply that grows too long ends the reading.
+        let entries = entries.inspect(|(id, _)| new.push(*id));
         let old = claimed.iter().map(|(id, pending, packed)| {
             described((*id, *packed), [visit.now.saturating_sub(pending.owner().1), pending.times])
         });

@@ -154,7 +154,10 @@ fn mget(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn strlen(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    Ok(Value::count(reader.string(&args[1])?.map_or(0, |entry| entry.value().len() as u64)))
+    match reader.entry(&args[1]) {
+        Some(entry) if entry.kind() != crate::Kind::String => Err(Value::error(errors::WRONG_TYPE)),
+        entry => Ok(Value::count(entry.map_or(0, |it| it.weight() - it.key().len() as u64))),
+    }
 }
 
 fn getrange(reader: &Reader<'_>, args: &[Bytes]) -> Answer {

@@ -6,7 +6,8 @@
 //!       └─────────────────────────── a command changes it ───────────────────────────┘
 //! ```
 //! A string or a small collection is one [`Block`]. Images and deltas both have it in one piece, so they need no format for
-//! it. Other collections leave memory in pages: see `paging`.
+//! it. Other collections leave memory in pages: see `paging`. If values outrun the checkpoints, they are
+//! *spilled*: their stubs point into the pager's files.
 
 use std::{
     collections::VecDeque,
@@ -268,7 +269,7 @@ pub(super) struct ColdState {
     misses: u64,
     pub(super) pager: Option<Arc<dyn Pager>>,
     pub(super) hand: Hand,
-    /// The unpaged bytes after the last spill.
+    /// The unpaged bytes after the last spill or checkpoint, or any lower figure since.
     unspilled_bytes: u64,
 }
 
@@ -317,22 +318,31 @@ impl Store {
             }
         }
         self.cold.placements = (!placed.is_empty()).then(|| placements.clone());
+        if placed.is_empty() {
+            self.cold.unspilled_bytes = self.unpaged_bytes();
+        }
         self.cold.placements.is_some()
     }
 
-    /// Gives the pager the values that a checkpoint would take, if it wants them and they have outgrown its budget.
-    pub(super) fn spill(&mut self, pager: &dyn Pager) {
-        if !pager.spills()
-            || self.unpaged_bytes() <= self.cold.unspilled_bytes + pager.warm_bytes_max()
-        {
+    /// Gives the pager the values that a checkpoint would take, if they have outgrown its budget.
+    pub(super) fn spill(&mut self) {
+        let bytes = self.unpaged_bytes();
+        self.cold.unspilled_bytes = self.cold.unspilled_bytes.min(bytes);
+        let grown = bytes - self.cold.unspilled_bytes;
+        let Some(pager) = self.pager().filter(|it| grown > it.unspilled_bytes_max()).cloned()
+        else {
             return;
-        }
+        };
+        // Those of a checkpoint that is not durable yet.
+        let placements = self.cold.placements.take();
         let is_taken = |entry: &Entry| {
             entry.stub().is_none()
                 && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
                 && entry.resident().is_none_or(is_one_block)
         };
-        let all = self.slots.iter().flatten().flat_map(|slot| slot.iter());
+        let slots =
+            self.slots.iter().flatten().filter(|slot| slot.totals().keys > slot.totals().cold.keys);
+        let all = slots.flat_map(|slot| slot.iter());
         let mut entries = Vec::from_iter(all.filter(|entry| is_taken(entry)).cloned()).into_iter();
         while entries.len() > 0 {
             let (mut run, mut placed) = (vec![], vec![]);
@@ -345,11 +355,11 @@ impl Store {
                     None => run.extend_from_slice(entry.tail()),
                 }
             }
-            let Some(placer) = pager.spill(&run).map(|file| self.placer(file)) else { break };
+            let placer = self.placer(pager.spill(run.into()));
             placed.iter().for_each(|(entry, offset)| placer.place(entry, *offset));
             self.unload(usize::MAX);
         }
-        self.cold.unspilled_bytes = self.unpaged_bytes();
+        (self.cold.unspilled_bytes, self.cold.placements) = (self.unpaged_bytes(), placements);
     }
 
     /// Adds the blocks that a command would wait for, as far as it names their keys.

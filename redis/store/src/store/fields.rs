@@ -11,7 +11,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, ops::Range, sync::Arc};
 use quorate_protocol::cold::Pager;
 
 use super::{
-    items::{Items, Key},
+    items::{Item, Items, Key},
     key_hash::hash,
 };
 use crate::canonical_i64;
@@ -111,7 +111,7 @@ impl Fields {
     }
 
     /// The items, for a change that keeps their content.
-    pub(super) fn tree_mut(&mut self) -> &mut Items {
+    pub(crate) fn tree_mut(&mut self) -> &mut Items {
         &mut self.items
     }
 
@@ -184,13 +184,27 @@ impl Fields {
     }
 
     pub(crate) fn has(&self, field: &[u8]) -> bool {
-        self.item(&head(field)).is_some()
+        self.look_up(field, |_| ()).is_some()
     }
 
-    /// Like `has`, but first frees the pages of earlier lookups.
-    pub(crate) fn has_unpinned(&mut self, field: &[u8]) -> bool {
-        self.items.unpin();
-        self.has(field)
+    /// Like `get`; see [`Items::look_up`].
+    pub(crate) fn look_up<T>(&self, field: &[u8], take: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        match self.order {
+            Order::Hashes => {
+                self.items.look_up(Key::Beginning(&head(field)), |item| take(parts(item).1))
+            }
+            _ => self.get(field).map(take),
+        }
+    }
+
+    /// Like `iter`, for a caller that keeps only what `take` makes of each pair; see [`Items::scan`].
+    pub(crate) fn each<T>(&self, take: impl Fn(Pair<'_>) -> T) -> impl Iterator<Item = T> {
+        self.items.scan(..).map(move |item| take(parts(&item)))
+    }
+
+    /// The members of a set; see [`Items::scan`].
+    pub(crate) fn members(&self) -> impl Iterator<Item = Item<'_>> {
+        self.items.scan(..).map(|item| item.behind(HEAD_BYTES))
     }
 
     /// Returns the field and value at an index.

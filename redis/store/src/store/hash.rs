@@ -159,7 +159,7 @@ impl Hash {
     /// Appends an encoded item. Returns `false` if it is invalid or out of order.
     pub(crate) fn push_item(&mut self, item: &[u8]) -> bool {
         let Some((at, field)) = deadline_of(item) else { return self.fields.push_item(item) };
-        let is_one = self.fields.has_unpinned(field) && self.deadline(field).is_none();
+        let is_one = self.fields.has(field) && self.deadline(field).is_none();
         if is_one && !is_planted(Bug::FieldDeadlineNotRestored) {
             self.set_deadline(field, Some(at));
         }
@@ -181,7 +181,7 @@ impl Hash {
         let (deadlines, new) =
             (self.deadlines.get_or_insert_default(), range.start..range.start + items.len());
         deadlines.splice(range, items)
-            && deadlines.range(new).all(|(field, _)| self.fields.has_unpinned(field))
+            && deadlines.range(new).all(|(field, _)| self.fields.has(field))
     }
 
     /// Finishes a restore. Returns `false` if a field has two deadlines.
@@ -194,7 +194,7 @@ impl Hash {
     /// exists. Returns `false` if the item is not a deadline.
     pub(crate) fn take_deadline(&mut self, item: &[u8], since: i64) -> bool {
         let deadline = deadline_of(item);
-        if let Some((left, field)) = deadline.filter(|(_, field)| self.fields.has_unpinned(field)) {
+        if let Some((left, field)) = deadline.filter(|(_, field)| self.fields.has(field)) {
             self.set_deadline(field, Some(left.shifted(since)));
         }
         deadline.is_some()

@@ -370,6 +370,12 @@ impl Items {
         self.pick(self.root.bottom(Place::Of(key)), |leaf| leaf.find(key).ok())
     }
 
+    /// Like `of`, for a caller that keeps only what `take` makes of the item.
+    pub(crate) fn look_up<T>(&self, key: Key<'_>, take: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        let leaf = self.peek(self.root.bottom(Place::Of(key)));
+        leaf.find(key).ok().map(|at| take(leaf.get(at)))
+    }
+
     /// Inserts an item, given in parts, at index `at`.
     pub(crate) fn insert(&mut self, at: usize, item: &[&[u8]]) {
         assert!(at <= self.len, "STORE-4: there is no place {at}");
@@ -419,8 +425,7 @@ impl Items {
 
     /// Removes and returns the item for `key`, if any.
     pub(crate) fn take(&mut self, key: Key<'_>) -> Option<Vec<u8>> {
-        self.unpin();
-        self.of(key)?;
+        self.look_up(key, |_| ())?;
         Some(self.remove_at(Place::Of(key)))
     }
 

@@ -44,7 +44,7 @@ impl Collection {
     }
 
     /// See [`Items::unpin`].
-    pub(super) fn unpin(&mut self) {
+    pub(crate) fn unpin(&mut self) {
         self.trees_mut().for_each(Items::unpin);
     }
 
@@ -87,15 +87,17 @@ impl Store {
         self.cold.pager.as_ref()
     }
 
-    /// Writes pages while too many items are warm. Call it only between commands, which tell a changed entry by its address.
+    /// Gives the pager what exceeds its budgets. An attempt tells a changed entry by its address, so nothing happens during one.
     #[inline]
     pub fn page_out(&mut self) {
-        let Some(pager) = self.pager() else { return };
-        if self.totals.cold.warm > pager.warm_bytes_max() || pager.spills() {
-            let pager = pager.clone();
-            self.turn_hand(&pager);
-            self.spill(&*pager);
+        let Some(pager) = self.pager().filter(|_| self.undo.is_empty() && !self.records_access())
+        else {
+            return;
+        };
+        if self.totals.cold.warm > pager.warm_bytes_max() {
+            self.turn_hand(&pager.clone());
         }
+        self.spill();
     }
 
     fn turn_hand(&mut self, pager: &Arc<dyn Pager>) {

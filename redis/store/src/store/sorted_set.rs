@@ -18,12 +18,15 @@ use quorate_protocol::{
 
 use super::{
     fields::{FEW, Fields, SHORT_BYTES},
-    items::{Items, Key},
+    items::{Item, Items, Key},
+    key_hash::hash,
 };
 
 const SCORE_BYTES: usize = 8;
 /// Sorting a member takes this much memory besides its copies.
 const SORTED_BYTES: u64 = 96;
+/// The members of a range are removed in batches of this size.
+const REMOVED_BYTES: u64 = 16 << 20;
 const SIGN: u64 = 1 << 63;
 
 /// Members with their scores. No score is NaN.
@@ -111,7 +114,7 @@ impl SortedSet {
     pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
         match &self.scores {
             None => self.iter().find(|(other, _)| *other == member).map(|(_, score)| score),
-            Some(scores) => scores.get(member)?.first_chunk().map(|key| score_of(*key)),
+            Some(scores) => scores.look_up(member, |key| key.first_chunk().copied())?.map(score_of),
         }
     }
 
@@ -201,6 +204,37 @@ impl SortedSet {
         &self,
     ) -> impl ExactSizeIterator<Item = (&[u8], f64)> + DoubleEndedIterator + Clone {
         self.items.iter().map(parts)
+    }
+
+    /// Like `iter`; see [`Items::scan`].
+    pub(crate) fn members(&self) -> impl Iterator<Item = (Item<'_>, f64)> {
+        self.items.scan(..).map(|item| (item.clone().behind(SCORE_BYTES), parts(&item).1))
+    }
+
+    /// Like `put`; see [`Items::fit`].
+    pub(crate) fn put_within(&mut self, member: &[u8], score: f64, pager: Option<&Arc<dyn Pager>>) {
+        self.put(member, score);
+        self.trees_mut().into_iter().flatten().for_each(|tree| tree.fit(pager));
+    }
+
+    /// Removes a range of ranks.
+    pub(crate) fn remove_range(&mut self, places: Range<usize>) {
+        if let Some(scores) = &mut self.scores {
+            // In the order of the index, a batch reads each page once.
+            let mut members = self.items.scan(places.clone()).map(|item| item.behind(SCORE_BYTES));
+            while members.len() > 0 {
+                let (mut batch, mut bytes) = (vec![], 0);
+                while bytes < REMOVED_BYTES
+                    && let Some(member) = members.next()
+                {
+                    bytes += member.len() as u64 + SORTED_BYTES;
+                    batch.push(member);
+                }
+                batch.sort_by_cached_key(|member| hash(member));
+                batch.iter().for_each(|member| _ = scores.remove(member));
+            }
+        }
+        self.items.remove_range(places);
     }
 
     /// Iterates over a range of ranks.

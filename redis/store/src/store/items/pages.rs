@@ -22,6 +22,8 @@ const SHARED_BYTES_MAX: usize = 104;
 const STEP_PAGES: u64 = 32;
 /// Lookups pin this many pages. Further ones pin only the items that they find.
 const PINS_MAX: usize = 256;
+/// The items of a long range are in its pages, in the reply, and in its encoding.
+const PINNED_COPIES: u64 = 3;
 /// One command has at most this many leaves of a range looked at. More would push each other out of the cache.
 const WANTED_MAX: usize = 1024;
 
@@ -251,7 +253,13 @@ impl Items {
             panic!("STORE-4: a branch has no items");
         };
         let key = (ptr::from_ref(&*page.file).addr(), item);
-        paging.pins.get(&key).unwrap_or_else(|| paging.pins.insert(key, Box::new(read(page))))
+        paging.pins.get(&key).unwrap_or_else(|| {
+            let pins = paging.pins.len() + 1;
+            if item.is_none() && pins.is_multiple_of(PINS_MAX) {
+                paging.pager.make_room(PINNED_COPIES * pins as u64 * u64::from(page.block.bytes));
+            }
+            paging.pins.insert(key, Box::new(read(page)))
+        })
     }
 
     /// Frees the pages that were read.
@@ -281,6 +289,11 @@ impl Items {
         while self.warm_bytes() > bytes_max {
             self.page_out(pager);
         }
+    }
+
+    /// Keeps a sequence that a command builds within the pager's memory.
+    pub(crate) fn fit(&mut self, pager: Option<&Arc<dyn Pager>>) {
+        pager.into_iter().for_each(|pager| self.page_out_above(pager.warm_bytes_max(), pager));
     }
 
     /// Must precede a change at this position.

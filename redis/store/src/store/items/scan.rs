@@ -14,18 +14,31 @@ enum Source<'a> {
     Page(Rc<Leaf>),
 }
 
-/// An item that keeps its page in memory.
+/// An item, or the end of one, that keeps its page in memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Item<'a>(Source<'a>, usize);
+pub(crate) struct Item<'a> {
+    source: Source<'a>,
+    at: usize,
+    skipped: usize,
+}
+
+impl Item<'_> {
+    /// Leaves out the first bytes.
+    pub(crate) fn behind(self, skipped: usize) -> Self {
+        Item { skipped, ..self }
+    }
+}
 
 impl Deref for Item<'_> {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
-        match &self.0 {
-            Source::Leaf(leaf) => leaf.get(self.1),
-            Source::Page(leaf) => leaf.get(self.1),
-        }
+        let leaf: &Leaf = match &self.source {
+            Source::Leaf(leaf) => leaf,
+            Source::Page(leaf) => leaf,
+        };
+        &leaf.get(self.at)[self.skipped..]
     }
 }
 
@@ -75,7 +88,9 @@ impl<'a> Scan<'a> {
     #[inline]
     fn at(&mut self, at: usize) -> Item<'a> {
         match &self.current {
-            Some((source, range)) if range.contains(&at) => Item(source.clone(), at - range.start),
+            Some((source, range)) if range.contains(&at) => {
+                Item { source: source.clone(), at: at - range.start, skipped: 0 }
+            }
             _ => self.enter(at),
         }
     }
@@ -95,7 +110,7 @@ impl<'a> Scan<'a> {
             leaf => Source::Leaf(self.items.leaf(leaf)),
         };
         self.current = Some((source.clone(), range));
-        Item(source, at - first)
+        Item { source, at: at - first, skipped: 0 }
     }
 }
 
