@@ -150,7 +150,10 @@ def survive(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path)
     servers = nodes(stack, args, folder / "local", 3)
     # Streams take their items in fours.
     total = args.collections * 10**6 // 24_000 * 24_000
-    parts = {"strings": lambda: strings(args.strings * 10**6 // 4096, 4096), "collections": lambda: collections(total)}
+    parts = {
+        "strings": functools.partial(strings, args.strings * 10**6 // 4096, 4096),
+        "collections": functools.partial(collections, total),
+    }
 
     @contextlib.contextmanager
     def step(name: str) -> Iterator[None]:
