@@ -246,14 +246,14 @@ def hot(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path) -> 
         send(server, strings(count, args.value_bytes), checks=False)
 
     def p99(*, beside_cold: bool) -> float:
-        others = {"workload": "get", "keys": keys, "clients": 16, "rate": 2000 if beside_cold else 1}
+        others = {"workload": "get", "keys": keys if beside_cold else load["keys"], "clients": 16, "rate": 2000}
         reader = threading.Thread(target=bench, args=(args, servers[0]), kwargs=others)
         reader.start()
         report = bench(args, servers[0], workload="get", rate=10_000, **load)
         reader.join()
         return float(report["get"]["p99_us"])
 
-    print("p99 in µs, alone and beside cold reads:", medians([functools.partial(p99, beside_cold=one) for one in (False, True)]))
+    print("p99 in µs, beside other hot reads and beside cold ones:", medians([functools.partial(p99, beside_cold=one) for one in (False, True)]))
     for workload in ("get", "put"):
         runs: list[Callable[[], float]] = [functools.partial(rate, args, one, workload=workload, **load) for one in servers]
         print(f"{workload}s a second, with and without the setting:", medians(runs))
