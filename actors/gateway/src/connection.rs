@@ -31,6 +31,7 @@ pub use self::{
 };
 use crate::{
     MembershipOutcome, NodeInfo, Session, Tally, Transaction,
+    client_memory::ClientMemory,
     cmd::{self, Action, Shape, Tracking},
     command_stats::Completion,
     order::Footprint,
@@ -130,7 +131,7 @@ impl Connection {
     /// client must read its replies.
     pub fn wants_input(&self) -> bool {
         // Keep reading from a blocked client to detect a disconnect.
-        let waits = self.is_waiting.is_some() && self.decoder.buffered() < WAITING_BYTES_MAX;
+        let waits = (self.is_waiting.is_some() || self.replies.is_stalled()) && self.may_buffer();
         let is_held = self.held.is_some() || self.again.is_some();
         !self.ending && !is_held && (self.has_room() || waits)
     }
@@ -144,7 +145,7 @@ impl Connection {
             self.answered.push(answered);
             self.slow.extend(begun.end(node));
         }
-        self.replies.long_replies.is_on_disk = node.replicas.cold.is_some();
+        self.replies.long_replies.memory = ClientMemory::of(node);
         let mut submissions = Vec::new();
         loop {
             self.replies.release_messages(&mut self.session.outbox.published);
@@ -448,7 +449,13 @@ impl Connection {
     }
 
     fn has_room(&self) -> bool {
-        !self.awaits && self.replies.has_room()
+        // Requests take less memory than their replies, so those of a client that only writes wait for as long as they fit.
+        let is_forced = self.replies.is_stalled() && !self.may_buffer();
+        !self.awaits && self.replies.has_room() && (!self.replies.awaits_reader() || is_forced)
+    }
+
+    fn may_buffer(&self) -> bool {
+        self.decoder.buffered() < WAITING_BYTES_MAX
     }
 
     fn push_local(&mut self, value: &Value, silent: bool) {

@@ -24,6 +24,7 @@
 //!     operations, and about [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only
 //!     writes may leave more unread, as long as the total of all clients is below 1 GiB. Requests
 //!     that copy values into their replies are also limited by the size of the latest such replies.
+//!     With values on disk, these limits follow the memory.
 //! GATEWAY-5. Bad input affects only its own connection.
 //! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known,
 //!     alive or members. No client is redirected to the node that it asked, or to a guessed leader.
@@ -50,6 +51,7 @@
 mod access_log;
 mod actor;
 mod channels;
+mod client_memory;
 pub mod cmd;
 mod command_stats;
 mod connection;

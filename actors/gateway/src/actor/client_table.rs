@@ -18,13 +18,10 @@ use super::{
     throttle::Throttle,
 };
 use crate::{
-    ConnectionId, Message, NodeInfo, Session, Socket, connection::OUTPUT_BYTES_MAX,
-    socket_threads::SocketIo,
+    ConnectionId, Message, NodeInfo, Session, Socket, client_memory::ClientMemory,
+    connection::OUTPUT_BYTES_MAX, socket_threads::SocketIo,
 };
 
-/// Maximum bytes of unread replies across all clients (1 GiB). Above it, the gateway disconnects
-/// the non-reading client with the largest backlog.
-const UNREAD_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
@@ -111,6 +108,7 @@ impl ClientTable {
 
     /// Resumes reading from a client, within the limit on the input of all clients.
     pub(super) fn read_on(&mut self, id: ConnectionId, node: &mut NodeInfo) {
+        self.throttle.input_max = ClientMemory::of(node).input;
         if let Some(client) = self.clients.get_mut(&id)
             && self.throttle.read_on(id, client, &self.logins).is_err()
         {
@@ -143,7 +141,7 @@ impl ClientTable {
 
     /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
     fn shed_unread(&mut self, node: &mut NodeInfo) {
-        while self.unread > UNREAD_BYTES_MAX {
+        while self.unread > ClientMemory::of(node).unread {
             let only_write = self.clients.iter().filter(|(_, client)| client.only_writes);
             let Some((id, client)) = only_write.max_by_key(|(_, client)| client.unread) else {
                 return;
@@ -161,7 +159,7 @@ impl ClientTable {
             self.close(id, node);
         } else if let Some(client) = self.clients.get_mut(&id) {
             client.only_writes = true;
-            client.connection.allow_output(UNREAD_BYTES_MAX);
+            client.connection.allow_output(ClientMemory::USUAL.unread);
         }
     }
 

@@ -8,10 +8,6 @@ use super::{
 };
 use crate::ConnectionId;
 
-/// Maximum bytes of unanswered requests across all clients (256 MiB). Above it, clients with large
-/// inputs are read one at a time.
-const INPUT_BYTES_MAX: usize = 256 * 1024 * 1024;
-
 /// A client with at most this much pending input is never throttled.
 const INPUT_BYTES_FREE: usize = 64 * 1024;
 
@@ -23,6 +19,8 @@ pub(super) struct TooMuchInput;
 pub(super) struct Throttle {
     /// Bytes of all clients' unfinished requests.
     input: usize,
+    /// Above this, clients with large inputs are read one at a time.
+    pub(super) input_max: usize,
     /// Throttled clients with large inputs. Reading resumes when there is room.
     waiting: VecDeque<ConnectionId>,
     /// The one client that is read despite the input limit, and its input size at the last check.
@@ -47,7 +45,7 @@ impl Throttle {
         if !client.paused || client.waits || !client.connection.wants_input() {
             return Ok(());
         }
-        if input > INPUT_BYTES_FREE && self.input > INPUT_BYTES_MAX && !is_favoured {
+        if input > INPUT_BYTES_FREE && self.input > self.input_max && !is_favoured {
             if logins.has(id) {
                 // Queueing this client would delay authenticated clients.
                 return Err(TooMuchInput);
@@ -62,7 +60,7 @@ impl Throttle {
 
     pub(super) fn resume(&mut self, clients: &mut Clients) {
         while let Some(id) = self.waiting.front().copied() {
-            let has_room = self.input <= INPUT_BYTES_MAX;
+            let has_room = self.input <= self.input_max;
             if !has_room && self.favoured.is_some() {
                 return;
             }

@@ -3,10 +3,8 @@
 //! A short request can copy a whole collection into its reply. Every replica keeps the reply to a logged request until the
 //! gateway has it. Its size is known only afterwards, so the latest replies serve as the estimate.
 
-use crate::resp::Value;
+use crate::{client_memory::ClientMemory, resp::Value};
 
-/// The estimated size of the replies in flight at which further requests wait.
-const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A new connection may have this many such requests in flight.
 const FIRST_REQUESTS: usize = 32;
 
@@ -18,22 +16,25 @@ pub(super) struct LongReplies {
     bytes: usize,
     /// The requests in flight that return whole values. Those are copies only if the values are on disk.
     lookups: usize,
-    pub(super) is_on_disk: bool,
+    pub(super) memory: ClientMemory,
+    /// Whether the client has got any such reply.
+    pub(super) has_any: bool,
 }
 
 impl LongReplies {
     pub(super) fn new() -> LongReplies {
         LongReplies {
             in_flight: 0,
-            bytes: IN_FLIGHT_BYTES_MAX / FIRST_REQUESTS,
+            bytes: ClientMemory::USUAL.replies / FIRST_REQUESTS,
             lookups: 0,
-            is_on_disk: false,
+            has_any: false,
+            memory: ClientMemory::USUAL,
         }
     }
 
     pub(super) fn has_room(&self) -> bool {
-        let in_flight = self.in_flight + if self.is_on_disk { self.lookups } else { 0 };
-        in_flight.saturating_mul(self.bytes) < IN_FLIGHT_BYTES_MAX
+        let in_flight = self.in_flight + if self.memory.is_on_disk { self.lookups } else { 0 };
+        in_flight.saturating_mul(self.bytes) < self.memory.replies
     }
 
     pub(super) fn begin(&mut self, command: &str) {
@@ -46,7 +47,8 @@ impl LongReplies {
         self.in_flight -= usize::from(is_copy);
         self.lookups -= usize::from(is_lookup);
         // An error tells nothing about the data.
-        if (is_copy || is_lookup && self.is_on_disk) && !matches!(reply, Value::Error(_)) {
+        if (is_copy || is_lookup && self.memory.is_on_disk) && !matches!(reply, Value::Error(_)) {
+            self.has_any = true;
             self.bytes = reply.weight().max(self.bytes - self.bytes / 8);
         }
     }
@@ -114,7 +116,10 @@ mod tests {
     #[test]
     fn gets_are_limited_only_if_values_are_on_disk() {
         let window = |is_on_disk| {
-            let mut replies = LongReplies { is_on_disk, ..LongReplies::new() };
+            let mut replies = LongReplies {
+                memory: ClientMemory { is_on_disk, ..ClientMemory::USUAL },
+                ..LongReplies::new()
+            };
             replies.begin("get");
             replies.end("get", &Value::bulk(vec![0; 1 << 20]));
             (0..1000).map_while(|_| replies.has_room().then(|| replies.begin("get"))).count()

@@ -118,6 +118,17 @@ impl ReplyQueue {
             && self.output.len() < self.output_bytes_max
     }
 
+    /// Whether the client should read before it gets more values from the disk.
+    pub(super) fn awaits_reader(&self) -> bool {
+        let LongReplies { memory, has_any, .. } = self.long_replies;
+        memory.is_on_disk && has_any && self.output.len() >= memory.replies
+    }
+
+    /// Whether it should, and has not for a while.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.awaits_reader() && self.output_bytes_max > OUTPUT_BYTES_MAX
+    }
+
     /// Routes reads through the log if that avoids a wait (GATEWAY-2). This applies to a read after
     /// writes, and to reads before a write. `unsent` holds the submissions that can still change.
     pub(super) fn put_in_order(
@@ -283,11 +294,13 @@ impl ReplyQueue {
 
     /// Whether another reply may be encoded. An unencoded reply costs little memory, because it
     /// shares its values with the store. So the output grows beyond its usual limit only when the
-    /// queue is full and blocks further requests.
+    /// queue is full and blocks further requests, or when values are on disk.
     fn may_encode(&self) -> bool {
         let is_full = self.answers.len() >= OUTSTANDING_MAX || self.local_bytes >= LOCAL_BYTES_MAX;
         self.output.len() < self.output_bytes_max
-            && (self.output.len() < OUTPUT_BYTES_MAX || is_full)
+            && (self.output.len() < OUTPUT_BYTES_MAX
+                || is_full
+                || self.long_replies.memory.is_on_disk)
     }
 
     /// Moves completed replies from the front of the queue to the output, up to the output limit.

@@ -1,0 +1,81 @@
+//! The memory that clients may hold in a gateway (GATEWAY-4).
+//!
+//! A node with values on disk may have far less memory than data, and its replies are copies. So its limits follow its memory.
+
+use crate::NodeInfo;
+
+const MIB: usize = 1 << 20;
+/// Less would slow a pipeline down.
+const REPLY_BYTES_MIN: usize = 256 * 1024;
+
+/// The limits, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientMemory {
+    /// The unanswered requests of all clients. Above it, clients with large inputs are read one at a time.
+    pub(crate) input: usize,
+    /// The unread replies of all clients. Above it, the non-reading client with the most is disconnected.
+    pub(crate) unread: usize,
+    /// The estimated size of one client's replies in flight.
+    pub(crate) replies: usize,
+    pub(crate) is_on_disk: bool,
+}
+
+impl ClientMemory {
+    pub(crate) const USUAL: ClientMemory =
+        ClientMemory { input: 256 * MIB, unread: 1024 * MIB, replies: 16 * MIB, is_on_disk: false };
+
+    pub(crate) fn of(node: &NodeInfo) -> ClientMemory {
+        let usual = ClientMemory::USUAL;
+        let Some(cold) = &node.replicas.cold else { return usual };
+        let budget = (cold.resident_bytes_max as usize).max(128 * MIB);
+        let share = budget / 32 / node.counters.clients.max(1) as usize;
+        ClientMemory {
+            input: usual.input.min(budget / 16),
+            unread: (budget / 2).min(usual.unread),
+            replies: share.clamp(REPLY_BYTES_MIN, usual.replies),
+            is_on_disk: true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use quorate_clerk::Outcome;
+    use quorate_kvserver::{Reply, Value};
+
+    use super::*;
+    use crate::{ColdStats, Connection, Session};
+
+    /// Answers all that the connection submits with a value of 100 KB. Returns the number of commands.
+    fn serve(connection: &mut Connection, node: &NodeInfo) -> usize {
+        let round = || {
+            let submissions = connection.advance(node);
+            let value = || Outcome::Done(Reply::Redis(Value::bulk(vec![0; 100_000])));
+            submissions.iter().for_each(|it| connection.complete(it.seq, value()));
+            Some(submissions.len()).filter(|count| *count > 0)
+        };
+        std::iter::from_fn(round).sum()
+    }
+
+    #[test]
+    fn replies_from_disk_wait_for_their_reader_and_its_requests_are_still_taken() {
+        let mut node = NodeInfo::default();
+        node.replicas.cold =
+            Some(ColdStats { resident_bytes_max: 256 << 20, ..ColdStats::default() });
+        node.counters.clients = 8;
+        let connection = &mut Connection::new(Session::new(1, String::new(), String::new(), 0));
+        connection.feed(&b"GET a\r\n".repeat(1000));
+        let mut served = serve(connection, &node);
+        assert!(!connection.wants_input());
+        // The client has not read for a while.
+        connection.allow_output(ClientMemory::USUAL.unread);
+        assert!(serve(connection, &node) == 0 && connection.wants_input());
+        while connection.has_output() {
+            assert!(connection.output_bytes() < 3 * MIB);
+            connection.drain_output(&mut BytesMut::new());
+            served += serve(connection, &node);
+        }
+        assert_eq!(served, 1000);
+    }
+}
