@@ -15,7 +15,7 @@ use std::{
     panic::resume_unwind,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -29,7 +29,7 @@ use quorate_protocol::{
     Name,
     cold::{Block, BlockFile, ColdImage, Hole, MissingBlock},
 };
-use quorate_runtime::{InjectedCrash, Mailbox, Node, PendingActor};
+use quorate_runtime::{InjectedCrash, Mailbox, Node};
 use tokio::task::AbortHandle;
 
 use self::{
@@ -91,6 +91,7 @@ struct Shared {
     node: Node,
     disk: Arc<dyn Disk>,
     fetcher: Mailbox<Fetch>,
+    scanner: OnceLock<Mailbox<Fetch>>,
     budget_bytes: u64,
     log_bytes: u64,
     cache: Mutex<Blocks>,
@@ -136,9 +137,7 @@ impl ColdTier {
         budget_bytes: u64,
         log_bytes: u64,
     ) -> (ColdTier, AbortHandle) {
-        let pending = PendingActor::<Fetcher>::new(node, Name::fetcher(node.id()));
-        let (fetcher, own) = (pending.mailbox(), disk.clone());
-        let abort = pending.spawn(move |_| Fetcher::new(own.clone()));
+        let (fetcher, abort) = Fetcher::spawn(node, Name::fetcher(node.id()), disk.clone());
         // This only sizes the record of evicted blocks, which tells the often used ones.
         let blocks = (budget_bytes / 4096).clamp(16, 1 << 20) as usize;
         let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
@@ -148,6 +147,7 @@ impl ColdTier {
             node,
             disk,
             fetcher,
+            scanner: OnceLock::new(),
             budget_bytes,
             log_bytes,
             cache,
@@ -159,6 +159,25 @@ impl ColdTier {
             warm_bytes_max: (budget_bytes / WARM_PART).into(),
         };
         (ColdTier(Arc::new(shared)), abort)
+    }
+
+    /// Starts the scanner on this thread. Without one, the fetcher does its work.
+    pub fn spawn_scanner(&self) -> AbortHandle {
+        let Shared { node, disk, scanner, .. } = &*self.0;
+        let (mailbox, abort) = Fetcher::spawn(node, Name::scanner(node.id()), disk.clone());
+        scanner.get_or_init(|| mailbox);
+        abort
+    }
+
+    /// Runs a long read on the scanner's thread, and then calls `done`, also after a failure.
+    pub fn scan(
+        &self,
+        from: Name,
+        read: impl FnOnce() + Send + 'static,
+        done: impl FnOnce() + Send + 'static,
+    ) {
+        let scanner = self.0.scanner.get().unwrap_or(&self.0.fetcher);
+        scanner.send(from, Fetch::new(vec![], done).with_chore(read));
     }
 
     /// Returns the handle of an image in the checkpoint directory `dir`. The image need not exist yet.

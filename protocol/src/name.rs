@@ -97,6 +97,7 @@ impl fmt::Display for Role {
 
 const ARCHIVER: &str = "archiver";
 const FETCHER: &str = "fetcher";
+const SCANNER: &str = "scanner";
 
 /// An actor's name, such as `n2/g1/acceptor`, or `n2/gateway` for an actor without a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -130,6 +131,11 @@ impl Name {
         Name { role: Role::Files, ..Name::archiver(node) }
     }
 
+    /// The name of the actor that executes a node's long reads of cold values. It is formed like [`Name::archiver`].
+    pub fn scanner(node: NodeId) -> Self {
+        Name { group: GroupId(u32::MAX - 1), ..Name::fetcher(node) }
+    }
+
     /// The same role in the same group, on another node.
     pub fn on(self, node: NodeId) -> Self {
         Name { node, ..self }
@@ -152,6 +158,8 @@ impl fmt::Display for Name {
             write!(f, "{}/{ARCHIVER}", self.node)
         } else if *self == Name::fetcher(self.node) {
             write!(f, "{}/{FETCHER}", self.node)
+        } else if *self == Name::scanner(self.node) {
+            write!(f, "{}/{SCANNER}", self.node)
         } else if self.group == GroupId(0) {
             write!(f, "{}/{}", self.node, self.role)
         } else {
@@ -182,6 +190,7 @@ impl FromStr for Name {
         let (node, group, role_text) = match parts[..] {
             [node, ARCHIVER] => return node_of(node).map(Name::archiver).ok_or_else(bad),
             [node, FETCHER] => return node_of(node).map(Name::fetcher).ok_or_else(bad),
+            [node, SCANNER] => return node_of(node).map(Name::scanner).ok_or_else(bad),
             [node, role] => (node, "g0", role),
             [node, group, role] => (node, group, role),
             _ => return Err(bad()),

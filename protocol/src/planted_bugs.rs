@@ -370,6 +370,8 @@ bugs! {
     DroppedBeforeDurable = "dropped-before-durable",
     /// The place of a page is given to another one while a collection still points there.
     PageReusedEarly = "page-reused-early",
+    /// The clerk takes the answer to a long read as if the read had executed just then.
+    LongReadTakenInOrder = "long-read-taken-in-order",
 }
 
 impl fmt::Display for Bug {

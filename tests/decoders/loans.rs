@@ -35,7 +35,15 @@ pub(super) fn exchange() -> Exchange {
         (0, Command::Configure(configuration.clone())),
         (1, Command::Configure(configuration)),
         (0, Command::Wish(wishes.into())),
-        (0, Command::Storage { node: NodeId(1), is_on_disk: true, gone: vec![NodeId(9)] }),
+        (
+            0,
+            Command::Storage {
+                node: NodeId(1),
+                is_on_disk: true,
+                gone: vec![NodeId(9)],
+                is_unanimous: true,
+            },
+        ),
         (0, Command::Regroup { number: 1, families }),
         (0, command("sadd b one two")),
         (1, command("sadd a two three")),

@@ -161,7 +161,7 @@ fn node_that_reads_a_damaged_value_stops_and_heals_from_its_peers() {
 
 #[test]
 #[ignore = "long"]
-fn maxmemory_bounds_the_store_only_while_a_node_keeps_values_in_memory() {
+fn maxmemory_bounds_the_store_only_once_no_node_keeps_values_on_disk() {
     const LIMIT: u64 = 4 << 20;
     let mut cluster =
         Cluster::of(Engine::Raft, 3).fixed("values on disk").with_values_on_disk(1 << 30).ready();
@@ -178,14 +178,51 @@ fn maxmemory_bounds_the_store_only_while_a_node_keeps_values_in_memory() {
     check(cluster.resp(1));
     assert!((1..=LIMIT).contains(&figure(cluster.debug(1), "cache_bytes")));
     let on = std::mem::take(&mut cluster.settings);
-    for (settings, refusal) in [(String::new(), Some("OOM")), (on, None)] {
-        cluster.kill(2);
+    let has_refusal = |cluster: &Cluster, refusal: Option<&str>| {
+        (set(cluster).err().as_ref().map(|error| error.code().unwrap_or("")) == refusal)
+            .then_some(())
+    };
+    for (settings, refusals) in [(String::new(), [None, Some("OOM")]), (on, [Some("OOM"), None])] {
         cluster.settings = settings;
-        cluster.start(2);
-        wait_until("the limit follows the setting", || {
-            (set(&cluster).err().as_ref().map(|error| error.code().unwrap_or("")) == refusal)
-                .then_some(())
-        });
+        for node in 0..3 {
+            cluster.kill(node);
+            cluster.start(node);
+            check(cluster.resp(node));
+            wait_until("the limit follows the last node", || {
+                has_refusal(&cluster, refusals[node / 2])
+            });
+        }
     }
-    check(cluster.resp(2));
+}
+
+#[test]
+#[ignore = "long"]
+fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
+    let cluster = filled(Engine::Raft);
+    let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
+    std::thread::scope(|scope| {
+        let reads = scope.spawn(move || {
+            for key in 0..30 {
+                // The first read waits for a cold value, and then sees the newest counter.
+                let ((_, before), board, after): ((String, Option<u64>), Vec<String>, u64) =
+                    redis::pipe()
+                        .mget(&[&*format!("s{key}"), "added"])
+                        .zrange("board", 0, -1)
+                        .zcard("board")
+                        .query(&mut reader)
+                        .unwrap();
+                assert!([KEYS + before.unwrap_or(0), board.len() as u64, after].is_sorted());
+            }
+        });
+        for member in (0..).take_while(|_| !reads.is_finished()) {
+            redis::pipe()
+                .atomic()
+                .zadd("board", member, 0)
+                .incr("added", 1)
+                .exec(&mut writer)
+                .unwrap();
+        }
+    });
+    let scans = scrape(cluster.debug(1));
+    assert!(metric(&scans, "quorate_actor_messages_handled_total", "scanner") > 0.0);
 }

@@ -79,7 +79,7 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 /// `scrub.rs` and `reuse.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
 /// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 36] = [
+const ELSEWHERE: [Bug; 37] = [
     Bug::ReusedBeforeSync,
     Bug::StampIgnoresCauses,
     Bug::LoansLeftOpen,
@@ -97,6 +97,7 @@ const ELSEWHERE: [Bug; 36] = [
     Bug::PublishedEarly,
     Bug::ShardsOvertakeEachOther,
     Bug::ReadsOvertakeEachOther,
+    Bug::LongReadTakenInOrder,
     Bug::AcknowledgedByShard,
     Bug::MemoryInEqualParts,
     Bug::LoansDeadlock,

@@ -28,7 +28,7 @@
 //! CLERK-8. A blocking read ([`Inbound::Wait`]) does not affect the server choice, timeouts or
 //! limits of other operations.
 //! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep the
-//!     order of one server's answers.
+//!     order of one server's answers. The answer to a long read of cold values says that it is out of that order.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

@@ -18,7 +18,7 @@ use quorate_protocol::{
     pending::in_messages,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Answers, Outcome as Answer, Request, STALE_MS};
+use quorate_rsm::{AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -350,10 +350,17 @@ impl<U: Clone + PartialEq> Operations<U> {
         now: Duration,
     ) -> FollowUp {
         let mut next = FollowUp::default();
+        let limit = self.limit();
         for (token, answer) in answers {
             let serial = serial_of(token);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.header.since);
+            let may_detach = || matches!(op, Op::Redis(_)) && op.is_read();
+            if matches!(&answer, Answer::Done(reply) if *reply == Reply::SCANNING) && may_detach() {
+                pending.limit = pending.limit.max(age + limit).min(AGE_MAX);
+                pending.retry_at = now + 2 * AWAITED_FOR;
+                continue;
+            }
             let has_other_server = pending.server.is_some_and(|(group, _)| routes.nodes(group) > 1);
             // A new cluster enables cross-group operations after a short delay. A cluster that has
             // refused them before runs an older version.
@@ -365,6 +372,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 has_session: self.config.sessions,
                 has_other_server,
             };
+            let mut is_detached = false;
             let answer = match answer {
                 Answer::Done(reply) if op.reads_slots() => {
                     let (reply, epoch) = reply.without_epoch();
@@ -374,6 +382,11 @@ impl<U: Clone + PartialEq> Operations<U> {
                         self.spanning.note_epoch(first, epoch);
                     }
                     Answer::Done(translated(op, reply))
+                }
+                // CLERK-9. A long read has seen an earlier state than its place among the answers says.
+                Answer::Done(Reply::Each(mut only)) if only.len() == 1 && may_detach() => {
+                    is_detached = !is_planted(Bug::LongReadTakenInOrder);
+                    Answer::Done(translated(op, only.remove(0)))
                 }
                 Answer::Done(reply) => Answer::Done(translated(op, reply)),
                 other => other,
@@ -399,7 +412,8 @@ impl<U: Clone + PartialEq> Operations<U> {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
                         routes.confirm_hint(pending.shard, pending.server, now);
                     }
-                    let server = pending.server.filter(|_| pending.attempts.is_sole(token));
+                    let server =
+                        pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
                     self.finish(serial, outcome, server);
                     continue;
                 }

@@ -36,7 +36,7 @@ pub(crate) struct Header<U> {
 pub(crate) struct Completion<U> {
     pub(crate) submission: Submission<U>,
     pub(crate) outcome: Outcome,
-    /// The server that answered, if it is known and was the only one.
+    /// The server that answered, if it is known, was the only one, and has answered in the order of execution.
     pub(crate) server: Option<Server>,
 }
 

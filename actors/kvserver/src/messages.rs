@@ -63,6 +63,9 @@ pub enum Reply {
 const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
 
 impl Reply {
+    /// Says that a long read is still running. Its reply follows, as the only element of a [`Reply::Each`]. Requires feature level 5.
+    pub const SCANNING: Reply = Reply::Count(u64::MAX);
+
     /// Splits the reply to a [read of hash slots](crate::Op::reads_slots) into its result and the epoch of the families.
     pub fn without_epoch(self) -> (Reply, u64) {
         match self {

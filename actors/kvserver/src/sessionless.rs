@@ -70,7 +70,13 @@ impl SessionlessOps {
     pub(crate) fn settle(&mut self, answers: Answers<Reply>) -> Vec<(NodeId, Served)> {
         let mut served: BTreeMap<(NodeId, u64), Answers<Reply>> = BTreeMap::new();
         for (own, answer) in answers {
-            if let Some((clerk, client_id, copy)) = self.pending.remove(&own) {
+            let asker = match &answer {
+                quorate_rsm::Outcome::Done(reply) if *reply == Reply::SCANNING => {
+                    self.pending.get(&own).copied()
+                }
+                _ => self.pending.remove(&own),
+            };
+            if let Some((clerk, client_id, copy)) = asker {
                 served.entry((clerk, client_id)).or_default().push((copy, answer));
             }
         }

@@ -1,42 +1,78 @@
 //! Which of a group's nodes keep their values on disk.
 //!
-//! All replicas must refuse and evict alike. So the memory limit counts values unless the log says that no node keeps them in
-//! memory. A node that has not spoken yet changes nothing, so a join evicts nothing.
+//! All replicas must refuse and evict alike. So the memory limit counts values until the log says that all nodes keep them on
+//! disk. It counts them again only once no node does. So neither a join nor one node's setting evicts anything.
 
 use std::collections::BTreeMap;
 
 use quorate_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What each node has announced. It is empty until one keeps values on disk. Requires feature level 5.
+use crate::shards::Command;
+
+/// What the nodes have announced. Requires feature level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Storage(BTreeMap<NodeId, bool>);
+#[serde(from = "Stored")]
+pub(crate) struct Storage {
+    /// Each node's setting. It is empty until one keeps values on disk.
+    settings: BTreeMap<NodeId, bool>,
+    /// Whether all members had the setting at one time, and some have had it ever since.
+    was_unanimous: bool,
+}
+
+/// The forms that checkpoints have.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Stored {
+    Whole(BTreeMap<NodeId, bool>, bool),
+    Settings(BTreeMap<NodeId, bool>),
+}
+
+impl From<Stored> for Storage {
+    fn from(stored: Stored) -> Storage {
+        match stored {
+            Stored::Whole(settings, was_unanimous) => Storage { settings, was_unanimous },
+            Stored::Settings(settings) => Storage { settings, was_unanimous: false },
+        }
+    }
+}
 
 impl Storage {
     pub(crate) fn is_on_disk(&self) -> bool {
-        !self.0.is_empty() && self.0.values().all(|is_on_disk| *is_on_disk)
+        self.was_unanimous || !self.settings.is_empty() && self.settings.values().all(|it| *it)
     }
 
-    /// If a member has something to announce, returns the nodes to forget with it.
+    /// Returns a member's announcement, if one is due.
     pub(crate) fn news(
         &self,
         node: NodeId,
         is_on_disk: bool,
         members: &dyn Fn() -> Vec<NodeId>,
-    ) -> Option<Vec<NodeId>> {
-        let is_known = self.0.get(&node) == Some(&is_on_disk);
-        if is_known && (!is_on_disk || self.is_on_disk()) || !is_on_disk && self.0.is_empty() {
+    ) -> Option<Command> {
+        let is_known = self.settings.get(&node) == Some(&is_on_disk);
+        let is_settled = if is_on_disk { self.was_unanimous } else { !self.is_on_disk() };
+        if is_known && is_settled || !is_on_disk && self.settings.is_empty() {
             return None;
         }
         let members = members();
-        let gone: Vec<NodeId> = self.0.keys().filter(|it| !members.contains(it)).copied().collect();
-        (members.contains(&node) && !(is_known && gone.is_empty())).then_some(gone)
+        let gone = Vec::from_iter(self.settings.keys().filter(|it| !members.contains(it)).copied());
+        let agrees = |other: &NodeId| *other == node || self.settings.get(other) == Some(&true);
+        let is_unanimous = is_on_disk && members.iter().all(agrees);
+        (members.contains(&node) && (!is_known || !gone.is_empty() || is_unanimous))
+            .then_some(Command::Storage { node, is_on_disk, gone, is_unanimous })
     }
 
     /// Records an announcement. A member that is forgotten by mistake speaks again.
-    pub(crate) fn record(&mut self, node: NodeId, is_on_disk: bool, gone: &[NodeId]) {
-        self.0.retain(|other, _| !gone.contains(other));
-        self.0.insert(node, is_on_disk);
+    pub(crate) fn record(
+        &mut self,
+        (node, is_on_disk): (NodeId, bool),
+        gone: &[NodeId],
+        is_unanimous: bool,
+    ) {
+        self.settings.retain(|other, _| !gone.contains(other));
+        self.settings.insert(node, is_on_disk);
+        self.was_unanimous =
+            (self.was_unanimous || is_unanimous) && self.settings.values().any(|it| *it);
     }
 }
 
@@ -48,8 +84,10 @@ mod tests {
     fn settle(storage: &mut Storage, settings: &[(u32, bool)]) -> usize {
         let (members, mut count) = (|| settings.iter().map(|(node, _)| NodeId(*node)).collect(), 0);
         for (node, is_on_disk) in settings.repeat(3) {
-            if let Some(gone) = storage.news(NodeId(node), is_on_disk, &members) {
-                storage.record(NodeId(node), is_on_disk, &gone);
+            if let Some(Command::Storage { node, gone, is_unanimous, .. }) =
+                storage.news(NodeId(node), is_on_disk, &members)
+            {
+                storage.record((node, is_on_disk), &gone, is_unanimous);
                 count += 1;
             }
         }
@@ -57,17 +95,31 @@ mod tests {
     }
 
     #[test]
-    fn group_is_on_disk_while_no_member_keeps_values_in_memory() {
+    fn storage_is_decoded_from_both_forms() {
+        use quorate_protocol::{decode, encode};
+        let storage = Storage { settings: [(NodeId(1), true)].into(), was_unanimous: true };
+        assert_eq!(decode::<Storage>(&encode(&storage)).unwrap(), storage);
+        assert_eq!(
+            decode::<Storage>(&encode(&storage.settings)).unwrap().settings,
+            storage.settings
+        );
+    }
+
+    #[test]
+    fn group_changes_its_storage_only_with_its_last_member() {
         let storage = &mut Storage::default();
         for (settings, wanted) in [
             (&[(1, false), (2, false)][..], (0, false)),
             (&[(1, false), (2, true)], (2, false)),
             (&[(1, true), (2, true)], (1, true)),
-            (&[(1, true), (2, true), (3, false)], (1, false)),
-            (&[(1, true), (2, true)], (1, true)),
+            (&[(1, true), (2, true), (3, false)], (1, true)),
+            (&[(1, false), (2, true), (3, false)], (1, true)),
+            (&[(1, false), (3, false)], (1, false)),
+            (&[(1, true), (3, false)], (1, false)),
+            (&[(1, true)], (1, true)),
         ] {
             assert_eq!((settle(storage, settings), storage.is_on_disk()), wanted, "{settings:?}");
         }
-        assert_eq!(storage.news(NodeId(3), false, &|| vec![NodeId(1)]), None, "it has left");
+        assert!(storage.news(NodeId(3), false, &|| vec![NodeId(1)]).is_none(), "it has left");
     }
 }

@@ -100,6 +100,7 @@ impl<C> Request<C> {
     }
 }
 
+#[derive(Clone)]
 pub(crate) struct Waiter<A> {
     pub(crate) token: u64,
     /// `None` for the machine's own commands.

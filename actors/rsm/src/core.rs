@@ -1,12 +1,13 @@
 //! The rules of the rsm: it batches requests, applies the log, and answers clients.
 
+mod reading;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use quorate_persistence::Room;
 use quorate_protocol::{
     Core, FeatureLevel, Name, Never, NodeId, Out,
-    cold::MissingBlock,
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
@@ -17,8 +18,8 @@ use crate::{
     deferred::Deferred,
     log_time::LogTime,
     machine::{
-        Admission, Answer, At, ColdValues, Effects, Garbage, Input, Policy, ReplicatedMachine,
-        Section, Statistics,
+        Admission, ColdValues, Effects, Garbage, Input, Policy, ReplicatedMachine, Section,
+        Statistics,
     },
     messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
@@ -53,7 +54,7 @@ pub enum Timer {
     Due,
     /// The group may be idle.
     Idle,
-    /// Blocking reads have timed out.
+    /// Blocking reads have timed out, or the clients of long reads need a notice.
     Awaited,
     /// Check that requests for files and snapshots are still running.
     Files,
@@ -148,20 +149,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     /// The machine, if it may have cold values.
-    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command>> {
+    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command, M::Reply>> {
         self.replica.cold_values().filter(|_| self.has_cold_tier)
-    }
-
-    /// Takes the blocks that reads wait for, with a number for each fetch.
-    pub(crate) fn take_fetches(&mut self) -> Vec<(u64, Vec<MissingBlock>)> {
-        self.reads.take_fetches()
-    }
-
-    /// Executes the reads that have waited for a fetch.
-    pub(crate) fn on_fetched(&mut self, number: u64, out: &mut Out<Self>) {
-        let reads = self.reads.take_fetched(number);
-        self.execute_reads(reads, out);
-        self.pump(out);
     }
 
     /// Limits the bytes that each replica of the group proposes in a second.
@@ -220,19 +209,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// How many commands and reads wait for an answer.
     pub fn waiting(&self) -> usize {
         self.own.waiting() + self.offers.waiting() + self.reads.len() + self.deferred.len()
-    }
-
-    /// Answers a read from the local state, which may be stale.
-    pub(crate) fn peek(&self, command: &M::Command, now: Duration) -> M::Reply {
-        match M::Policy::read(self.machine(), self.at(now), command) {
-            Answer::Ready(reply) | Answer::Blocked(reply) => reply,
-            Answer::Undecided => self.machine().query(command),
-        }
-    }
-
-    /// The last applied entry, and this replica's estimate of log time.
-    fn at(&self, now: Duration) -> At {
-        At { index: Index(self.next().0.saturating_sub(1)), time_ms: self.time.now_ms(now) }
     }
 
     /// The status, without the fields about checkpoints.
@@ -579,57 +555,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out,
         );
         Self::answer(self.deferred.complete(result.completed), out);
-    }
-
-    /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
-    /// timed out.
-    fn answer_reads(&mut self, all: bool, out: &mut Out<Self>) {
-        let machine = self.replica.machine();
-        let reached = match is_planted(Bug::ReadNotAwaited) {
-            true => Index(u64::MAX),
-            false => self.next(),
-        };
-        let awaiting = self.reads.take_awaiting(machine.signals().fulfilled, all);
-        let mut reads = self.reads.take_passed(reached);
-        reads.extend(awaiting);
-        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
-            let refused = self.reads.put_cold_aside(&mut reads, values, self.limits.waiting_max);
-            Self::answer_all(refused.into_iter().map(|read| read.waiter), &Outcome::Busy, out);
-        }
-        self.execute_reads(reads, out);
-    }
-
-    fn execute_reads(&mut self, reads: Vec<Read<M, A>>, out: &mut Out<Self>) {
-        let machine = self.replica.machine();
-        M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
-        let at = self.at(out.now);
-        let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
-        for Read { request, waiter } in reads {
-            let answer = match M::is_read(&request.command) {
-                true => M::Policy::read(machine, at, &request.command),
-                false => Answer::Undecided,
-            };
-            let reply = match answer {
-                Answer::Blocked(_) if out.now.saturating_sub(waiter.since) < AWAITED_FOR => {
-                    self.reads.keep(Read { request, waiter });
-                    continue;
-                }
-                Answer::Ready(reply) | Answer::Blocked(reply) => Some(reply),
-                Answer::Undecided => match M::Policy::admit(machine, &request.command) {
-                    Admission::Provisional(refusal) => Some(refusal),
-                    _ => self.lacks_level(&request.command),
-                },
-            };
-            match reply {
-                Some(reply) => answered.push((waiter, Outcome::Done(reply))),
-                None => undecided.push((request, waiter)),
-            }
-        }
-        if self.reads.is_awaiting() {
-            self.arm(Timer::Awaited, AWAITED_FOR, out);
-        }
-        Self::answer(answered.into_iter(), out);
-        undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
     }
 
     /// Proposes the machine's own commands, one at a time: its announcement, and any other if this node is the leader.

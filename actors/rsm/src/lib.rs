@@ -72,6 +72,7 @@ mod batch;
 mod batch_sources;
 #[cfg(feature = "actor")]
 mod checkpoint;
+mod cold_reads;
 pub mod core;
 mod deferred;
 mod deprecated;

@@ -85,16 +85,27 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
 
     /// Returns the machine if it can leave values in its images. It gets those from [`Plan::open`] and
     /// [`Decoder::leave_values_in`], on a node that has a cold tier.
-    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command, Self::Reply>> {
         None
     }
 }
 
-/// A machine with commands `C` that drops values from memory once a checkpoint has them. No method may change its
+/// A read with its own copy of the state, for another thread.
+pub type DetachedRead<R> = Box<dyn FnOnce() -> R + Send + Sync>;
+
+/// A machine with commands `C` and replies `R` that drops values from memory once a checkpoint has them. No method may change its
 /// replicated state.
-pub trait ColdValues<C> {
-    /// Adds the blocks that a command would wait for. The rsm has them fetched before it executes the command.
-    fn find_missing(&mut self, command: &C, blocks: &mut Vec<MissingBlock>);
+pub trait ColdValues<C, R> {
+    /// Adds the blocks that a command would wait for. The rsm has them fetched before it executes the command. Returns whether
+    /// the command is long: it needs more blocks than can be fetched in advance.
+    fn find_missing(&mut self, command: &C, blocks: &mut Vec<MissingBlock>) -> bool;
+
+    /// Like [`Policy::read`], for a long read. Its reply leaves after those of later reads, and must tell the client so. Returns
+    /// `None` if the read has to run as usual.
+    fn detach(&self, at: At, read: &C) -> Option<DetachedRead<R>>;
+
+    /// What the client of such a read gets now and then, so that it keeps waiting.
+    fn progress_notice(&self) -> R;
 
     /// Drops some values that the last planned checkpoint has written, and returns whether more remain. That checkpoint is
     /// durable.

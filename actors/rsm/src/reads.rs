@@ -4,20 +4,19 @@
 //!   push -> fresh -- next_barrier --> asked -- on_barrier --> barred -- take_passed --> answered
 //!                                                                            `-> awaiting -'
 //! ```
-//! Blocking reads that have no data yet are parked for a while: [`crate::machine::Answer::Blocked`]. Reads of cold values are
-//! put aside until those are fetched. Others may overtake them, and answers leave in the order of execution.
+//! Blocking reads that have no data yet are parked for a while: [`crate::machine::Answer::Blocked`].
 
 use std::collections::BTreeMap;
 
 use quorate_protocol::{
-    cold::MissingBlock,
     log::Index,
     planted_bugs::{Bug, is_planted},
 };
 
 use crate::{
     batch::{Read, Waiter},
-    machine::{ColdValues, ReplicatedMachine},
+    cold_reads::ColdReads,
+    machine::ReplicatedMachine,
 };
 
 /// Maximum number of barriers in flight. Further reads share the next barrier.
@@ -35,11 +34,7 @@ pub(crate) struct WaitingReads<M: ReplicatedMachine, A> {
     /// Blocking reads without data, and the machine's `fulfilled` count when they last ran.
     awaiting: Vec<Read<M, A>>,
     fulfilled: u64,
-    /// Reads by the fetch that they wait for.
-    by_fetch: BTreeMap<u64, Vec<Read<M, A>>>,
-    last_fetch: u64,
-    /// The fetches that are not requested yet.
-    fetches: Vec<(u64, Vec<MissingBlock>)>,
+    pub(crate) cold: ColdReads<M, A>,
 }
 
 impl<M: ReplicatedMachine, A> Default for WaitingReads<M, A> {
@@ -52,9 +47,7 @@ impl<M: ReplicatedMachine, A> Default for WaitingReads<M, A> {
             last_barrier: 0,
             awaiting: vec![],
             fulfilled: 0,
-            by_fetch: BTreeMap::new(),
-            last_fetch: 0,
-            fetches: vec![],
+            cold: ColdReads::default(),
         }
     }
 }
@@ -62,7 +55,7 @@ impl<M: ReplicatedMachine, A> Default for WaitingReads<M, A> {
 impl<M: ReplicatedMachine, A> WaitingReads<M, A> {
     pub(crate) fn len(&self) -> usize {
         let later = self.by_barrier.values().chain(self.by_index.values());
-        self.fresh.len() + later.chain(self.by_fetch.values()).map(Vec::len).sum::<usize>()
+        self.fresh.len() + self.cold.len() + later.map(Vec::len).sum::<usize>()
     }
 
     pub(crate) fn push(&mut self, read: Read<M, A>) {
@@ -125,42 +118,6 @@ impl<M: ReplicatedMachine, A> WaitingReads<M, A> {
         passed
     }
 
-    /// Takes those of `reads` that would wait for the disk, until one fetch has brought their values. Returns them instead if
-    /// `max` wait already.
-    pub(crate) fn put_cold_aside(
-        &mut self,
-        reads: &mut Vec<Read<M, A>>,
-        values: &mut dyn ColdValues<M::Command>,
-        max: usize,
-    ) -> Vec<Read<M, A>> {
-        let mut blocks = vec![];
-        let is_cold = |Read { request, .. }: &mut Read<M, A>| {
-            let before = blocks.len();
-            if M::is_read(&request.command) {
-                values.find_missing(&request.command, &mut blocks);
-            }
-            blocks.len() > before
-        };
-        let cold: Vec<_> = reads.extract_if(.., is_cold).collect();
-        if cold.is_empty() || self.by_fetch.values().map(Vec::len).sum::<usize>() >= max {
-            return cold;
-        }
-        self.last_fetch += 1;
-        self.by_fetch.insert(self.last_fetch, cold);
-        self.fetches.push((self.last_fetch, blocks));
-        vec![]
-    }
-
-    /// Takes the fetches to request, each with its number.
-    pub(crate) fn take_fetches(&mut self) -> Vec<(u64, Vec<MissingBlock>)> {
-        std::mem::take(&mut self.fetches)
-    }
-
-    /// Takes the reads that have waited for a fetch.
-    pub(crate) fn take_fetched(&mut self, number: u64) -> Vec<Read<M, A>> {
-        self.by_fetch.remove(&number).unwrap_or_default()
-    }
-
     /// Parks a blocking read that has no data yet.
     pub(crate) fn keep(&mut self, read: Read<M, A>) {
         self.awaiting.push(read);
@@ -186,10 +143,9 @@ impl<M: ReplicatedMachine, A> WaitingReads<M, A> {
 
     /// Removes all reads, and returns their waiters.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<A>> + use<M, A> {
-        let WaitingReads { fresh, by_barrier, by_index, awaiting, by_fetch, .. } =
-            std::mem::take(self);
+        let WaitingReads { fresh, by_barrier, by_index, awaiting, cold, .. } = std::mem::take(self);
         let reads = by_barrier.into_values().chain(by_index.into_values()).flatten();
-        let reads = reads.chain(fresh).chain(awaiting).chain(by_fetch.into_values().flatten());
+        let reads = reads.chain(fresh).chain(awaiting).chain(cold.into_reads());
         reads.map(|read| read.waiter)
     }
 }

@@ -195,7 +195,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         self.machine.revise(plan);
     }
 
-    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command>> {
+    pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command, M::Reply>> {
         self.machine.cold_values()
     }
 

@@ -244,7 +244,7 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     fn revise(&mut self, _plan: &mut Plan) {}
 
     /// See [`ReplicatedMachine::cold_values`].
-    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command, Self::Reply>> {
         None
     }
 
@@ -315,7 +315,7 @@ impl<M: StateMachine> ReplicatedMachine for M {
         StateMachine::revise(self, plan);
     }
 
-    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command>> {
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command, Self::Reply>> {
         StateMachine::cold_values(self)
     }
 }

@@ -4,6 +4,7 @@
 //!   journal thread   one write and one sync for all queued records
 //!   files thread     checkpoints and pins, which may be slow
 //!   fetcher thread   cold values, if the node keeps values on disk
+//!   scanner thread   long reads of cold values
 //! ```
 
 use std::{
@@ -72,10 +73,13 @@ impl Host {
         let subscribers = JournalSubscribers::default();
         let (journal_thread, journal) = journal(resources, &node, subscribers.clone())?;
         let cold =
-            ColdBudget::of(&resources.extras).map(|budget| fetcher(resources, &node, budget));
-        let (fetcher_thread, cold) = cold.transpose()?.unzip();
+            ColdBudget::of(&resources.extras).map(|budget| cold_tier(resources, &node, budget));
+        let (cold_threads, cold) = cold.transpose()?.unzip();
         let (files_thread, files) = files(resources, &node, subscribers.clone(), cold.clone())?;
-        let threads = [journal_thread, files_thread].into_iter().chain(fetcher_thread).collect();
+        let threads = [journal_thread, files_thread]
+            .into_iter()
+            .chain(cold_threads.into_iter().flatten())
+            .collect();
         Ok(Host { node, journal, files, subscribers, cold, threads })
     }
 
@@ -166,13 +170,18 @@ pub(crate) fn giving_way<T: Send>(start: impl FnOnce() -> io::Result<T> + Send) 
     })
 }
 
-fn fetcher(
+fn cold_tier(
     resources: &Resources,
     node: &Node,
     budget: ColdBudget,
-) -> Result<(Arbiter, ColdTier), NodeError> {
+) -> Result<([Arbiter; 2], ColdTier), NodeError> {
     let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
-    on_thread(move || ColdTier::spawn(&node, disk, &dir, budget.data_bytes(), budget.log_bytes()).0)
+    let (fetcher, tier) = on_thread(move || {
+        ColdTier::spawn(&node, disk, &dir, budget.data_bytes(), budget.log_bytes()).0
+    })?;
+    let own = tier.clone();
+    let (scanner, _) = on_thread(move || own.spawn_scanner())?;
+    Ok(([fetcher, scanner], tier))
 }
 
 fn files(

@@ -1,9 +1,12 @@
 //! The fetcher: an actor that reads cold values into the cache and writes pages, so that no replica waits for the disk.
+//!
+//! The scanner is a second one, for the reads that would hold the first one up.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use quorate_protocol::{Name, cold::MissingBlock};
-use quorate_runtime::{Actor, Context, Message};
+use quorate_runtime::{Actor, Context, Mailbox, Message, Node, PendingActor};
+use tokio::task::AbortHandle;
 
 use crate::disk::Disk;
 
@@ -20,8 +23,9 @@ impl Fetch {
         Fetch { blocks, done: Some(Box::new(done)), chore: None }
     }
 
-    pub(super) fn chore(work: impl FnOnce() + Send + 'static) -> Fetch {
-        Fetch { blocks: vec![], done: None, chore: Some(Box::new(work)) }
+    pub(super) fn with_chore(mut self, work: impl FnOnce() + Send + 'static) -> Fetch {
+        self.chore = Some(Box::new(work));
+        self
     }
 }
 
@@ -52,8 +56,16 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(super) fn new(disk: Arc<dyn Disk>) -> Fetcher {
-        Fetcher { disk, announced: vec![] }
+    pub(super) fn spawn(
+        node: &Node,
+        name: Name,
+        disk: Arc<dyn Disk>,
+    ) -> (Mailbox<Fetch>, AbortHandle) {
+        let pending = PendingActor::<Fetcher>::new(node, name);
+        (
+            pending.mailbox(),
+            pending.spawn(move |_| Fetcher { disk: disk.clone(), announced: vec![] }),
+        )
     }
 }
 

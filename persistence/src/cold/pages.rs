@@ -110,7 +110,9 @@ impl PageFiles {
 impl ColdTier {
     fn at_fetcher(&self, work: fn(&ColdTier) -> Result<(), DiskError>) {
         let (tier, me) = (self.clone(), Name::fetcher(self.0.node.id()));
-        self.0.fetcher.send(me, Fetch::chore(move || tier.report(work(&tier))));
+        self.0
+            .fetcher
+            .send(me, Fetch::new(vec![], || ()).with_chore(move || tier.report(work(&tier))));
     }
 
     /// On a full disk, pages wait in memory.

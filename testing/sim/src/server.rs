@@ -269,7 +269,7 @@ impl World {
                 let (disk, log_bytes) = (Arc::new(self.disk(node)), self.options.log_bytes_max);
                 let _ = remove_leftovers(&*disk, DATA.as_ref());
                 let (tier, abort) = ColdTier::spawn(&ctx, disk, DATA.as_ref(), *budget, log_bytes);
-                aborts.push(abort);
+                aborts.extend([abort, tier.spawn_scanner()]);
                 cold = Some(tier);
             }
             let files = self.files(&ctx, cold.clone(), &mut aborts);

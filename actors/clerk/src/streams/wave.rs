@@ -130,6 +130,10 @@ impl<U: PartialEq> Wave<U> {
 
     /// A window that keeps the repeated reads in proportion to the useful ones.
     pub(super) fn next_window(&self) -> usize {
-        WINDOW_MIN + 2 * self.in_order as usize
+        match (self.in_order, self.server) {
+            // The first read was slow or long. Further such reads would all be repeated.
+            (1, None) => 1,
+            (in_order, _) => WINDOW_MIN + 2 * in_order as usize,
+        }
     }
 }

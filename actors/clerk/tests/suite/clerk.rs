@@ -144,6 +144,26 @@ fn retry_keeps_its_serial_and_goes_to_the_next_server() {
 }
 
 #[test]
+fn long_read_outlasts_its_deadline_only_while_its_server_reports_progress() {
+    scene(Some(Duration::from_secs(1)), async |scene| {
+        scene.submit(vec![(7, get()), (8, get())]);
+        scene.after(1).await;
+        let sent = scene.sent();
+        for _ in 0..10 {
+            sent.iter().for_each(|read| scene.answer(read, Answer::Done(Reply::SCANNING)));
+            scene.after(400).await;
+        }
+        assert!(scene.sent().is_empty() && scene.reported().is_empty());
+        scene.answer(&sent[0], Answer::Done(Reply::Each(vec![stored(1)])));
+        scene.after(1000).await;
+        assert_eq!(
+            scene.reported(),
+            [(7, Outcome::Done(stored(1))), (8, Outcome::Refused(Refusal::NoQuorum))]
+        );
+    });
+}
+
+#[test]
 fn read_at_a_stopping_server_goes_to_the_next_one() {
     scene(None, async |scene| {
         scene.submit(vec![(7, get())]);

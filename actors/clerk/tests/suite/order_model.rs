@@ -1,7 +1,8 @@
 //! A model of a stream's order: the real clerk, and two groups that only check sessions and predecessors.
 //!
-//! Requests arrive in any order, a group crashes and loses its messages, the clerk times out, shards move, and bundles are
-//! rejected. The search covers every run that leaves the plain course at most `QUORATE_MODEL_FAULTS` times. The writes are
+//! Requests arrive in any order, a group crashes and loses its messages, the clerk times out, shards move, bundles are
+//! rejected, and long reads are answered late.
+//! The search covers every run that leaves the plain course at most `QUORATE_MODEL_FAULTS` times. The writes are
 //! checked as they take effect, so the clerk's node may die after any step. The model of loans shows that a bundle is atomic.
 
 use std::{
@@ -35,6 +36,9 @@ enum Step {
     Answer(GroupId),
     Execute(usize),
     Reject(usize),
+    /// A read executes now, and is answered by a later step.
+    Detach(usize),
+    Scanned(usize),
     Timeout,
     Crash(GroupId),
     Move(usize),
@@ -46,6 +50,7 @@ struct World {
     owners: [GroupId; 4],
     requests: Vec<(GroupId, u64, Request<Op>)>,
     answers: BTreeMap<GroupId, VecDeque<(u64, Answer<Reply>)>>,
+    detached: Vec<(GroupId, u64, Answer<Reply>)>,
     /// The shard and the reply of each applied serial.
     sessions: BTreeMap<u64, (usize, Reply)>,
     /// The writes that have yet to take effect, in order.
@@ -80,6 +85,7 @@ impl World {
             owners: OWNERS,
             requests: vec![],
             answers: BTreeMap::new(),
+            detached: vec![],
             sessions: BTreeMap::new(),
             unwritten: ops.iter().filter(|op| !op.is_read()).cloned().collect(),
             clock: 0,
@@ -127,11 +133,16 @@ impl World {
         let answering = self.answers.iter().filter(|(_, answers)| !answers.is_empty());
         let bundles =
             (0..self.requests.len()).filter(|at| self.requests[*at].2.command.call().is_none());
+        let reads = (0..self.requests.len()).filter(
+            |at| matches!(&self.requests[*at].2.command, op @ Op::Redis(_) if op.is_read()),
+        );
         (0..self.requests.len())
             .map(Step::Execute)
             .chain(answering.map(|(group, _)| Step::Answer(*group)))
+            .chain((0..self.detached.len()).map(Step::Scanned))
             .chain([Step::Timeout, Step::Crash(A), Step::Crash(B), Step::Move(0), Step::Move(1)])
             .chain(bundles.map(Step::Reject))
+            .chain(reads.map(Step::Detach))
             .collect()
     }
 
@@ -140,6 +151,18 @@ impl World {
             Step::Execute(at) | Step::Reject(at) => {
                 let (group, token, request) = self.requests.remove(at);
                 let answer = self.serve(group, &request, matches!(step, Step::Reject(_)))?;
+                self.answers.entry(group).or_default().push_back((token, answer));
+            }
+            Step::Detach(at) => {
+                let (group, token, request) = self.requests.remove(at);
+                let answer = match self.serve(group, &request, false)? {
+                    Answer::Done(reply @ Reply::Redis(_)) => Answer::Done(Reply::Each(vec![reply])),
+                    refusal => refusal,
+                };
+                self.detached.push((group, token, answer));
+            }
+            Step::Scanned(at) => {
+                let (group, token, answer) = self.detached.remove(at);
                 self.answers.entry(group).or_default().push_back((token, answer));
             }
             Step::Answer(group) => {
@@ -153,6 +176,7 @@ impl World {
             Step::Crash(group) => {
                 self.requests.retain(|(receiver, ..)| *receiver != group);
                 self.answers.remove(&group);
+                self.detached.retain(|(server, ..)| *server != group);
             }
             Step::Move(shard) => self.owners[shard] = if self.owners[shard] == A { B } else { A },
         }
@@ -243,6 +267,7 @@ fn order_model_detects_planted_bugs() {
     for (bug, pipeline, rule) in [
         (Bug::PipelineReversed, 0, "a write is out of order"),
         (Bug::ShardsOvertakeEachOther, 1, "a write is out of order"),
+        (Bug::LongReadTakenInOrder, 1, "a read is out of order"),
         (Bug::ReadsOvertakeEachOther, 2, "a read is out of order"),
         (Bug::RepeatsGoLast, 4, "a write is out of order"),
     ] {

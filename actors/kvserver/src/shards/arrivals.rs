@@ -20,7 +20,7 @@ use crate::{HashSlot, Pair, Reply, Store, loans::SharedState};
 /// keys would otherwise outlive their deadlines by as much.
 const CLOCK_LAG_MS_MAX: i64 = 5_000;
 
-fn has_edits(pair: &Pair) -> bool {
+pub(super) fn has_edits(pair: &Pair) -> bool {
     pair.extras.part.is_some_and(|part| part.form == EditList::FORM)
 }
 

@@ -6,10 +6,11 @@ use quorate_protocol::{
     FeatureLevel, NodeId,
     cold::{MissingBlock, Pager},
 };
-use quorate_redis::snapshot_parts::units_of;
-use quorate_rsm::machine::{ColdValues, Plan, Writer};
+use quorate_redis::{Address, snapshot_parts::units_of};
+use quorate_rsm::machine::{At, ColdValues, DetachedRead, Plan, Writer};
 
-use super::{Chunk, Command, Cursor, Machine};
+use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits};
+use crate::{Form, Op, Reply, Store, commands};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -40,10 +41,22 @@ fn start_of_copy(cursor: &Cursor) -> Option<((u16, u32), usize)> {
     }
 }
 
-impl ColdValues<Command> for Machine {
-    fn find_missing(&mut self, command: &Command, blocks: &mut Vec<MissingBlock>) {
+impl ColdValues<Command, Reply> for Machine {
+    fn find_missing(&mut self, command: &Command, blocks: &mut Vec<MissingBlock>) -> bool {
+        let mut is_long = false;
         match command {
-            Command::Op(op) => op.calls().for_each(|call| self.store.find_missing(call, blocks)),
+            Command::Op(op) => {
+                op.calls().for_each(|call| is_long |= self.store.find_missing(call, blocks))
+            }
+            Command::Receive { piece, .. } => {
+                // Only a chunk's first pair can continue a collection.
+                let first =
+                    Chunk::parse(piece).ok().and_then(|chunk| chunk.pairs.into_iter().next());
+                if let Some(pair) = first.filter(|it| it.extras.part.is_some() && !has_edits(it)) {
+                    let address = Address::new(pair.extras.database, &pair.key);
+                    self.store.find_missing_for_part(address, &pair.value, blocks);
+                }
+            }
             Command::Piece { shard, after, bytes_max, .. } if self.rounds.contains_key(shard) => {
                 if let Some(from) = start_of_copy(after) {
                     self.store.find_missing_from(
@@ -56,6 +69,26 @@ impl ColdValues<Command> for Machine {
             }
             _ => {}
         }
+        is_long
+    }
+
+    /// The reply is wrapped in a [`Reply::Each`], which older clerks do not expect (CLERK-9).
+    fn detach(&self, at: At, read: &Command) -> Option<DetachedRead<Reply>> {
+        let Command::Op(op @ Op::Redis(call)) = read else { return None };
+        // A blocking read may have to be parked.
+        let is_plain = call.form != Form::Old && commands::waits_us(&call.args).is_none();
+        let is_decided = self.refuse(op).is_none()
+            && !self.awaits_keys(op)
+            && !self.store.may_have_expired(call, at.time_ms);
+        if !is_plain || !is_decided || self.store.level() < FeatureLevel::ONE_STORE {
+            return None;
+        }
+        let (store, op) = (Store(self.store.excerpt(call)?), op.clone());
+        Some(Box::new(move || Reply::Each(vec![store.query_at(&op, at.time_ms)])))
+    }
+
+    fn progress_notice(&self) -> Reply {
+        Reply::SCANNING
     }
 
     fn unload(&mut self) -> bool {
@@ -95,8 +128,6 @@ impl ColdValues<Command> for Machine {
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
         let may_enter = self.store.level() >= FeatureLevel::ONE_STORE;
-        let gone =
-            may_enter.then(|| self.loans.sharing.storage.news(node, is_on_disk, members))??;
-        Some(Command::Storage { node, is_on_disk, gone })
+        may_enter.then(|| self.loans.sharing.storage.news(node, is_on_disk, members))?
     }
 }

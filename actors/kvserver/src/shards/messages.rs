@@ -127,6 +127,9 @@ pub enum Command {
         is_on_disk: bool,
         /// Nodes that have left the group.
         gone: Vec<quorate_protocol::NodeId>,
+        /// Whether all members keep them on disk.
+        #[serde(default)]
+        is_unanimous: bool,
     },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]

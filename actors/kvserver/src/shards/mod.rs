@@ -369,8 +369,8 @@ impl StateMachine for Machine {
             Command::Regroup { number, families } => self.with_loans(scopes, |loans, parts| {
                 loans.begin_regrouping(caller, number, families, parts)
             }),
-            Command::Storage { node, is_on_disk, gone } => {
-                self.loans.sharing.storage.record(node, is_on_disk, &gone);
+            Command::Storage { node, is_on_disk, gone, is_unanimous } => {
+                self.loans.sharing.storage.record((node, is_on_disk), &gone, is_unanimous);
                 self.store.set_on_disk(self.loans.sharing.storage.is_on_disk());
                 Reply::Count(1)
             }
@@ -495,7 +495,7 @@ impl StateMachine for Machine {
         self.plan_cold_parts(plan);
     }
 
-    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Command>> {
+    fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Command, Reply>> {
         Some(self)
     }
 

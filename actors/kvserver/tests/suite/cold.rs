@@ -9,13 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::{Machine, Value};
+use quorate_kvserver::{Command, Machine, Reply, Value};
 use quorate_persistence::Scratch;
 use quorate_protocol::{
-    FeatureLevel,
+    FeatureLevel, NodeId,
     cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Pager},
 };
-use quorate_rsm::{StateMachine, machine::ColdValues};
+use quorate_rsm::{At, StateMachine, machine::ColdValues};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -209,6 +209,9 @@ const ON_VALUES: &[&str] = &[
     "sdiffstore s2 s0 s1",
     "zinterstore z2 2 z0 s0",
     "zremrangebyscore z@ # #",
+    "zrangestore z2 z@ # -1",
+    "bitop xor k# k# k# k#",
+    "eval redis.call('append','k#','$')redis.call('append','k#','$')redis.call('rpush','l@','$') 0",
     "zadd z@ 5 $",
     "zrangebyscore z@ (# +inf limit 2 9",
     "zrank z@ m#",
@@ -548,4 +551,66 @@ fn refused_or_limited_command_reads_only_the_start_of_a_large_collection() {
         cold.saved.run(line);
         assert!((1..most).contains(&cold.reads.load(Relaxed)), "{line}: {:?}", cold.reads);
     }
+}
+
+#[test]
+fn long_read_runs_on_a_copy_of_the_state_and_reads_nothing_before() {
+    let mut cold = Cold::with_pages(1000, 2000, 20_000);
+    grow_all_types(&mut cold.saved, 0..1000);
+    cold.saved.run("sadd few a");
+    let lines =
+        ["hkeys h", "lrange l 1 -1", "smembers s", "zinter 2 s z", "xrange x - +", "dump z"];
+    let short =
+        ["hget h f1", "lrange l 5 20", "sinter s few", "sinter s absent", "xrange x - + count 9"];
+    for (n, line) in lines.into_iter().chain(short).enumerate() {
+        let (wanted, command) = (cold.saved.run(line), cold.saved.log.call(line).into());
+        let machine = &mut cold.saved.log.machine;
+        cold.reads.store(0, Relaxed);
+        assert_eq!(machine.find_missing(&command, &mut vec![]), !short.contains(&line), "{line}");
+        let at = At { index: machine.store().index(), time_ms: machine.store().time_ms() };
+        let read = machine.detach(at, &command).expect(line);
+        assert_eq!(cold.reads.load(Relaxed), 0, "{line}");
+        grow_all_types(&mut cold.saved, 1000 + 100 * n..1100 + 100 * n);
+        assert!(read() == Reply::Each(vec![Reply::Redis(wanted)]), "{line}");
+    }
+}
+
+#[test]
+fn script_spills_the_values_that_it_changes_and_can_still_be_undone() {
+    let mut cold = Cold::with_pages(1000, 8192, 500_000);
+    let calls = |byte: char| {
+        String::from_iter((0..100).map(|n| format!("redis.call('setrange','k{n}',99999,'{byte}')")))
+    };
+    cold.saved.run(&format!("eval {} 0", calls('a')));
+    assert!(cold.saved.log.machine.resident_bytes() < 700_000);
+    let undone = cold.saved.run(&format!("eval {}string.rep('x',200000000) 0", calls('b')));
+    assert!(format!("{undone:?}").contains("was undone"), "{undone:?}");
+    (0..100).for_each(|n| {
+        assert_eq!(cold.saved.run(&format!("getrange k{n} -1 -1")), Value::bulk("a"))
+    });
+}
+
+#[test]
+fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
+    let mut cold = Cold::with_pages(1000, 8192, 0);
+    for n in 0..70 {
+        for line in ["rpush l $", "set k@ $", "rpush names @"] {
+            cold.saved.run(&line.replace('@', &n.to_string()).replace('$', &".".repeat(1 << 20)));
+        }
+    }
+    assert_eq!(cold.saved.run("sort l alpha limit 0 1 store out"), Value::Integer(1));
+    let machine = &mut cold.saved.log.machine;
+    let at = At { index: machine.store().index(), time_ms: machine.store().time_ms() };
+    machine.apply(
+        at,
+        Command::Storage { node: NodeId(1), is_on_disk: true, gone: vec![], is_unanimous: true },
+    );
+    for (line, reads_max) in
+        [("sort l alpha store out", 0), ("dump l", 0), ("sort names get k* store out", 70)]
+    {
+        cold.reads.store(0, Relaxed);
+        assert!(format!("{:?}", cold.saved.run(line)).contains("would load more"), "{line}");
+        assert!(cold.reads.load(Relaxed) <= reads_max, "{line}");
+    }
+    assert_eq!(cold.saved.run("llen out"), Value::Integer(1));
 }

@@ -12,13 +12,13 @@ use quorate_protocol::{
 use quorate_runtime::{AsideTo, Context};
 
 use super::{RsmActor, mailbox::Message};
-use crate::{batch::Batch, machine::ReplicatedMachine};
+use crate::{batch::Batch, cold_reads::DiskWork, machine::ReplicatedMachine};
 
-/// From the fetcher: the blocks of a request are in the cache, as far as they could be read.
+/// From the cold tier: some work has ended, perhaps by a failure.
 pub(super) enum Fetched {
-    /// Those of the reads with this number.
+    /// That of the reads with this number.
     Reads(u64),
-    /// Those of the held event with this number.
+    /// That of the held event with this number.
     Entries(u64),
 }
 
@@ -34,17 +34,20 @@ pub(super) struct HeldEvents {
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
-    fn fetch(&self, blocks: Vec<MissingBlock>, answer: Fetched) {
+    fn request(&self, work: DiskWork, answer: Fetched) {
         let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
-        if let Some(tier) = &ports.cold {
-            tier.fetch(ports.me, blocks, move || mailbox.send_aside(answer));
+        let Some(tier) = &ports.cold else { return };
+        let done = move || mailbox.send_aside(answer);
+        match work {
+            DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, done),
+            DiskWork::Scan(read) => tier.scan(ports.me, read, done),
         }
     }
 
-    /// Requests the blocks of the reads that the core has put aside.
+    /// Requests the work for the reads that the core has put aside.
     pub(super) fn fetch_for_reads(&mut self) {
-        for (number, blocks) in self.driver.core_mut().take_fetches() {
-            self.fetch(blocks, Fetched::Reads(number));
+        for (number, work) in self.driver.core_mut().take_disk_work() {
+            self.request(work, Fetched::Reads(number));
         }
     }
 
@@ -60,7 +63,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let number = self.held.first + self.held.queue.len() as u64;
         self.held.queue.push_back((event, blocks.is_empty()));
         if !blocks.is_empty() {
-            self.fetch(blocks, Fetched::Entries(number));
+            self.request(DiskWork::Fetch(blocks), Fetched::Entries(number));
         }
         None
     }
@@ -71,7 +74,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         for proposal in entries.iter().filter_map(|entry| entry.proposal.as_ref()) {
             // An unreadable entry is reported when it is applied.
             if let Ok(batch) = quorate_protocol::decode::<Batch<M::Command>>(&proposal.command) {
-                batch.commands().for_each(|command| values.find_missing(command, &mut blocks));
+                batch.commands().for_each(|command| _ = values.find_missing(command, &mut blocks));
             }
         }
         blocks

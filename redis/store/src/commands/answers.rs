@@ -36,6 +36,13 @@ pub(super) fn many(
     Ok(together(found))
 }
 
+/// The error of a command that would exceed `Store::loaded_bytes_max`.
+pub(super) fn too_large_to_load() -> Value {
+    Value::error(format!(
+        "ERR the command would load more than {ANSWER_BYTES_MAX} bytes from disk at once: read the key in ranges, or scan it"
+    ))
+}
+
 /// Like `many`, for pairs.
 pub(super) fn pairs(
     values: impl Iterator<Item = (Value, Value)>,

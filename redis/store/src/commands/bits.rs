@@ -205,38 +205,31 @@ fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(if goes_on { value.len() as i64 * 8 } else { -1 }))
 }
 
-/// The bytes of all sources at one index.
-struct Column {
-    first: u8,
-    /// The bits that any other source has.
-    others: u8,
-    /// The bits that all sources have, an odd number of them, and several.
-    all: u8,
-    odd: u8,
-    several: u8,
+/// How BITOP combines the bytes at one index. It begins with the first source's byte and a zero, and takes the other sources one
+/// at a time, since all of them may exceed the memory.
+struct Operation {
+    add: fn([u8; 2], u8) -> [u8; 2],
+    finish: fn([u8; 2]) -> u8,
 }
 
-impl Column {
-    fn of(mut bytes: impl Iterator<Item = u8>) -> Column {
-        let first = bytes.next().unwrap_or(0);
-        let column = Column { first, others: 0, all: first, odd: first, several: 0 };
-        bytes.fold(column, |Column { others, all, odd, several, .. }, byte| Column {
-            first,
-            others: others | byte,
-            all: all & byte,
-            odd: odd ^ byte,
-            several: several | (first | others) & byte,
-        })
+impl Operation {
+    fn fold(add: fn([u8; 2], u8) -> [u8; 2]) -> Operation {
+        Operation { add, finish: |[kept, dropped]| kept & !dropped }
+    }
+
+    /// Combines the first source with the union of the others.
+    fn with_others(finish: fn([u8; 2]) -> u8) -> Operation {
+        Operation { add: |[first, others], byte| [first, others | byte], finish }
     }
 }
 
 fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_uppercase();
-    let combine: fn(Column) -> u8 = match &*name {
-        "AND" => |it| it.all,
-        "OR" => |it| it.first | it.others,
-        "XOR" => |it| it.odd,
-        "NOT" if args.len() == 4 => |it| !it.first,
+    let Operation { add, finish } = match &*name {
+        "AND" => Operation::fold(|[all, _], byte| [all & byte, 0]),
+        "OR" => Operation::with_others(|[first, others]| first | others),
+        "XOR" => Operation::fold(|[odd, _], byte| [odd ^ byte, 0]),
+        "NOT" if args.len() == 4 => Operation::with_others(|[first, _]| !first),
         "NOT" => {
             return Err(Value::error("ERR BITOP NOT must be called with a single source key."));
         }
@@ -245,25 +238,27 @@ fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             let error = format!("ERR BITOP {name} must be called with at least two source keys.");
             return Err(Value::error(error));
         }
-        "DIFF" => |it| it.first & !it.others,
-        "DIFF1" => |it| !it.first & it.others,
-        "ANDOR" => |it| it.first & it.others,
-        "ONE" => |it| it.odd & !it.several,
+        "DIFF" => Operation::with_others(|[first, others]| first & !others),
+        "DIFF1" => Operation::with_others(|[first, others]| !first & others),
+        "ANDOR" => Operation::with_others(|[first, others]| first & others),
+        "ONE" => Operation::fold(|[any, several], byte| [any | byte, several | any & byte]),
         _ => return Err(Value::error(errors::SYNTAX)),
     };
-    let texts = args[3..].iter().map(|key| writer.string_to_change(key));
-    let texts: Vec<Option<Text>> = texts.collect::<Result<_, Value>>()?;
-    let values: Vec<&[u8]> =
-        texts.iter().map(|text| text.as_ref().map_or(&[][..], Text::value)).collect();
-    let len = values.iter().map(|value| value.len()).max().unwrap_or(0);
+    let mut columns: Vec<[u8; 2]> = vec![];
+    for (nth, key) in args[3..].iter().enumerate() {
+        let text = writer.string_to_change(key)?;
+        let value = text.as_ref().map_or(&[][..], Text::value);
+        columns.resize(columns.len().max(value.len()), [0; 2]);
+        for (column, byte) in columns.iter_mut().zip(value.iter().chain(std::iter::repeat(&0))) {
+            *column = if nth == 0 { [*byte, 0] } else { add(*column, *byte) };
+        }
+    }
+    let len = columns.len();
     if len == 0 {
         writer.remove(&args[2]);
         return Ok(Value::Integer(0));
     }
-    let byte = |at: usize| {
-        combine(Column::of(values.iter().map(|value| value.get(at).copied().unwrap_or(0))))
-    };
-    writer.put(&args[2], &(0..len).map(byte).collect::<Vec<u8>>(), None)?;
+    writer.put(&args[2], &columns.into_iter().map(finish).collect::<Vec<u8>>(), None)?;
     Ok(Value::count(len as u64))
 }
 

@@ -52,6 +52,9 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 
 fn dump(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let entry = reader.entry(&args[1]);
+    if entry.is_some_and(|entry| entry.weight() > reader.store.loaded_bytes_max()) {
+        return Err(super::answers::too_large_to_load());
+    }
     let dumped = |entry| dumped(entry, reader.unix(), reader.store.level());
     Ok(entry.map_or(Value::Null, |entry| Value::Bulk(dumped(entry))))
 }

@@ -23,6 +23,13 @@ pub(crate) fn pages(call: &RedisCall, collection: Arc<Collection>) -> Wanted {
     wanted
 }
 
+/// Whether a command is short if any of its operands is.
+pub(crate) fn is_intersection(call: &RedisCall) -> bool {
+    call.command().is_some_and(|command| {
+        matches!(command.name, "sinter" | "sintercard" | "zinter" | "zintercard")
+    })
+}
+
 struct Reach<'a> {
     name: &'static str,
     args: &'a [Bytes],
@@ -41,11 +48,13 @@ impl<'a> Reach<'a> {
             (
                 "dump" | "hgetall" | "hkeys" | "hvals" | "linsert" | "lpos" | "lrem" | "sdiff"
                 | "sdiffstore" | "smembers" | "sort" | "sort_ro" | "sunion" | "sunionstore"
-                | "zunion" | "zunionstore",
+                | "zdiff" | "zunion" | "zunionstore",
                 _,
             ) => {
                 reach.want(collection.items(), 0..usize::MAX);
             }
+            // Their lookups are scattered. The caller knows the other operands.
+            _ if is_intersection(call) => reach.wanted.is_long = true,
             (_, Collection::Hash(hash)) if !call.is_script() => reach.fields(hash.fields()),
             (_, Collection::Set(Set(members))) if !call.is_script() => reach.fields(members),
             (_, Collection::Hash(_) | Collection::Set(_)) => {}

@@ -1,11 +1,11 @@
 //! SORT for lists, sets and sorted sets, with lookups in other keys.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 
 use super::{
-    answers::{bulk, many},
+    answers::{bulk, many, too_large_to_load},
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
@@ -35,9 +35,39 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         ),
 ];
 
+/// The memory that it takes to sort an element, and the most that a lookup in a hash keeps.
+const ELEMENT_BYTES: u64 = 48;
+const LOOKUP_BYTES_MAX: u64 = 16 * 1024;
+
 impl Sort<'_> {
-    /// Returns the sorted results. `find` looks up a key.
+    /// Returns the sorted results. `find` looks up a key. Fails once the values that it has found exceed `bytes_max`.
     fn run<'e>(
+        &self,
+        key: &[u8],
+        find: &dyn Fn(&[u8]) -> Option<View<'e>>,
+        float: ReadFloat,
+        bytes_max: u64,
+    ) -> Result<Vec<Option<&'e [u8]>>, Value> {
+        let bytes = Cell::new(0);
+        let counted = |name: &[u8]| {
+            let found = (bytes.get() <= bytes_max).then(|| find(name))??;
+            let more = match found {
+                View::String(text) => text.len() as u64,
+                View::Collection(hash @ Collection::Hash(_)) => {
+                    hash.items().bytes().min(LOOKUP_BYTES_MAX)
+                }
+                View::Collection(other) => {
+                    other.items().bytes() + other.items().len() as u64 * ELEMENT_BYTES
+                }
+            };
+            bytes.update(|bytes| bytes.saturating_add(more));
+            (bytes.get() <= bytes_max).then_some(found)
+        };
+        let sorted = self.sorted(key, &counted, float);
+        if bytes.get() > bytes_max { Err(too_large_to_load()) } else { sorted }
+    }
+
+    fn sorted<'e>(
         &self,
         key: &[u8],
         find: &dyn Fn(&[u8]) -> Option<View<'e>>,
@@ -133,17 +163,30 @@ fn follow<'e>(
 
 fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, true, writer.has_all_keys())?;
-    let found = sort.run(&args[1], &|key| writer.view(key), writer.float())?;
+    let found = sort.run(
+        &args[1],
+        &|key| writer.view(key),
+        writer.float(),
+        writer.store.loaded_bytes_max(),
+    )?;
     let Some(destination) = sort.destination else { return answer(found) };
     let (mut items, count) = (Items::new(), found.len());
-    found.into_iter().for_each(|value| items.push(&[value.unwrap_or_default()]));
+    for value in found {
+        items.push(&[value.unwrap_or_default()]);
+        items.fit(writer.store.pager());
+    }
     writer.put_collection(destination, List(items).into_collection())?;
     Ok(Value::count(count as u64))
 }
 
 fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, false, reader.has_all_keys())?;
-    answer(sort.run(&args[1], &|key| reader.view(key), reader.float())?)
+    answer(sort.run(
+        &args[1],
+        &|key| reader.view(key),
+        reader.float(),
+        reader.store.loaded_bytes_max(),
+    )?)
 }
 
 /// Returns the keys that a call would look up, given the store's current values.
@@ -155,7 +198,7 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
         // The keys that were looked up before an error count too.
-        let _ = sort.run(&call.args[1], &find, read_float(true));
+        let _ = sort.run(&call.args[1], &find, read_float(true), store.loaded_bytes_max());
     }
     keys.into_inner()
 }

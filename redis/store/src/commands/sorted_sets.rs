@@ -670,8 +670,7 @@ fn zrangestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let found = || writer.typed(&args[2]);
     let (wanted, set) =
         RangeQuery::read(found, &args[3..], (By::Any, true), writer.is_corrected())?;
-    let mut found = SortedSet::new();
-    set.range(wanted.places).for_each(|(member, score)| found.put(member, score));
+    let found = set.copy(wanted.places, writer.store.pager());
     let count = found.len();
     writer.put_collection(&args[1], found.into_collection())?;
     Ok(Value::count(count as u64))

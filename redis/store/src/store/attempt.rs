@@ -108,6 +108,11 @@ impl Store {
         self.access.is_some()
     }
 
+    /// Whether the running attempt has borrowed any of these hash slots.
+    pub(super) fn borrows(&self, slots: RangeInclusive<usize>) -> bool {
+        self.access.as_ref().is_some_and(|it| it.borrowed_slots.range(slots).next().is_some())
+    }
+
     /// Records that a command is about to access a key.
     pub fn record(&mut self, key: &[u8], need: Need) {
         let slot = self.slot_of(key);

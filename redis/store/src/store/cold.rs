@@ -11,20 +11,17 @@
 
 use std::{
     collections::VecDeque,
-    ops::RangeInclusive,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use quorate_protocol::{
-    cold::{Block, ColdImage, Hole, MissingBlock, Pager},
+    cold::{Block, ColdImage, Hole, Pager},
     planted_bugs::{Bug, is_planted},
 };
 
 use super::{
-    Address, Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, Wanted,
-    fields::FEW, paging::Hand,
+    Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, fields::FEW, paging::Hand,
 };
-use crate::{RedisCall, commands::reach};
 
 /// The size of the largest collection that is one block. Each command on it decodes all of it.
 const COLLECTION_BYTES_MAX: u64 = 16 * 1024;
@@ -36,14 +33,16 @@ const PAGED_BYTES_MIN: u64 = 1024;
 const SPILLED_BYTES_MIN: u64 = 64;
 const RUN_BYTES: usize = 256 * 1024;
 
-/// The size of an encoded [`Stub`].
-pub(super) const STUB_BYTES: usize = 16;
+/// The sizes of an encoded [`Stub`].
+const STUB_BYTES: usize = 16;
+const SHORT_STUB_BYTES: usize = 10;
 
 /// What an entry keeps in place of a cold value.
 ///
 /// ```text
-/// form u8 | items u8 | offset u48 | bytes u32 | crc u32
+/// crc u32 | offset, lower u32 | bytes, lower u16 | form u8 | items ^ 1 u8 | bytes, upper u16 | offset, upper u16
 /// ```
+/// The last six bytes are left out if they are zeros, as for most strings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stub {
     /// The form of a collection, or 0 for a string.
@@ -53,19 +52,26 @@ pub(super) struct Stub {
 }
 
 impl Stub {
-    pub(super) fn to_bytes(self) -> [u8; STUB_BYTES] {
-        let mut bytes = [self.form; STUB_BYTES];
-        bytes[1] = self.items;
-        bytes[2..8].copy_from_slice(&self.block.offset.to_le_bytes()[..6]);
-        bytes[8..12].copy_from_slice(&self.block.bytes.to_le_bytes());
-        bytes[12..].copy_from_slice(&self.block.crc.to_le_bytes());
-        bytes
+    /// Returns the encoding, and its length.
+    pub(super) fn to_bytes(self) -> ([u8; STUB_BYTES], usize) {
+        let (offset, length) = (self.block.offset.to_le_bytes(), self.block.bytes.to_le_bytes());
+        let mut bytes = [0; STUB_BYTES];
+        bytes[..4].copy_from_slice(&self.block.crc.to_le_bytes());
+        bytes[4..8].copy_from_slice(&offset[..4]);
+        bytes[8..10].copy_from_slice(&length[..2]);
+        let rest = [self.form, self.items ^ 1, length[2], length[3], offset[4], offset[5]];
+        bytes[SHORT_STUB_BYTES..].copy_from_slice(&rest);
+        (bytes, if rest == [0; 6] { SHORT_STUB_BYTES } else { STUB_BYTES })
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Stub {
-        let all = u128::from_le_bytes(bytes.try_into().expect("a stub has sixteen bytes"));
-        let block = Block::new(all as u64 >> 16, (all >> 64) as u32, (all >> 96) as u32);
-        Stub { form: bytes[0], items: bytes[1], block }
+        let (short, rest) = bytes.split_first_chunk().expect("a stub has at least ten bytes");
+        let [crc @ .., o0, o1, o2, o3, l0, l1]: [u8; SHORT_STUB_BYTES] = *short;
+        let [form, items, l2, l3, o4, o5] = rest.try_into().unwrap_or([0; 6]);
+        let offset = u64::from_le_bytes([o0, o1, o2, o3, o4, o5, 0, 0]);
+        let block =
+            Block::new(offset, u32::from_le_bytes([l0, l1, l2, l3]), u32::from_le_bytes(crc));
+        Stub { form, items: items ^ 1, block }
     }
 
     fn hole(self) -> Hole {
@@ -193,7 +199,7 @@ impl Placer {
     /// Notes that an entry's value is written in one piece, from `offset` on.
     pub(crate) fn place(&self, entry: &Entry, offset: u64) {
         if let Some(stub) = self.file.leave_out(entry, offset) {
-            let (entry, file, stub) = (entry.clone(), self.file.clone(), stub.to_bytes());
+            let (entry, file, stub) = (entry.clone(), self.file.clone(), stub.to_bytes().0);
             self.placements.lock().push_back(Placed { entry, file, stub });
         }
     }
@@ -265,28 +271,12 @@ pub(super) struct ColdState {
     /// Those of the last checkpoint that was planned.
     placements: Option<Placements>,
     /// The cold values that commands have needed: those in the cache, and the others.
-    hits: u64,
-    misses: u64,
+    pub(super) hits: u64,
+    pub(super) misses: u64,
     pub(super) pager: Option<Arc<dyn Pager>>,
     pub(super) hand: Hand,
     /// The unpaged bytes after the last spill or checkpoint, or any lower figure since.
     unspilled_bytes: u64,
-}
-
-impl Entry {
-    /// Adds the block of a stub, or the pages of `count` items.
-    fn want(&self, first: usize, count: usize, wanted: &mut Wanted) {
-        match (self.stub(), self.resident()) {
-            (Some((file, stub)), _) if file.is_cached(stub.block) => wanted.has_cached = true,
-            (Some((file, stub)), _) => {
-                wanted.missing.push(MissingBlock::new(file.clone(), stub.block))
-            }
-            (_, Some(collection)) => {
-                _ = collection.items().want(first..first.saturating_add(count), wanted)
-            }
-            (None, None) => {}
-        }
-    }
 }
 
 impl Store {
@@ -340,8 +330,10 @@ impl Store {
                 && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
                 && entry.resident().is_none_or(is_one_block)
         };
-        let slots =
-            self.slots.iter().flatten().filter(|slot| slot.totals().keys > slot.totals().cold.keys);
+        let own = self.slots.iter().enumerate().filter(|(at, _)| !self.borrows(*at..=*at));
+        let slots = own
+            .flat_map(|(_, slot)| slot)
+            .filter(|slot| slot.totals().keys > slot.totals().cold.keys);
         let all = slots.flat_map(|slot| slot.iter());
         let mut entries = Vec::from_iter(all.filter(|entry| is_taken(entry)).cloned()).into_iter();
         while entries.len() > 0 {
@@ -360,49 +352,6 @@ impl Store {
             self.unload(usize::MAX);
         }
         (self.cold.unspilled_bytes, self.cold.placements) = (self.unpaged_bytes(), placements);
-    }
-
-    /// Adds the blocks that a command would wait for, as far as it names their keys.
-    pub fn find_missing(&mut self, call: &RedisCall, blocks: &mut Vec<MissingBlock>) {
-        if self.totals.cold.keys == 0 {
-            return;
-        }
-        for key in call.value_keys() {
-            let Some(entry) = self.stored(Address::new(call.database, key)) else { continue };
-            let mut wanted = Wanted::default();
-            match entry.resident().filter(|found| found.is_paged()).and_then(|_| entry.collection())
-            {
-                Some(collection) => wanted = reach::pages(call, collection),
-                None => entry.want(0, 0, &mut wanted),
-            }
-            match wanted.missing.is_empty() {
-                true => self.cold.hits += u64::from(wanted.has_cached),
-                false => self.cold.misses += 1,
-            }
-            blocks.append(&mut wanted.missing);
-        }
-    }
-
-    /// Adds the missing blocks of about `bytes` of values, in the order of [`Store::entries_from`]. The first one begins
-    /// at `item`.
-    pub fn find_missing_from(
-        &self,
-        slots: RangeInclusive<u16>,
-        (place, mut item): ((u16, u32), usize),
-        mut bytes: u64,
-        blocks: &mut Vec<MissingBlock>,
-    ) {
-        let mut wanted = Wanted::default();
-        for (_, entry) in self.entries_from(slots, place) {
-            let item_bytes = (entry.weight() / entry.item_count().max(1) as u64).max(1);
-            entry.want(item, (bytes / item_bytes) as usize + 1, &mut wanted);
-            let rest = entry.item_count().saturating_sub(std::mem::take(&mut item)) as u64;
-            bytes = bytes.saturating_sub(rest * item_bytes);
-            if bytes == 0 {
-                break;
-            }
-        }
-        blocks.append(&mut wanted.missing);
     }
 
     /// An estimate of the memory that the keys and the other values take.
@@ -434,8 +383,14 @@ mod tests {
 
     #[test]
     fn stub_round_trips_through_its_bytes() {
-        let block = Block::new((1 << 48) - 2, u32::MAX - 1, 0x8765_4321);
-        let stub = Stub::from_bytes(&Stub { form: 0x24, items: 128, block }.to_bytes());
-        assert_eq!((stub.kind(), stub.items, stub.block), (Kind::Hash, 128, block));
+        for (form, items, block, size) in [
+            (0x24, 128, Block::new((1 << 48) - 2, u32::MAX - 1, 0x8765_4321), STUB_BYTES),
+            (0, 1, Block::new(u32::MAX.into(), 65_535, 7), SHORT_STUB_BYTES),
+            (0, 1, Block::new(1, 65_536, 7), STUB_BYTES),
+        ] {
+            let (bytes, len) = Stub { form, items, block }.to_bytes();
+            let stub = Stub::from_bytes(&bytes[..len]);
+            assert_eq!((stub.form, stub.items, stub.block, len), (form, items, block, size));
+        }
     }
 }

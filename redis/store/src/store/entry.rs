@@ -136,7 +136,8 @@ impl Entry {
     /// Returns this entry with a stub in place of its value.
     pub(super) fn with_stub(&self, file: &Arc<ColdFile>, stub: Stub) -> Entry {
         let file = Some(Outside::from_second(file.clone()));
-        Entry::of_parts(self.address(), &[&stub.to_bytes()], file, self.version(), self.deadline())
+        let (stub, len) = stub.to_bytes();
+        Entry::of_parts(self.address(), &[&stub[..len]], file, self.version(), self.deadline())
     }
 
     fn of_parts(

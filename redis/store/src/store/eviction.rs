@@ -7,7 +7,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    Address, ENTRY_BYTES, Entry, EvictionPolicy, Neighbours, Share, Slot, Store, limit::AccessStats,
+    ANSWER_BYTES_MAX, Address, ENTRY_BYTES, Entry, EvictionPolicy, Neighbours, Share, Slot, Store,
+    limit::AccessStats,
 };
 use crate::{Key, Watched, number::mix};
 
@@ -59,7 +60,12 @@ impl Store {
         keys * ENTRY_BYTES + if self.is_on_disk { bytes.min(keys * COLD_KEY_BYTES) } else { bytes }
     }
 
-    /// Sets whether all replicas keep their values on disk.
+    /// The bytes of values that one command may need at once. Values on disk may exceed any node's memory.
+    pub(crate) fn loaded_bytes_max(&self) -> u64 {
+        if self.is_on_disk { ANSWER_BYTES_MAX as u64 } else { u64::MAX }
+    }
+
+    /// Sets whether the group counts its values as being on disk.
     pub fn set_on_disk(&mut self, is_on_disk: bool) {
         self.is_on_disk = is_on_disk;
     }

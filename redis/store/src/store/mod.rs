@@ -22,6 +22,7 @@ mod entry;
 mod eviction;
 mod expiry;
 mod families;
+mod fetching;
 mod fields;
 mod frozen;
 mod functions;
@@ -170,7 +171,7 @@ pub struct Store {
     users: Arc<Users>,
     /// This group's part of the memory limit.
     share: Share,
-    /// Whether all replicas keep their values on disk, so that the limit counts only keys.
+    /// Whether the group counts its values as being on disk, so that the limit counts only keys.
     is_on_disk: bool,
     uses: AccessClock,
     /// Numbers of keys expired and evicted since this replica started.

@@ -87,14 +87,11 @@ impl Store {
         self.cold.pager.as_ref()
     }
 
-    /// Gives the pager what exceeds its budgets. An attempt tells a changed entry by its address, so nothing happens during one.
+    /// Gives the pager what exceeds its budgets. An attempt tells a changed copy by its address, so borrowed slots stay as they are.
     #[inline]
     pub fn page_out(&mut self) {
-        let Some(pager) = self.pager().filter(|_| self.undo.is_empty() && !self.records_access())
-        else {
-            return;
-        };
-        if self.totals.cold.warm > pager.warm_bytes_max() {
+        let Some(pager) = self.pager() else { return };
+        if self.totals.cold.warm > pager.warm_bytes_max() && !self.borrows(0..=usize::MAX) {
             self.turn_hand(&pager.clone());
         }
         self.spill();

@@ -66,7 +66,7 @@ impl Default for Leaf {
 
 /// Rounds a length up to one of a few size classes, so that freed buffers can be reused.
 fn room(length: usize) -> usize {
-    length.next_power_of_two().max(4)
+    length.next_multiple_of(if length <= 4 { 4 } else { 8 })
 }
 
 /// Makes room for one more element.
@@ -185,9 +185,10 @@ impl Leaf {
 
     /// Cuts off the upper half.
     fn split(&mut self) -> Leaf {
-        let mut upper = Vec::with_capacity(LEAF_MAX);
+        let mut upper = Vec::with_capacity(room(self.rows.len() / 2 + 1));
         upper.extend(self.rows.drain(self.rows.len() / 2..));
         let upper = Leaf::of(upper);
+        self.rows.shrink_to(room(self.rows.len() + 1));
         *self = Leaf::of(std::mem::take(&mut self.rows));
         upper
     }

@@ -18,7 +18,7 @@ use quorate_protocol::{
 
 use super::{
     fields::{FEW, Fields, SHORT_BYTES},
-    items::{Item, Items, Key},
+    items::{Item, Items, Key, Wanted},
     key_hash::hash,
 };
 
@@ -90,6 +90,13 @@ impl SortedSet {
     /// See [`Items::around`].
     pub(crate) fn around(&self, member: &[u8], score: f64) -> Range<usize> {
         self.items.around(&item(member, score))
+    }
+
+    /// Adds the page of the index that [`SortedSet::push_item`] will change.
+    pub(super) fn want_index_of(&self, item: &[u8], wanted: &mut Wanted) {
+        if let Some((index, (member, _))) = self.scores.as_ref().zip(split(item)) {
+            index.items().want(index.around(member), wanted);
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -209,6 +216,20 @@ impl SortedSet {
     /// Like `iter`; see [`Items::scan`].
     pub(crate) fn members(&self) -> impl Iterator<Item = (Item<'_>, f64)> {
         self.items.scan(..).map(|item| (item.clone().behind(SCORE_BYTES), parts(&item).1))
+    }
+
+    /// Copies a range of ranks; see [`Items::fit`].
+    pub(crate) fn copy(&self, places: Range<usize>, pager: Option<&Arc<dyn Pager>>) -> SortedSet {
+        let mut copy = SortedSet::new();
+        for item in self.items.scan(places) {
+            copy.items.push(&[&item]);
+            copy.items.fit(pager);
+        }
+        match pager.filter(|_| copy.lacks_index()) {
+            Some(pager) => copy.complete_within(pager),
+            None => copy.complete(),
+        };
+        copy
     }
 
     /// Like `put`; see [`Items::fit`].

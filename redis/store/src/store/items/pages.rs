@@ -190,6 +190,8 @@ pub(crate) struct Wanted {
     pub(crate) missing: Vec<MissingBlock>,
     /// Whether some are in the cache.
     pub(crate) has_cached: bool,
+    /// Whether they are too many for the cache.
+    pub(crate) is_long: bool,
 }
 
 impl Items {
@@ -342,6 +344,12 @@ impl Items {
     /// Adds the pages of a range. Returns whether it can be read without the disk.
     pub(crate) fn want(&self, range: Range<usize>, wanted: &mut Wanted) -> bool {
         let before = wanted.missing.len();
+        if let Some(paging) = self.paging.as_ref().filter(|_| self.len > 0) {
+            let items = range.end.min(self.len).saturating_sub(range.start) as u64;
+            let most =
+                paging.pager.warm_bytes_max().min((WANTED_MAX * paging.pager.page_bytes()) as u64);
+            wanted.is_long |= items as f64 * paging.bytes as f64 / self.len as f64 > most as f64;
+        }
         for Page { file, block, .. } in self.pages(range) {
             match file.is_cached(*block) {
                 true => wanted.has_cached = true,

@@ -1,0 +1,150 @@
+//! Reads that wait for the disk.
+//!
+//! Most are put aside until their blocks are fetched, and execute then. A long one executes on a copy of the present state, on
+//! another thread. Other reads may overtake both kinds.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use quorate_protocol::cold::MissingBlock;
+
+use crate::{
+    batch::{Read, Waiter},
+    machine::{At, ColdValues, DetachedRead, ReplicatedMachine},
+    messages::Outcome,
+};
+
+/// Reads share a fetch up to this size. A larger one could push its own blocks out of the cache.
+const FETCH_BYTES: u64 = 1 << 20;
+/// Each long read keeps an old state in memory.
+const DETACHED_MAX: usize = 32;
+/// After this time the disk may hang, so the client should try another replica.
+const PROGRESS_MAX: Duration = Duration::from_secs(60);
+
+/// Work for the cold tier.
+pub(crate) enum DiskWork {
+    Fetch(Vec<MissingBlock>),
+    Scan(Box<dyn FnOnce() + Send + Sync>),
+}
+
+struct Detached<M: ReplicatedMachine, A> {
+    read: Read<M, A>,
+    /// The reply does not travel with the number, since a restarted rsm uses its numbers again.
+    reply: Arc<OnceLock<M::Reply>>,
+}
+
+/// An rsm's reads, by the number of the work that they wait for.
+pub(crate) struct ColdReads<M: ReplicatedMachine, A> {
+    by_fetch: BTreeMap<u64, Vec<Read<M, A>>>,
+    detached: BTreeMap<u64, Detached<M, A>>,
+    last_number: u64,
+    /// The work that is not requested yet.
+    work: Vec<(u64, DiskWork)>,
+}
+
+impl<M: ReplicatedMachine, A> Default for ColdReads<M, A> {
+    fn default() -> Self {
+        ColdReads { by_fetch: [].into(), detached: [].into(), last_number: 0, work: vec![] }
+    }
+}
+
+impl<M: ReplicatedMachine, A> ColdReads<M, A> {
+    pub(crate) fn len(&self) -> usize {
+        self.by_fetch.values().map(Vec::len).sum::<usize>() + self.detached.len()
+    }
+
+    /// Takes those of `reads` that would wait for the disk. Returns the waiters to refuse, as when `max` wait already.
+    pub(crate) fn put_aside(
+        &mut self,
+        reads: &mut Vec<Read<M, A>>,
+        values: &mut dyn ColdValues<M::Command, M::Reply>,
+        at: At,
+        max: usize,
+    ) -> Vec<Waiter<A>> {
+        let (mut refused, is_full) = (vec![], self.len() >= max);
+        let (mut cold, mut blocks, mut missing, mut bytes) = (vec![], vec![], vec![], 0);
+        for read in std::mem::replace(reads, Vec::with_capacity(reads.len())) {
+            let command = &read.request.command;
+            missing.clear();
+            let is_long = M::is_read(command) && values.find_missing(command, &mut missing);
+            match is_long.then(|| values.detach(at, command)).flatten() {
+                Some(run) => refused.extend(self.detach(read, run)),
+                None if missing.is_empty() => reads.push(read),
+                None if is_full => refused.push(read.waiter),
+                None => {
+                    bytes += missing.iter().map(|it| u64::from(it.block.bytes)).sum::<u64>();
+                    blocks.append(&mut missing);
+                    cold.push(read);
+                }
+            }
+            if bytes >= FETCH_BYTES {
+                self.fetch(std::mem::take(&mut cold), std::mem::take(&mut blocks));
+                bytes = 0;
+            }
+        }
+        if !cold.is_empty() {
+            self.fetch(cold, blocks);
+        }
+        refused
+    }
+
+    fn request(&mut self, work: DiskWork) -> u64 {
+        self.last_number += 1;
+        self.work.push((self.last_number, work));
+        self.last_number
+    }
+
+    fn fetch(&mut self, reads: Vec<Read<M, A>>, blocks: Vec<MissingBlock>) {
+        let number = self.request(DiskWork::Fetch(blocks));
+        self.by_fetch.insert(number, reads);
+    }
+
+    /// Returns the waiter if there is no room.
+    fn detach(&mut self, read: Read<M, A>, run: DetachedRead<M::Reply>) -> Option<Waiter<A>> {
+        // The client of a retry will get the answer to its first attempt.
+        if self.detached.values().any(|other| other.read.request.id() == read.request.id()) {
+            return None;
+        }
+        if self.detached.len() >= DETACHED_MAX {
+            return Some(read.waiter);
+        }
+        let reply = Arc::new(OnceLock::new());
+        let wanted = Arc::downgrade(&reply);
+        let scan = move || _ = wanted.upgrade().map(|reply| reply.set(run()));
+        let number = self.request(DiskWork::Scan(Box::new(scan)));
+        self.detached.insert(number, Detached { read, reply });
+        None
+    }
+
+    /// The clients of long reads that should keep waiting.
+    pub(crate) fn scanning(&self, now: Duration) -> impl Iterator<Item = &Waiter<A>> {
+        self.detached
+            .values()
+            .map(|it| &it.read.waiter)
+            .filter(move |it| now < it.since + PROGRESS_MAX)
+    }
+
+    /// Takes the work to request, with its numbers.
+    pub(crate) fn take_work(&mut self) -> Vec<(u64, DiskWork)> {
+        std::mem::take(&mut self.work)
+    }
+
+    /// Takes the reads that have waited for a fetch.
+    pub(crate) fn take_fetched(&mut self, number: u64) -> Vec<Read<M, A>> {
+        self.by_fetch.remove(&number).unwrap_or_default()
+    }
+
+    /// Takes the outcome of a long read. If that has failed, its client tries again.
+    pub(crate) fn take_scanned(&mut self, number: u64) -> Option<(Waiter<A>, Outcome<M::Reply>)> {
+        let Detached { read, reply } = self.detached.remove(&number)?;
+        let reply = Arc::into_inner(reply).and_then(OnceLock::into_inner);
+        Some((read.waiter, reply.map_or(Outcome::Busy, Outcome::Done)))
+    }
+
+    pub(crate) fn into_reads(self) -> impl Iterator<Item = Read<M, A>> {
+        self.by_fetch.into_values().flatten().chain(self.detached.into_values().map(|it| it.read))
+    }
+}

@@ -1,0 +1,103 @@
+//! Executes the reads that need no log entry.
+
+use std::time::Duration;
+
+use quorate_protocol::{
+    Out,
+    log::Index,
+    planted_bugs::{Bug, is_planted},
+};
+
+use super::{AWAITED_FOR, RsmCore, Timer};
+use crate::{
+    batch::Read,
+    cold_reads::DiskWork,
+    machine::{Admission, Answer, At, Policy, ReplicatedMachine},
+    messages::Outcome,
+};
+
+impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
+    /// Answers the reads that are ready. With `all`, also rechecks blocking reads, which may have
+    /// timed out, and tells the clients of long reads to keep waiting.
+    pub(super) fn answer_reads(&mut self, all: bool, out: &mut Out<Self>) {
+        let machine = self.replica.machine();
+        let reached = match is_planted(Bug::ReadNotAwaited) {
+            true => Index(u64::MAX),
+            false => self.next(),
+        };
+        let awaiting = self.reads.take_awaiting(machine.signals().fulfilled, all);
+        let mut reads = self.reads.take_passed(reached);
+        reads.extend(awaiting);
+        let at = self.at(out.now);
+        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
+            let scans = self.reads.cold.scanning(out.now).count();
+            let refused =
+                self.reads.cold.put_aside(&mut reads, values, at, self.limits.waiting_max);
+            Self::answer_all(refused, &Outcome::Busy, out);
+            if all || self.reads.cold.scanning(out.now).count() > scans {
+                let notice = Outcome::Done(values.progress_notice());
+                Self::answer_all(self.reads.cold.scanning(out.now).cloned(), &notice, out);
+            }
+        }
+        self.execute_reads(reads, out);
+    }
+
+    fn execute_reads(&mut self, reads: Vec<Read<M, A>>, out: &mut Out<Self>) {
+        let machine = self.replica.machine();
+        M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
+        let at = self.at(out.now);
+        let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
+        for Read { request, waiter } in reads {
+            let answer = match M::is_read(&request.command) {
+                true => M::Policy::read(machine, at, &request.command),
+                false => Answer::Undecided,
+            };
+            let reply = match answer {
+                Answer::Blocked(_) if out.now.saturating_sub(waiter.since) < AWAITED_FOR => {
+                    self.reads.keep(Read { request, waiter });
+                    continue;
+                }
+                Answer::Ready(reply) | Answer::Blocked(reply) => Some(reply),
+                Answer::Undecided => match M::Policy::admit(machine, &request.command) {
+                    Admission::Provisional(refusal) => Some(refusal),
+                    _ => self.lacks_level(&request.command),
+                },
+            };
+            match reply {
+                Some(reply) => answered.push((waiter, Outcome::Done(reply))),
+                None => undecided.push((request, waiter)),
+            }
+        }
+        if self.reads.is_awaiting() || self.reads.cold.scanning(out.now).next().is_some() {
+            self.arm(Timer::Awaited, AWAITED_FOR, out);
+        }
+        Self::answer(answered.into_iter(), out);
+        undecided.into_iter().for_each(|(request, waiter)| self.own.push(request, waiter));
+    }
+
+    /// Takes the work that reads wait for, with its numbers.
+    pub(crate) fn take_disk_work(&mut self) -> Vec<(u64, DiskWork)> {
+        self.reads.cold.take_work()
+    }
+
+    /// Answers the reads that have waited for the work with this number.
+    pub(crate) fn on_fetched(&mut self, number: u64, out: &mut Out<Self>) {
+        Self::answer(self.reads.cold.take_scanned(number).into_iter(), out);
+        let reads = self.reads.cold.take_fetched(number);
+        self.execute_reads(reads, out);
+        self.pump(out);
+    }
+
+    /// Answers a read from the local state, which may be stale.
+    pub(crate) fn peek(&self, command: &M::Command, now: Duration) -> M::Reply {
+        match M::Policy::read(self.machine(), self.at(now), command) {
+            Answer::Ready(reply) | Answer::Blocked(reply) => reply,
+            Answer::Undecided => self.machine().query(command),
+        }
+    }
+
+    /// The last applied entry, and this replica's estimate of log time.
+    fn at(&self, now: Duration) -> At {
+        At { index: Index(self.next().0.saturating_sub(1)), time_ms: self.time.now_ms(now) }
+    }
+}

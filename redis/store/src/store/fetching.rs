@@ -1,0 +1,113 @@
+//! Finds the cold blocks that a command or a move will read, so that another thread can fetch them.
+
+use std::ops::RangeInclusive;
+
+use bytes::Buf;
+use quorate_protocol::cold::MissingBlock;
+
+use super::{Address, Collection, Entry, Store, Wanted, fields::FEW};
+use crate::{RedisCall, commands::reach};
+
+impl Entry {
+    /// Adds the block of a stub, or the pages of `count` items.
+    fn want(&self, first: usize, count: usize, wanted: &mut Wanted) {
+        match (self.stub(), self.resident()) {
+            (Some((file, stub)), _) if file.is_cached(stub.block) => wanted.has_cached = true,
+            (Some((file, stub)), _) => {
+                wanted.missing.push(MissingBlock::new(file.clone(), stub.block))
+            }
+            (_, Some(collection)) => {
+                _ = collection.items().want(first..first.saturating_add(count), wanted)
+            }
+            (None, None) => {}
+        }
+    }
+}
+
+impl Store {
+    /// Adds the blocks that a command would wait for, as far as it names their keys. Returns whether it needs too many.
+    pub fn find_missing(&mut self, call: &RedisCall, blocks: &mut Vec<MissingBlock>) -> bool {
+        if self.totals.cold.keys == 0 {
+            return false;
+        }
+        let (mut is_long, mut has_short) = (false, false);
+        for key in call.value_keys() {
+            let entry = self.stored(Address::new(call.database, key));
+            has_short |= entry.is_none_or(|entry| entry.item_count() <= FEW);
+            let Some(entry) = entry else { continue };
+            let mut wanted = Wanted::default();
+            match entry.resident().filter(|found| found.is_paged()).and_then(|_| entry.collection())
+            {
+                Some(collection) => wanted = reach::pages(call, collection),
+                None => entry.want(0, 0, &mut wanted),
+            }
+            match wanted.missing.is_empty() {
+                true => self.cold.hits += u64::from(wanted.has_cached),
+                false => self.cold.misses += 1,
+            }
+            is_long |= wanted.is_long;
+            blocks.append(&mut wanted.missing);
+        }
+        is_long && !(has_short && reach::is_intersection(call))
+    }
+
+    /// Adds the missing blocks of about `bytes` of values, in the order of [`Store::entries_from`]. The first one begins
+    /// at `item`.
+    pub fn find_missing_from(
+        &self,
+        slots: RangeInclusive<u16>,
+        (place, mut item): ((u16, u32), usize),
+        mut bytes: u64,
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        let mut wanted = Wanted::default();
+        for (_, entry) in self.entries_from(slots, place) {
+            let item_bytes = (entry.weight() / entry.item_count().max(1) as u64).max(1);
+            entry.want(item, (bytes / item_bytes) as usize + 1, &mut wanted);
+            let rest = entry.item_count().saturating_sub(std::mem::take(&mut item)) as u64;
+            bytes = bytes.saturating_sub(rest * item_bytes);
+            if bytes == 0 {
+                break;
+            }
+        }
+        blocks.append(&mut wanted.missing);
+    }
+
+    /// Adds the pages that appending these items to a collection will change. They are scattered only in a sorted set's index.
+    pub fn find_missing_for_part(
+        &self,
+        address: Address<'_>,
+        mut items: &[u8],
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        let Some(Collection::SortedSet(set)) = self.stored(address).and_then(Entry::resident)
+        else {
+            return;
+        };
+        let mut wanted = Wanted::default();
+        while let Some(item) =
+            items.try_get_u32_le().ok().and_then(|len| items.split_off(..len as usize))
+        {
+            set.want_index_of(item, &mut wanted);
+        }
+        blocks.append(&mut wanted.missing);
+    }
+
+    /// Returns a store that gives the same reply to a read, and shares only the hash slots of its keys with this one. Returns
+    /// `None` if the read may use further keys.
+    pub fn excerpt(&self, read: &RedisCall) -> Option<Store> {
+        read.command().filter(|command| !command.name.starts_with("sort"))?;
+        let Store { level, index, time_ms, unix, is_on_disk, .. } = *self;
+        let families = self.families.clone();
+        let mut excerpt =
+            Store { level, index, time_ms, unix, is_on_disk, families, ..Store::new() };
+        excerpt.cold.pager = self.pager().cloned();
+        for key in read.value_keys() {
+            let at = self.slot_of(key).index();
+            excerpt.slots[at].clone_from(&self.slots[at]);
+            // Record the access.
+            let _ = self.entry(Address::new(read.database, key));
+        }
+        Some(excerpt)
+    }
+}
