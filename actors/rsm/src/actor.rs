@@ -60,6 +60,7 @@ pub struct RsmActor<M: ReplicatedMachine> {
     /// Receives all applied entries.
     follower: Option<Sender<Vec<Chosen>>>,
     held: HeldEvents,
+    scans: fetching::Scans<M::Reply>,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -86,6 +87,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             backlog: Some(Backlog::new(config.waiting_max)),
             follower: None,
             held: HeldEvents::default(),
+            scans: [].into(),
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports {

@@ -3,18 +3,13 @@
 //! Most are put aside until their blocks are fetched, and execute then. A long one executes on a copy of the present state, on
 //! another thread. Other reads may overtake both kinds.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_protocol::cold::MissingBlock;
 
 use crate::{
     batch::{Read, Waiter},
     machine::{At, ColdValues, DetachedRead, ReplicatedMachine},
-    messages::Outcome,
 };
 
 /// Reads share a fetch up to this size. A larger one could push its own blocks out of the cache.
@@ -25,24 +20,18 @@ const DETACHED_MAX: usize = 32;
 const PROGRESS_MAX: Duration = Duration::from_secs(60);
 
 /// Work for the cold tier.
-pub(crate) enum DiskWork {
+pub(crate) enum DiskWork<R> {
     Fetch(Vec<MissingBlock>),
-    Scan(Box<dyn FnOnce() + Send + Sync>),
-}
-
-struct Detached<M: ReplicatedMachine, A> {
-    read: Read<M, A>,
-    /// The reply does not travel with the number, since a restarted rsm uses its numbers again.
-    reply: Arc<OnceLock<M::Reply>>,
+    Scan(DetachedRead<R>),
 }
 
 /// An rsm's reads, by the number of the work that they wait for.
 pub(crate) struct ColdReads<M: ReplicatedMachine, A> {
     by_fetch: BTreeMap<u64, Vec<Read<M, A>>>,
-    detached: BTreeMap<u64, Detached<M, A>>,
+    detached: BTreeMap<u64, Read<M, A>>,
     last_number: u64,
     /// The work that is not requested yet.
-    work: Vec<(u64, DiskWork)>,
+    work: Vec<(u64, DiskWork<M::Reply>)>,
 }
 
 impl<M: ReplicatedMachine, A> Default for ColdReads<M, A> {
@@ -91,7 +80,7 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
         refused
     }
 
-    fn request(&mut self, work: DiskWork) -> u64 {
+    fn request(&mut self, work: DiskWork<M::Reply>) -> u64 {
         self.last_number += 1;
         self.work.push((self.last_number, work));
         self.last_number
@@ -105,30 +94,24 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
     /// Returns the waiter if there is no room.
     fn detach(&mut self, read: Read<M, A>, run: DetachedRead<M::Reply>) -> Option<Waiter<A>> {
         // The client of a retry will get the answer to its first attempt.
-        if self.detached.values().any(|other| other.read.request.id() == read.request.id()) {
+        if self.detached.values().any(|other| other.request.id() == read.request.id()) {
             return None;
         }
         if self.detached.len() >= DETACHED_MAX {
             return Some(read.waiter);
         }
-        let reply = Arc::new(OnceLock::new());
-        let wanted = Arc::downgrade(&reply);
-        let scan = move || _ = wanted.upgrade().map(|reply| reply.set(run()));
-        let number = self.request(DiskWork::Scan(Box::new(scan)));
-        self.detached.insert(number, Detached { read, reply });
+        let number = self.request(DiskWork::Scan(run));
+        self.detached.insert(number, read);
         None
     }
 
     /// The clients of long reads that should keep waiting.
     pub(crate) fn scanning(&self, now: Duration) -> impl Iterator<Item = &Waiter<A>> {
-        self.detached
-            .values()
-            .map(|it| &it.read.waiter)
-            .filter(move |it| now < it.since + PROGRESS_MAX)
+        self.detached.values().map(|it| &it.waiter).filter(move |it| now < it.since + PROGRESS_MAX)
     }
 
     /// Takes the work to request, with its numbers.
-    pub(crate) fn take_work(&mut self) -> Vec<(u64, DiskWork)> {
+    pub(crate) fn take_work(&mut self) -> Vec<(u64, DiskWork<M::Reply>)> {
         std::mem::take(&mut self.work)
     }
 
@@ -137,14 +120,12 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
         self.by_fetch.remove(&number).unwrap_or_default()
     }
 
-    /// Takes the outcome of a long read. If that has failed, its client tries again.
-    pub(crate) fn take_scanned(&mut self, number: u64) -> Option<(Waiter<A>, Outcome<M::Reply>)> {
-        let Detached { read, reply } = self.detached.remove(&number)?;
-        let reply = Arc::into_inner(reply).and_then(OnceLock::into_inner);
-        Some((read.waiter, reply.map_or(Outcome::Busy, Outcome::Done)))
+    /// Takes the client of a long read that has ended.
+    pub(crate) fn take_scanned(&mut self, number: u64) -> Option<Waiter<A>> {
+        Some(self.detached.remove(&number)?.waiter)
     }
 
     pub(crate) fn into_reads(self) -> impl Iterator<Item = Read<M, A>> {
-        self.by_fetch.into_values().flatten().chain(self.detached.into_values().map(|it| it.read))
+        self.by_fetch.into_values().flatten().chain(self.detached.into_values())
     }
 }

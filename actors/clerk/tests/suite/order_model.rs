@@ -267,7 +267,7 @@ fn order_model_detects_planted_bugs() {
     for (bug, pipeline, rule) in [
         (Bug::PipelineReversed, 0, "a write is out of order"),
         (Bug::ShardsOvertakeEachOther, 1, "a write is out of order"),
-        (Bug::LongReadTakenInOrder, 1, "a read is out of order"),
+        (Bug::LongReadTakenInOrder, 2, "a read is out of order"),
         (Bug::ReadsOvertakeEachOther, 2, "a read is out of order"),
         (Bug::RepeatsGoLast, 4, "a write is out of order"),
     ] {

@@ -3,7 +3,11 @@
 //! A read waits only for its own values. Log entries keep their order, so all events of the engine wait behind an entry
 //! whose values are on their way. A value that was not foreseen, or has left the cache again, is read on this thread.
 
-use std::{any::Any, collections::VecDeque};
+use std::{
+    any::Any,
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, OnceLock},
+};
 
 use quorate_protocol::{
     cold::MissingBlock,
@@ -24,6 +28,9 @@ pub(super) enum Fetched {
 
 impl<M: ReplicatedMachine> AsideTo<Message<M>> for Fetched {}
 
+/// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
+pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
+
 /// The engine's events that wait for cold values, or behind one that does.
 #[derive(Default)]
 pub(super) struct HeldEvents {
@@ -34,13 +41,19 @@ pub(super) struct HeldEvents {
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
-    fn request(&self, work: DiskWork, answer: Fetched) {
+    fn request(&mut self, work: DiskWork<M::Reply>, answer: Fetched) {
+        let (Fetched::Reads(number) | Fetched::Entries(number)) = answer;
         let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
         let Some(tier) = &ports.cold else { return };
         let done = move || mailbox.send_aside(answer);
         match work {
             DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, done),
-            DiskWork::Scan(read) => tier.scan(ports.me, read, done),
+            DiskWork::Scan(read) => {
+                let reply = Arc::new(OnceLock::new());
+                let wanted = Arc::downgrade(&reply);
+                self.scans.insert(number, reply);
+                tier.scan(ports.me, move || _ = wanted.upgrade().map(|it| it.set(read())), done);
+            }
         }
     }
 
@@ -88,7 +101,14 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     ) -> Option<Box<dyn Any + Send>> {
         match message.downcast().map(|fetched| *fetched) {
             Err(other) => return Some(other),
-            Ok(Fetched::Reads(number)) => self.step(ctx, |core, out| core.on_fetched(number, out)),
+            Ok(Fetched::Reads(number)) => {
+                let reply = self
+                    .scans
+                    .remove(&number)
+                    .and_then(Arc::into_inner)
+                    .and_then(OnceLock::into_inner);
+                self.step(ctx, |core, out| core.on_fetched(number, reply, out));
+            }
             Ok(Fetched::Entries(number)) => {
                 // An answer from before a restart may release an event early, which is only slower.
                 let place = number.checked_sub(self.held.first);

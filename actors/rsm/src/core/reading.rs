@@ -76,13 +76,15 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     /// Takes the work that reads wait for, with its numbers.
-    pub(crate) fn take_disk_work(&mut self) -> Vec<(u64, DiskWork)> {
+    pub(crate) fn take_disk_work(&mut self) -> Vec<(u64, DiskWork<M::Reply>)> {
         self.reads.cold.take_work()
     }
 
-    /// Answers the reads that have waited for the work with this number.
-    pub(crate) fn on_fetched(&mut self, number: u64, out: &mut Out<Self>) {
-        Self::answer(self.reads.cold.take_scanned(number).into_iter(), out);
+    /// Answers the reads that have waited for the work with this number. A long read without a reply has failed, and its
+    /// client tries again.
+    pub(crate) fn on_fetched(&mut self, number: u64, reply: Option<M::Reply>, out: &mut Out<Self>) {
+        let outcome = reply.map_or(Outcome::Busy, Outcome::Done);
+        Self::answer(self.reads.cold.take_scanned(number).into_iter().zip([outcome]), out);
         let reads = self.reads.cold.take_fetched(number);
         self.execute_reads(reads, out);
         self.pump(out);
