@@ -31,11 +31,11 @@ const FULL_PAUSE: Duration = Duration::from_millis(500);
 /// from its durable state and catches up once there is space.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Shared records are written twice. A group may share this many bytes for each µs that its own sync would hold up each
-/// other group.
-const SHARED_BYTES_PER_US: usize = 4;
-/// The bounds of that size. A commit of its own would write a page again anyway.
-const SHARED_BYTES: RangeInclusive<usize> = 4 * 1024..=256 * 1024;
+/// Shared records are written twice. A group may share this many bytes for each ms that its own sync would hold up each
+/// other group. Its records pile up during a sync, so this also bounds the rate of those writes, on any disk.
+const SHARED_BYTES_PER_MS: usize = 400;
+/// The bounds of that size. Below the lower one, a commit of its own costs more CPU than its records.
+const SHARED_BYTES: RangeInclusive<usize> = 2 * 1024..=256 * 1024;
 /// Maximum number of groups in one shared commit. It keeps the commit below the size limit.
 const SHARED_GROUPS_MAX: usize = 1024;
 /// The target size of the shared journal, in segments. Above it, each commit is followed by moving
@@ -349,7 +349,7 @@ impl JournalActor {
     fn write_shared(&mut self, sync_time: Duration) -> Result<bool, Failure> {
         let Some(shared) = &mut self.shared else { return Ok(false) };
         let others = self.streams.values().filter(|own| own.is_due()).skip(1).count();
-        let bytes_max = SHARED_BYTES_PER_US * others * sync_time.as_micros() as usize;
+        let bytes_max = SHARED_BYTES_PER_MS * others * sync_time.as_micros() as usize / 1000;
         let bytes_max = bytes_max.clamp(*SHARED_BYTES.start(), *SHARED_BYTES.end());
         let due = self.streams.iter_mut().filter(|(_, own)| own.can_share(bytes_max));
         let due: Vec<_> = due.take(SHARED_GROUPS_MAX).collect();

@@ -124,7 +124,7 @@ pub struct Journal {
     /// See [`Journal::allow_reuse`].
     may_reuse: bool,
     /// The files of dropped segments that later ones will use.
-    kept: Vec<PathBuf>,
+    kept: Vec<reuse::Kept>,
     /// Whether the next segment is short.
     begins_short: bool,
     /// See [`Journal::set_busy`].

@@ -5,6 +5,7 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 use super::{
     Current, Journal, Spare,
     error::JournalError,
+    reuse::Kept,
     scan::Segment,
     segment::{Format, HEADER_BYTES, SegmentHeader, salt_of, segment_name},
 };
@@ -20,8 +21,8 @@ const BULK_BLOCKS: usize = 8;
 /// as written again with each block.
 static ZEROS: [u8; 4096] = [0; 4096];
 
-/// A busy journal gets zeros while its blocks have at most this size on average.
-const BUSY_BLOCK_BYTES: u64 = 32 * 1024;
+/// Blocks up to this size on average count as medium.
+const MEDIUM_BLOCK_BYTES: u64 = 32 * 1024;
 
 /// Segments are sealed only if their payloads have this size on average. Tinier ones would fill the disk with padding.
 const SEALED_PAYLOAD_BYTES: u64 = 256;
@@ -89,18 +90,23 @@ impl Journal {
     /// Whether the next segment is filled with zeros, judging by the blocks of the last one. Zeros double the bytes of
     /// every block, which pays only for small ones, and for medium ones in a busy journal.
     fn wants_zeros(&self) -> bool {
-        let pays = |last: &Segment| {
-            let is_medium = last.live <= self.blocks_of(last) * BUSY_BLOCK_BYTES;
-            last.has_small_blocks() || self.is_busy && is_medium
-        };
+        let pays = |last: &Segment| last.has_small_blocks() || self.is_busy && self.is_medium(last);
         self.options.zero_fill && self.segments.back().is_none_or(pays)
     }
 
-    /// Whether the next segment has sealed sectors, judging by the blocks of the last one.
+    /// Whether the next segment has sealed sectors, judging by the blocks of the last one. Without them, each block writes
+    /// the last page again, which only large ones can afford.
     fn wants_seals(&self) -> bool {
-        let pays = |last: &Segment| last.payload >= self.blocks_of(last) * SEALED_PAYLOAD_BYTES;
         let has_file = self.wants_zeros() || !self.kept.is_empty();
-        self.may_reuse && has_file && self.segments.back().is_none_or(pays)
+        let pays = |last: &Segment| {
+            last.payload >= self.blocks_of(last) * SEALED_PAYLOAD_BYTES
+                && (has_file || self.is_medium(last))
+        };
+        self.may_reuse && self.segments.back().is_none_or(pays)
+    }
+
+    fn is_medium(&self, last: &Segment) -> bool {
+        last.live <= self.blocks_of(last) * MEDIUM_BLOCK_BYTES
     }
 
     fn blocks_of(&self, last: &Segment) -> u64 {
@@ -132,7 +138,7 @@ impl Journal {
         // Each new segment also costs several syncs.
         let is_bulk = self.options.zero_fill && payload > BULK_BYTES;
         let format = if !is_bulk && self.wants_seals() { Format::Sealed } else { Format::Plain };
-        let is_filled = format == Format::Sealed || !is_bulk && self.wants_zeros();
+        let is_filled = !is_bulk && self.wants_zeros();
         if format == Format::Plain {
             self.free_kept()?;
         }
@@ -150,14 +156,16 @@ impl Journal {
             Some(last) if last.first_sequence == first_sequence => self.segments.pop_back(),
             _ => None,
         };
-        let reused = self
-            .kept
-            .pop_if(|_| capacity == usual)
-            .and_then(|kept| self.reuse(&kept, header).transpose());
-        let made =
-            reused.unwrap_or_else(|| self.make_segment(header, is_filled.then_some(capacity)));
-        let file = match made {
-            Ok(file) => file,
+        let end = format.first_block();
+        let reused = self.kept.pop_if(|_| capacity == usual).and_then(|Kept { path, len }| {
+            Some(self.reuse(&path, header).transpose()?.map(|file| (file, len)))
+        });
+        let made = reused.unwrap_or_else(|| {
+            let filled = is_filled.then_some(capacity);
+            Ok((self.make_segment(header, filled)?, filled.unwrap_or(end) as u64))
+        });
+        let (file, len) = match made {
+            Ok(made) => made,
             Err(error) => {
                 self.segments.extend(unused);
                 return Err(match error.is_full() {
@@ -167,9 +175,7 @@ impl Journal {
             }
         };
         self.begins_short = false;
-        let end = format.first_block();
-        let mut segment =
-            Segment::new(first_sequence, if is_filled { capacity } else { end } as u64);
+        let mut segment = Segment::new(first_sequence, len);
         segment.is_reusable = format == Format::Sealed;
         self.segments.push_back(segment);
         self.current = Some(Current { file, header, end, capacity, small_run: 0 });

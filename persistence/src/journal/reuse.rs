@@ -3,7 +3,7 @@
 //! A sync is cheapest within blocks that the file already has. A reused file has them without the zeros, which would
 //! double the journal's writes. The kept files are temporary files, and never make the journal larger than it has been.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
@@ -16,6 +16,12 @@ use crate::disk::{DiskError, DiskFile, TEMP_PREFIX};
 
 /// The most files that a journal keeps. One trim of a busy group drops about half as many.
 const KEPT_MAX: usize = 16;
+
+/// The file of a dropped segment, and its length.
+pub(super) struct Kept {
+    pub(super) path: PathBuf,
+    pub(super) len: u64,
+}
 
 /// Whether this is the name of a kept file.
 pub(crate) fn is_kept(name: &str) -> bool {
@@ -31,7 +37,7 @@ impl Journal {
 
     /// Returns the size of the files that are kept for reuse.
     pub fn kept_bytes(&self) -> u64 {
-        self.kept.len() as u64 * self.options.segment_bytes
+        self.kept.iter().map(|kept| kept.len).sum()
     }
 
     /// Removes the files that are kept for reuse.
@@ -40,7 +46,7 @@ impl Journal {
     /// Any error poisons the journal.
     pub fn free_kept(&mut self) -> Result<(), JournalError> {
         self.check()?;
-        while let Some(path) = self.kept.pop() {
+        while let Some(Kept { path, .. }) = self.kept.pop() {
             match self.disk.remove(&path) {
                 Err(error) if !error.is_not_found() => return Err(self.poisoned_by(error)),
                 _ => {}
@@ -53,7 +59,9 @@ impl Journal {
     pub(super) fn drop_first(&mut self) -> Result<(), DiskError> {
         let Some(first) = self.segments.front() else { return Ok(()) };
         let path = self.dir.join(segment_name(first.first_sequence));
-        let is_usual = first.len == self.options.segment_bytes;
+        // A file that got no zeros ends with its last block.
+        let (len, usual) = (first.len, self.options.segment_bytes);
+        let is_usual = (usual / 2..=usual).contains(&len);
         let kept = (first.is_reusable && is_usual && self.kept.len() < KEPT_MAX)
             .then(|| self.dir.join(format!("{TEMP_PREFIX}kept-{}", first.first_sequence)));
         let kept = match kept.map(|kept| self.disk.rename(&path, &kept).map(|()| kept)) {
@@ -66,7 +74,7 @@ impl Journal {
         // Sync each removal, because out-of-order removals would leave a gap.
         self.disk.sync_dir(&self.dir)?;
         self.counts.syncs += 1;
-        self.kept.extend(kept);
+        self.kept.extend(kept.map(|path| Kept { path, len }));
         self.segments.pop_front();
         Ok(())
     }

@@ -3,7 +3,9 @@
 use std::{fs, ops::RangeInclusive, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quorate_persistence::{Disk, Journal, JournalError, JournalMessage, RealDisk, SimDisk};
+use quorate_persistence::{
+    Disk, Journal, JournalError, JournalMessage, JournalOptions, RealDisk, SimDisk,
+};
 use quorate_protocol::GroupId;
 
 use crate::{
@@ -53,6 +55,53 @@ fn small_commits_are_written_once_and_the_files_do_not_grow() {
     assert_eq!(after.bytes_written - before.bytes_written, 600 * 1024 + 200 * 512);
     assert_eq!(after.bytes_stored, before.bytes_stored);
     assert_eq!(after.bytes_stored, journal.stats().bytes_on_disk);
+}
+
+const MEDIUM: JournalOptions = JournalOptions { segment_bytes: 64 * 1024, ..REUSED };
+
+/// Later records are shorter, so that they reach beyond the end of a reused file.
+fn medium_record(slot: u64) -> Vec<u8> {
+    vec![slot as u8; if slot < 30 { 13_000 } else { 10_000 }]
+}
+
+/// Commits such records until the disk fails, and keeps the last ten or so. Returns the last durable slot.
+fn churn_medium(disk: &SimDisk, operations: u64) -> u64 {
+    let (mut journal, _) = open_with(disk, MEDIUM).unwrap();
+    journal.allow_reuse();
+    disk.crash_after(operations);
+    let commit = |slot: &u64| {
+        journal.trim(slot.saturating_sub(10)).is_ok()
+            && journal.append(&medium_record(*slot), *slot).is_ok()
+            && journal.commit(b"").is_ok()
+    };
+    (1..=60).take_while(commit).count() as u64
+}
+
+#[test]
+fn medium_commits_get_sectors_and_reused_files_but_no_zeros() {
+    let disk = SimDisk::new(1);
+    assert_eq!(churn_medium(&disk, 10_000), 60);
+    let records: u64 = (1..=60).map(|slot| medium_record(slot).len() as u64).sum();
+    // Only the first segment is filled, since no block is known yet.
+    assert!(disk.counters().bytes_written < MEDIUM.segment_bytes + records * 106 / 100);
+    assert!(segments(&disk).iter().all(|file| disk.peek(file).unwrap()[4] == 2));
+    assert!(kept_files(&disk) > 0);
+}
+
+#[test]
+fn power_failure_while_sectors_extend_a_file_loses_no_commit() {
+    for seed in 0..600 {
+        let disk = SimDisk::new(seed);
+        let durable = churn_medium(&disk, seed / 3);
+        disk.crash();
+        disk.restart();
+        let found = open_with(&disk, MEDIUM).unwrap().1;
+        let ends_at = |last| {
+            let newest = (durable.saturating_sub(8).max(1)..=last).map(medium_record);
+            found.ends_with(&Vec::from_iter(newest.map(Bytes::from)))
+        };
+        assert!(ends_at(durable) || ends_at(durable + 1), "seed {seed}");
+    }
 }
 
 #[test]

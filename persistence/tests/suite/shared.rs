@@ -84,7 +84,9 @@ fn fifty_concurrent_group_commits_share_one_sync() {
 #[test]
 fn large_records_are_written_twice_only_if_that_saves_slow_syncs() {
     let options = JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
-    for (bytes, sync_ms, syncs) in [(1000, 0, 1), (10_000, 0, 3), (10_000, 5, 1), (500_000, 5, 3)] {
+    for (bytes, sync_ms, syncs) in
+        [(1000, 0, 1), (3000, 0, 3), (3000, 5, 1), (10_000, 5, 3), (10_000, 15, 1), (500_000, 5, 3)]
+    {
         let (disk, sync) = (new_disk(1), Duration::from_millis(sync_ms));
         disk.set_sync_delay(sync..=sync);
         Journals::run_with(&disk, options, async |journals| {
