@@ -31,6 +31,8 @@ redis: Any = importlib.import_module("redis")
 NOISE = random.Random(1).randbytes(1 << 24)
 ITEM_BYTES = 200
 BATCH = 100
+# A run that repeated the keys of the last one would find them all in a cache.
+SEEDS = itertools.count()
 Command = tuple[Any, ...]
 
 
@@ -190,7 +192,7 @@ def survive(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path)
 
 def bench(args: argparse.Namespace, server: Server, **options: Any) -> Any:
     """Runs `quorate bench`, and returns its report."""
-    options = {"node": server.address, "clients": 64, "seconds": args.seconds, "warmup": 1} | options
+    options = {"node": server.address, "clients": 64, "seconds": args.seconds, "warmup": 1, "seed": next(SEEDS)} | options
     command = [args.binary, "bench", "--json", *(f"--{name.replace('_', '-')}={one}" for name, one in options.items())]
     report = json.loads(subprocess.run(command, check=True, capture_output=True).stdout)
     if report["errors"] or report["missing"]:

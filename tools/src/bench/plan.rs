@@ -56,6 +56,9 @@ pub struct Load {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u8).range(1..))]
     pub(crate) skew: u8,
+    /// Runs with the same seed use the same keys in the same order, which a cache remembers
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) seed: u32,
     /// Write every key once before anything is measured
     #[arg(long)]
     pub(crate) fill: bool,
@@ -121,7 +124,7 @@ pub(crate) fn key(number: u64) -> [u8; KEY_BYTES] {
     key
 }
 
-/// Generates one client's operations. The sequence is the same in every run.
+/// Generates one client's operations. The sequence follows from the seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
     state: u64,
@@ -137,6 +140,7 @@ pub(crate) struct Source {
 impl Source {
     /// Creates the generator for `client`.
     pub(crate) fn new(load: &Load, client: u64) -> Source {
+        let client = client ^ u64::from(load.seed) << 32;
         let mut source = Source {
             state: client.wrapping_mul(0xd134_2543_de82_ef95).wrapping_add(1),
             workload: load.workload,
@@ -210,6 +214,15 @@ mod tests {
     struct Line {
         #[command(flatten)]
         load: Load,
+    }
+
+    #[test]
+    fn seed_decides_the_keys() {
+        let [none, zero, one] = ["bench", "bench --seed 0", "bench --seed 1"].map(|line| {
+            let mut source = Source::new(&load(line).unwrap(), 0);
+            [(); 8].map(|()| source.key())
+        });
+        assert!(none == zero && zero != one);
     }
 
     #[test]
