@@ -23,6 +23,9 @@ const PAIR_BYTES: usize = 16;
 const SCATTERED_ITEMS: usize = 400;
 const SCATTERED_FRACTION: usize = 6;
 const SCATTERED_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// On disk, each member of a sorted set changes another page of that index. With more than these, the receiver's thread would
+/// have to write pages itself, and its groups would lose their leaders meanwhile.
+const PAGED_MEMBERS: usize = 128;
 
 impl Machine {
     /// Returns the chunk that follows a cursor, or `None` if this replica cannot supply it.
@@ -269,6 +272,10 @@ impl<'a> ChunkBuilder<'a> {
         if is_scattered {
             let item_bytes = entry.weight() as usize / entry.item_count().max(1);
             room = (SCATTERED_ITEMS * item_bytes).clamp(room / SCATTERED_FRACTION, room);
+            if entry.kind() == Kind::SortedSet && entry.is_paged() {
+                // Half of its weight is the index, which is not sent.
+                room = room.min(PAGED_MEMBERS * item_bytes / 2);
+            }
         }
         if let Some((part, items, to)) = entry.part(first, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));

@@ -1,21 +1,27 @@
 //! Tests copying a shard in rounds while it is served. The copy must equal the shard's state at
 //! handover (KV-5).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_kvserver::{
     Chunk, Command, Cursor, Database, HashSlot, LARGE_KEY_BYTES, Machine, Moving, Op, Phase,
     ROUNDS_MAX, RedisCall, Reply, VALUE_BYTES_MAX, Value,
 };
+use quorate_persistence::Scratch;
 use quorate_protocol::{
     FeatureLevel, GroupId, encode,
     planted_bugs::{Bug, plant},
 };
-use quorate_rsm::{Sessions, StateMachine};
+use quorate_rsm::{Sessions, StateMachine, machine::ColdValues};
 use quorate_shardmaster::ShardId;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
-use crate::groups::{Group, Groups, configuration};
+use crate::{
+    deltas::Saved,
+    groups::{Group, Groups, configuration},
+};
 
 /// The only shard of group 1 moves to group 2 in this configuration. Group 3 has all others.
 const NUMBER: u64 = 2;
@@ -544,4 +550,39 @@ fn only_a_group_without_shards_skips_configurations() {
     assert_eq!(skip(3, 0, 5, &[1, 1]), Reply::Count(9), "an older one");
     groups.run(3, OWN, Command::Configure(configuration(10, &[2, 2, 2, 3])));
     assert_eq!(moving(groups.group(3)).map(|moving| moving.other), Some(GroupId(2)));
+}
+
+#[test]
+fn sorted_set_on_disk_moves_in_chunks_of_few_members() {
+    let mut moving = Move::new(1000);
+    let pager = Scratch::new(std::env::temp_dir(), 4 << 20);
+    moving.groups.group(OLD).machine.use_pager(Arc::new(pager));
+    for first in (0..10_000).step_by(100) {
+        let members = String::from_iter((first..first + 100).map(|n| format!(" {n} {n:0500}")));
+        moving.ask(OLD, &format!("zadd #{members}"));
+    }
+    let chunks = moving.round(256 * 1024).len();
+    assert!((75..85).contains(&chunks), "{chunks} chunks");
+    moving.finish();
+    assert!(moving.has_arrived_intact());
+}
+
+#[test]
+fn checkpoints_write_only_the_new_parts_of_an_arriving_collection() {
+    for line in ["rpush # @", "sadd # @", "hset # @ v", "zadd # 1 @", "xadd # * f @"] {
+        let (mut moving, mut saved) = (Move::new(1000), Saved::new(FeatureLevel::NEWEST, 1000));
+        (0..1000).for_each(|n| _ = moving.ask(OLD, &line.replace('@', &format!("{n:0200}"))));
+        let mut written = 0;
+        while moving.cursor().is_some() {
+            let chunk = moving.next_chunk(5000);
+            assert!(moving.receive(&chunk));
+            let machine = &mut moving.groups.group(NEW).machine;
+            std::mem::swap(machine, &mut saved.log.machine);
+            written += saved.save();
+            saved.restored(5000);
+            std::mem::swap(machine, &mut saved.log.machine);
+        }
+        assert!(moving.has_arrived_intact());
+        assert!(written < 3 * 200_000, "{line}: {written} bytes");
+    }
 }

@@ -179,7 +179,7 @@ impl Entry {
 
     /// Like `is`, for a lent key, whose every change raises its version. It still holds after the value has become cold.
     pub(super) fn is_still(&self, former: &Entry) -> bool {
-        let is_cold = self.stub().is_some() || self.resident().is_some_and(Collection::is_paged);
+        let is_cold = self.stub().is_some() || self.is_paged();
         self.is(former) || is_cold && self.version() == former.version()
     }
 
@@ -255,6 +255,11 @@ impl Entry {
         let (file, stub) = self.stub().filter(|(_, stub)| stub.kind() != Kind::String)?;
         let collection = stub.collection(&file.read(stub.block));
         Some(Arc::new(collection.expect("STORE-7: a block has the items of its collection")))
+    }
+
+    /// Whether it is a large collection with items on disk. Replicas differ in that.
+    pub fn is_paged(&self) -> bool {
+        self.resident().is_some_and(Collection::is_paged)
     }
 
     /// Tells the disk that the value will be read soon, if it has a stub.

@@ -150,9 +150,9 @@ impl Store {
     /// STORE-6. Records a key of hash slot `at` before it changes, or after it was removed.
     #[inline]
     pub(super) fn note_unsaved(&mut self, at: usize, key: &[u8]) {
+        // No checkpoint has borrowed copies.
+        let slot = self.slots[at].as_deref().filter(|_| !self.borrows(at..=at));
         let Some(region) = self.unsaved.of(at) else { return };
-        // A suspended slot may hold borrowed copies, which no checkpoint has.
-        let slot = self.slots[at].as_deref().filter(|_| !self.suspended[at]);
         self.unsaved.memory_bytes += region.note((at as u16, hash(key)), slot);
     }
 
