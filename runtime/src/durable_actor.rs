@@ -113,7 +113,7 @@ where
             (Durability::Lost, _) => ctx.restart("the journal restarted"),
             (Durability::Recovered(records), State::Recovering(waiting)) => {
                 let waiting = std::mem::take(waiting);
-                let core = match self.recover(&records) {
+                let core = match self.recover(records) {
                     Ok(core) => core,
                     Err(error) => return ctx.fatal(error.to_string()),
                 };
@@ -137,11 +137,12 @@ where
         }
     }
 
-    fn recover(&self, records: &[Bytes]) -> Result<C, RecoveryError> {
+    fn recover(&self, records: Vec<Bytes>) -> Result<C, RecoveryError> {
         let me = self.io.me;
         let mut decoded = Vec::with_capacity(records.len());
-        for (at, record) in records.iter().enumerate() {
-            let record = quorate_protocol::decode(record);
+        // Each record is freed at once, or the log would be in memory twice.
+        for (at, record) in records.into_iter().enumerate() {
+            let record = quorate_protocol::decode(&record);
             decoded.push(record.map_err(|error| RecoveryError::Unreadable { me, at, error })?);
         }
         C::recover(&self.config, decoded).map_err(|why| RecoveryError::Inconsistent { me, why })

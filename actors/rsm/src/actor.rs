@@ -133,7 +133,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
         self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
-        let pace = self.shell.checkpoints.pace(ctx.uptime(), &self.shell.ports);
+        let pace = self.shell.checkpoints.pace(&self.shell.ports);
         self.driver.core_mut().set_pace(pace);
         self.driver.step_plain(ctx, &mut self.shell, step);
         self.fetch_for_reads();

@@ -318,8 +318,13 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Proposes queued commands, and requests a barrier for new reads.
     fn pump(&mut self, out: &mut Out<Self>) {
+        while let Some(waiter) =
+            self.own.withdraw_next(|bytes, since| self.pace.refuses(bytes, since, out.now))
+        {
+            Self::answer_all([waiter], &Outcome::Busy, out);
+        }
         while self.own.has_room(&self.limits) {
-            let paused_until = self.pace.paused_until(out.now);
+            let paused_until = self.pace.paused_until(self.own.next_bytes(), out.now);
             match self.own.batch_deadline(&self.limits).map(|at| at.max(paused_until)) {
                 _ if self.agenda.needs_batch(self.level()) => {}
                 _ if self.pace_news(out.now).is_some() => {}
@@ -347,7 +352,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     fn propose(&mut self, out: &mut Out<Self>) {
         let batch_bytes_max = self.limits.batch_bytes_max.min(self.pace.batch_bytes_max(out.now));
-        let (requests, waiters) = match self.pace.paused_until(out.now) > out.now {
+        let paused_until = self.pace.paused_until(self.own.next_bytes(), out.now);
+        let (requests, waiters) = match paused_until > out.now {
             true => (vec![], vec![]),
             false => self.own.take_next(&Limits { batch_bytes_max, ..self.limits }),
         };

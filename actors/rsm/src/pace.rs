@@ -13,8 +13,12 @@ pub(crate) const PACE_MIN: u64 = 1 << 20;
 const UNLIMITED: u64 = u64::MAX;
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
 const LAPSES_AFTER: Duration = Duration::from_secs(1);
-/// A batch has the bytes of at most this time. One larger command causes no longer pause either.
+/// A batch has the bytes of at most this time. One larger command causes no longer pause for small ones.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// Larger commands would exceed the lowest pace with such pauses. So they wait for the whole time of those before them.
+const LARGE_BYTES: usize = 128 << 10;
+/// They are refused after this time, which leaves the commands behind them enough of their deadline.
+const WAIT_MAX: Duration = Duration::from_millis(1200);
 
 /// The paces of a group's replicas, in bytes a second, as one of them knows them.
 #[derive(Default)]
@@ -25,6 +29,8 @@ pub(crate) struct Pace {
     /// The pace of each node, and when it lapses.
     learned: BTreeMap<NodeId, (u64, Duration)>,
     paused_until: Duration,
+    /// When the pace will have allowed all proposed bytes.
+    paid_at: Duration,
 }
 
 impl Pace {
@@ -49,6 +55,9 @@ impl Pace {
         if let Some(pace) = self.slowest(now) {
             let pause = Duration::from_micros(bytes as u64 * 1_000_000 / pace.max(1));
             self.paused_until = (self.paused_until.max(now) + pause).min(now + PAUSE_MAX);
+            self.paid_at = self.paid_at.max(now) + pause;
+        } else {
+            self.paid_at = now;
         }
     }
 
@@ -60,9 +69,23 @@ impl Pace {
         };
     }
 
-    /// The time before which no request is proposed.
-    pub(crate) fn paused_until(&self, now: Duration) -> Duration {
-        self.slowest(now).map_or(Duration::ZERO, |_| self.paused_until)
+    /// The time before which a request of this size is not proposed. Ask again then.
+    pub(crate) fn paused_until(&self, bytes: usize, now: Duration) -> Duration {
+        match self.slowest(now) {
+            None => Duration::ZERO,
+            // The pace may end earlier.
+            Some(_) if bytes > LARGE_BYTES => self.paid_at.min(now + REPEATED_AFTER),
+            Some(_) => self.paused_until,
+        }
+    }
+
+    /// Whether a request of this size, which arrived at `since`, has waited too long for a large one before it.
+    pub(crate) fn refuses(&self, bytes: usize, since: Duration, now: Duration) -> bool {
+        bytes > LARGE_BYTES && now >= since + WAIT_MAX && self.is_in_debt(now)
+    }
+
+    fn is_in_debt(&self, now: Duration) -> bool {
+        self.paid_at > self.paused_until.max(now) && self.slowest(now).is_some()
     }
 
     /// The bytes that the next batch may have.
@@ -71,9 +94,10 @@ impl Pace {
         self.slowest(now).map_or(usize::MAX, of)
     }
 
-    /// Whether a replica is so far behind that commands which can wait are refused. At any pace they would fill its memory.
+    /// Whether commands that can wait are refused. They would hold up the others, or fill the memory of a replica that is
+    /// far behind.
     pub(crate) fn is_critical(&self, now: Duration) -> bool {
-        self.slowest(now).is_some_and(|pace| pace < PACE_MIN)
+        self.is_in_debt(now) || self.slowest(now).is_some_and(|pace| pace < PACE_MIN)
     }
 
     fn slowest(&self, now: Duration) -> Option<u64> {
@@ -100,6 +124,20 @@ mod tests {
     }
 
     #[test]
+    fn large_command_waits_for_the_bytes_before_it_or_is_refused() {
+        let (mut pace, large) = (Pace::default(), 2 * PACE_MIN as usize);
+        pace.set_own(Some(PACE_MIN));
+        pace.on_proposed(large, false, ms(0));
+        assert_eq!([1, large].map(|it| pace.paused_until(it, ms(1950))), [PAUSE_MAX, ms(2000)]);
+        let refuses = |(bytes, now)| pace.refuses(bytes, ms(0), ms(now));
+        let cases = [(large, 1000), (large, 1500), (1, 1500), (large, 2000)];
+        assert_eq!(cases.map(refuses), [false, true, false, false]);
+        assert!(pace.is_critical(ms(1999)) && !pace.is_critical(ms(2000)));
+        pace.set_own(None);
+        assert_eq!(pace.paused_until(large, ms(1)), Duration::ZERO);
+    }
+
+    #[test]
     fn pace_is_announced_repeated_and_ended() {
         let mut pace = Pace::default();
         assert_eq!(pace.news(ms(0)), None);
@@ -120,11 +158,11 @@ mod tests {
         pace.learn(NodeId(3), 1000, ms(0));
         pace.on_proposed(100, false, ms(0));
         pace.on_proposed(10, false, ms(50));
-        assert_eq!((pace.paused_until(ms(50)), pace.batch_bytes_max(ms(50))), (ms(110), 250));
+        assert_eq!((pace.paused_until(1, ms(50)), pace.batch_bytes_max(ms(50))), (ms(110), 250));
         pace.learn(NodeId(3), UNLIMITED, ms(60));
         assert_eq!(pace.batch_bytes_max(ms(60)), 1000);
         pace.on_proposed(1 << 20, false, ms(900));
-        assert_eq!(pace.paused_until(ms(900)), ms(900) + PAUSE_MAX);
-        assert_eq!(pace.paused_until(LAPSES_AFTER), Duration::ZERO);
+        assert_eq!(pace.paused_until(1, ms(900)), ms(900) + PAUSE_MAX);
+        assert_eq!(pace.paused_until(1, LAPSES_AFTER), Duration::ZERO);
     }
 }

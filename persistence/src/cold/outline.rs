@@ -159,3 +159,39 @@ impl OutlineReader {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rand::{Rng, SeedableRng};
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+    use crate::{SimDisk, write_atomic};
+
+    #[test]
+    fn changed_outline_with_a_right_checksum_causes_no_panic_and_no_long_read() {
+        let (disk, image) = (SimDisk::new(1), Path::new("/data/image-1-1"));
+        disk.create_dir_all("/data".as_ref()).unwrap();
+        write_atomic(&disk, image, &[7; 300]).unwrap();
+        let stretches =
+            [Stretch(20, 200, 1, Some(3)), Stretch(0, 80, crc32fast::hash(&[7; 80]), None)].into();
+        let content =
+            Content { format: FORMAT, stamp: (1, 2), stretches, copied: vec![7; 20].into() };
+        let (whole, mut accepted) = (quorate_protocol::encode(&content), 0);
+        for seed in 0..3000 {
+            let (mut rng, mut bytes) = (ChaCha8Rng::seed_from_u64(seed), whole.to_vec());
+            let at = rng.random_range(0..bytes.len());
+            let noise = rng.random::<[u8; 5]>().into_iter().take(rng.random_range(0..6));
+            bytes.splice(at..=at, noise);
+            write_atomic(&disk, &path_of(image), &bytes).unwrap();
+            if let Some(mut reader) = OutlineReader::open(&disk, image, Stamp { bytes: 1, sum: 2 })
+            {
+                accepted += 1;
+                while let Ok(Some((read, _))) = reader.next(&disk) {
+                    assert!(read.len() <= 80, "seed {seed}");
+                }
+            }
+        }
+        assert!((100..2900).contains(&accepted), "{accepted}");
+    }
+}

@@ -534,6 +534,18 @@ fn short_commands_on_long_values_stay_within_memory_during_a_checkpoint() {
 }
 
 #[test]
+fn one_command_spills_little_whatever_the_budget() {
+    let mut cold = Cold::with_pages(1000, 8192, 4_000_000);
+    let mut before = 0;
+    for n in 0..20_000 {
+        cold.saved.run(&with_number("setrange k@ 999 a", n));
+        let bytes = cold.saved.log.machine.resident_bytes();
+        assert!(before < bytes + 300_000 && bytes < 4_100_000, "{before}, then {bytes}");
+        before = bytes;
+    }
+}
+
+#[test]
 fn refused_or_limited_command_reads_only_the_start_of_a_large_collection() {
     let mut cold = Cold::with_pages(1000, 8192, 0);
     for n in 0..100 {

@@ -152,9 +152,9 @@ impl Checkpoints {
     }
 
     /// Values leave memory only by a checkpoint. So while they outgrow their allowance, writes get slower and slower.
-    pub(crate) fn pace(&self, now: Duration, ports: &Ports) -> Option<u64> {
+    pub(crate) fn pace(&self, ports: &Ports) -> Option<u64> {
         let tier = ports.cold.as_ref().filter(|_| self.saving.is_some())?;
-        let allowed = self.log_bytes_max(now, ports).max(tier.log_bytes_max()) / 2;
+        let allowed = tier.log_bytes_max() / 2;
         (self.unsaved_bytes() > allowed).then(|| {
             let share = allowed as f64 / self.unsaved_bytes() as f64;
             let wanted = (PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas();

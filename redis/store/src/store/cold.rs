@@ -7,7 +7,7 @@
 //! ```
 //! A string or a small collection is one [`Block`]. Images and deltas both have it in one piece, so they need no format for
 //! it. Other collections leave memory in pages: see `paging`. If values outrun the checkpoints, they are
-//! *spilled*: their stubs point into the pager's files.
+//! spilled: see `spilling`.
 
 use std::{
     collections::VecDeque,
@@ -21,6 +21,7 @@ use quorate_protocol::{
 
 use super::{
     Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, fields::FEW, paging::Hand,
+    spilling::Spilling,
 };
 
 /// The size of the largest collection that is one block. Each command on it decodes all of it.
@@ -28,10 +29,6 @@ const COLLECTION_BYTES_MAX: u64 = 16 * 1024;
 
 /// A smaller collection would fill too little of a page.
 const PAGED_BYTES_MIN: u64 = 1024;
-
-/// A spill takes the values of this size, in runs of that one.
-const SPILLED_BYTES_MIN: u64 = 64;
-const RUN_BYTES: usize = 256 * 1024;
 
 /// The sizes of an encoded [`Stub`].
 const STUB_BYTES: usize = 16;
@@ -96,7 +93,7 @@ fn fits_one_block(collection: &Collection) -> bool {
 }
 
 /// Whether a collection is small, and its items alone give the same collection again.
-fn is_one_block(collection: &Collection) -> bool {
+pub(super) fn is_one_block(collection: &Collection) -> bool {
     // A set that has shrunk keeps its index, which shows in its encoding.
     fits_one_block(collection)
         && !matches!(collection, Collection::SortedSet(set) if set.is_small() == set.needs_index())
@@ -175,7 +172,7 @@ struct Placed {
 
 /// The values that one checkpoint has written. The thread of the files adds them.
 #[derive(Clone, Debug, Default)]
-struct Placements(Arc<Mutex<VecDeque<Placed>>>);
+pub(super) struct Placements(Arc<Mutex<VecDeque<Placed>>>);
 
 impl Placements {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Placed>> {
@@ -269,14 +266,13 @@ impl ColdTotals {
 #[derive(Clone, Debug, Default)]
 pub(super) struct ColdState {
     /// Those of the last checkpoint that was planned.
-    placements: Option<Placements>,
+    pub(super) placements: Option<Placements>,
     /// The cold values that commands have needed: those in the cache, and the others.
     pub(super) hits: u64,
     pub(super) misses: u64,
     pub(super) pager: Option<Arc<dyn Pager>>,
     pub(super) hand: Hand,
-    /// The unpaged bytes after the last spill or checkpoint, or any lower figure since.
-    unspilled_bytes: u64,
+    pub(super) spilling: Spilling,
 }
 
 impl Store {
@@ -309,49 +305,9 @@ impl Store {
         }
         self.cold.placements = (!placed.is_empty()).then(|| placements.clone());
         if placed.is_empty() {
-            self.cold.unspilled_bytes = self.unpaged_bytes();
+            self.cold.spilling.settled_bytes = self.unpaged_bytes();
         }
         self.cold.placements.is_some()
-    }
-
-    /// Gives the pager the values that a checkpoint would take, if they have outgrown its budget.
-    pub(super) fn spill(&mut self) {
-        let bytes = self.unpaged_bytes();
-        self.cold.unspilled_bytes = self.cold.unspilled_bytes.min(bytes);
-        let grown = bytes - self.cold.unspilled_bytes;
-        let Some(pager) = self.pager().filter(|it| grown > it.unspilled_bytes_max()).cloned()
-        else {
-            return;
-        };
-        // Those of a checkpoint that is not durable yet.
-        let placements = self.cold.placements.take();
-        let is_taken = |entry: &Entry| {
-            entry.stub().is_none()
-                && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
-                && entry.resident().is_none_or(is_one_block)
-        };
-        let own = self.slots.iter().enumerate().filter(|(at, _)| !self.borrows(*at..=*at));
-        let slots = own
-            .flat_map(|(_, slot)| slot)
-            .filter(|slot| slot.totals().keys > slot.totals().cold.keys);
-        let all = slots.flat_map(|slot| slot.iter());
-        let mut entries = Vec::from_iter(all.filter(|entry| is_taken(entry)).cloned()).into_iter();
-        while entries.len() > 0 {
-            let (mut run, mut placed) = (vec![], vec![]);
-            while run.len() < RUN_BYTES
-                && let Some(entry) = entries.next()
-            {
-                placed.push((entry.clone(), run.len() as u64));
-                match entry.part(0, usize::MAX, 0) {
-                    Some((_, items, _)) => run.extend_from_slice(&items),
-                    None => run.extend_from_slice(entry.tail()),
-                }
-            }
-            let placer = self.placer(pager.spill(run.into()));
-            placed.iter().for_each(|(entry, offset)| placer.place(entry, *offset));
-            self.unload(usize::MAX);
-        }
-        (self.cold.unspilled_bytes, self.cold.placements) = (self.unpaged_bytes(), placements);
     }
 
     /// An estimate of the memory that the keys and the other values take.

@@ -37,6 +37,7 @@ mod put_back;
 mod remote;
 mod slot;
 mod sorted_set;
+mod spilling;
 mod stream;
 mod undo;
 mod unix;
