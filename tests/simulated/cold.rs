@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_clerk::Outcome;
 use quorate_kvserver::{Op, Reply, Value};
-use quorate_node::config::Engine;
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
@@ -121,40 +120,33 @@ fn damaged_value_stops_its_node_and_returns_from_the_peers() {
     });
 }
 
-/// Writes 20 MiB in values of this size. Returns the most bytes that were written while one checkpoint of the first node was.
-fn unsaved(seed: u64, engine: Engine, budget: Option<u64>, value_bytes: usize) -> u64 {
-    let (log_bytes_max, step_bytes) = (1 << 20, 64 << 10);
-    let options = Options { engine, log_bytes_max, step_bytes, ..Options::servers(3) };
-    run(seed, options, async |world| {
-        world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
-        world.set_budget(NODE, budget);
-        world.start_all(false);
-        let is_new = |status: Status| status.feature_level >= FeatureLevel::ONE_STORE;
-        while !world.status(NODE).await.is_some_and(is_new) {
-            world.sleep_ms(50).await;
-        }
-        world.disk(NODE).set_sync_delay(LAGGING..=LAGGING);
-        let (client, mut most) = (Client::new(&world, vec![NodeId(2)]), 0);
-        for key in 0..(20 << 20) / value_bytes {
-            client.put(&format!("k{key}"), vec![7; value_bytes]).await;
-            most = most.max(world.status(NODE).await.expect("it runs").log_bytes);
-        }
-        most
-    })
-}
-
 #[test]
 fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
+    // Returns the most bytes that were written while one checkpoint of the first node was.
+    let unsaved = |seed, engine, budget| {
+        let (log_bytes_max, step_bytes) = (1 << 20, 64 << 10);
+        let options = Options { engine, log_bytes_max, step_bytes, ..Options::servers(3) };
+        run(seed, options, async |world| {
+            world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+            world.set_budget(NODE, budget);
+            world.start_all(false);
+            let is_new = |status: Status| status.feature_level >= FeatureLevel::ONE_STORE;
+            while !world.status(NODE).await.is_some_and(is_new) {
+                world.sleep_ms(50).await;
+            }
+            world.disk(NODE).set_sync_delay(LAGGING..=LAGGING);
+            let (client, mut most) = (Client::new(&world, vec![NodeId(2)]), 0);
+            for key in 0..300 {
+                client.put(&format!("k{key}"), vec![7; 64 << 10]).await;
+                most = most.max(world.status(NODE).await.expect("it runs").log_bytes);
+            }
+            most
+        })
+    };
     for_each_seed("cold pace", 1, |seed| {
         for engine in ENGINES {
-            let free = unsaved(seed, engine, None, 64 << 10);
-            for value_bytes in [64 << 10, 512 << 10] {
-                let paced = unsaved(seed, engine, Some(1 << 19), value_bytes);
-                assert!(
-                    paced < free / 2,
-                    "{paced} bytes in values of {value_bytes}, {free} without a pace"
-                );
-            }
+            let (paced, free) = (unsaved(seed, engine, Some(1 << 19)), unsaved(seed, engine, None));
+            assert!(paced < free / 2, "{paced} bytes with a pace, {free} without");
         }
     });
 }

@@ -12,7 +12,8 @@ pub(crate) const PACE_MIN: u64 = 1 << 20;
 /// The announcement that ends a pace.
 const UNLIMITED: u64 = u64::MAX;
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
-const LAPSES_AFTER: Duration = Duration::from_secs(1);
+/// While a large command waits, the log may be silent. Only the retry timer repeats a pace then, once a second.
+const LAPSES_AFTER: Duration = Duration::from_secs(2);
 /// A batch has the bytes of at most this time. One larger command causes no longer pause for small ones.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Larger commands would exceed the lowest pace with such pauses. So they wait for the whole time of those before them.
@@ -126,14 +127,14 @@ mod tests {
     #[test]
     fn large_command_waits_for_the_bytes_before_it_or_is_refused() {
         let (mut pace, large) = (Pace::default(), 2 * PACE_MIN as usize);
-        pace.set_own(Some(PACE_MIN));
+        pace.learn(NodeId(2), PACE_MIN, ms(0));
         pace.on_proposed(large, false, ms(0));
         assert_eq!([1, large].map(|it| pace.paused_until(it, ms(1950))), [PAUSE_MAX, ms(2000)]);
         let refuses = |(bytes, now)| pace.refuses(bytes, ms(0), ms(now));
         let cases = [(large, 1000), (large, 1500), (1, 1500), (large, 2000)];
         assert_eq!(cases.map(refuses), [false, true, false, false]);
         assert!(pace.is_critical(ms(1999)) && !pace.is_critical(ms(2000)));
-        pace.set_own(None);
+        pace.learn(NodeId(2), UNLIMITED, ms(1));
         assert_eq!(pace.paused_until(large, ms(1)), Duration::ZERO);
     }
 

@@ -575,6 +575,7 @@ fn checkpoints_write_only_the_new_parts_of_an_arriving_collection() {
         let mut written = 0;
         while moving.cursor().is_some() {
             let chunk = moving.next_chunk(5000);
+            moving.groups.group(NEW).at.index.0 += 1;
             assert!(moving.receive(&chunk));
             let machine = &mut moving.groups.group(NEW).machine;
             std::mem::swap(machine, &mut saved.log.machine);
