@@ -140,10 +140,15 @@ impl BlockedClients {
         let only_reads = queue_key.1[0] == "xread";
         while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
             let Some(client) = clients.get_mut(&id) else { continue };
-            let args = commands::narrowed(&waiting.call.args, &queue.ready);
+            let mut args = commands::narrowed(&waiting.call.args, &queue.ready);
+            if only_reads {
+                // As a plain read it needs no log entry, so no replica keeps a reply for each client.
+                args = without_block(&args);
+            }
             // The original timestamp would set the store's clock back.
             let unix_us = clock_us;
-            let op = Op::Redis(RedisCall { args, unix_us, ..waiting.call.clone() });
+            let op =
+                Op::Redis(RedisCall { args, unix_us, is_read: only_reads, ..waiting.call.clone() });
             if !client.connection.try_again(seq, waiting) {
                 continue;
             }
@@ -229,6 +234,13 @@ impl BlockedClients {
             false => self.ask_for(&queue_key),
         }
     }
+}
+
+/// Removes the BLOCK options of a valid XREAD. Each of its options has one value.
+fn without_block(args: &[Bytes]) -> Vec<Bytes> {
+    let streams = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"STREAMS")).unwrap_or(1);
+    let options = args[1..streams].chunks(2).filter(|pair| !pair[0].eq_ignore_ascii_case(b"BLOCK"));
+    args[..1].iter().chain(options.flatten()).chain(&args[streams..]).cloned().collect()
 }
 
 /// Extracts the keys from a readiness reply.
