@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Store, Value,
-    store::{Collection, Item, SortedSet, Typed, View},
+    store::{Collection, Item, Scores, SortedSet, Typed, View},
 };
 
 /// How sets are combined.
@@ -28,6 +28,8 @@ enum Either<'a> {
     Set(&'a crate::store::Set),
     Sorted(&'a SortedSet),
 }
+
+type Finder<'a> = Box<dyn FnMut(&[u8]) -> Option<f64> + 'a>;
 
 impl<'a> Either<'a> {
     fn read(value: Option<View<'a>>) -> Result<Either<'a>, Value> {
@@ -50,6 +52,26 @@ impl<'a> Either<'a> {
         match self {
             Either::Set(set) => set.0.has(member).then_some(1.0),
             Either::Sorted(set) => set.score(member),
+        }
+    }
+
+    /// Like `score`, for the members that `source` visits.
+    fn finder(self, source: Either<'_>) -> Finder<'a> {
+        let source = match source {
+            Either::Set(set) => Some(&set.0),
+            Either::Sorted(set) => set.scores(),
+        };
+        match self {
+            Either::Set(set) => Box::new(set.0.finder(source, |_| 1.0)),
+            Either::Sorted(set) => Box::new(set.finder(source)),
+        }
+    }
+
+    /// See [`SortedSet::visit`].
+    fn visit(self, mut visit: impl FnMut(&[u8], f64)) {
+        match self {
+            Either::Set(set) => set.0.members().for_each(|member| visit(&member, 1.0)),
+            Either::Sorted(set) => set.visit(visit),
         }
     }
 
@@ -124,43 +146,51 @@ impl<'a> Combine<'a> {
     }
 
     fn run(&self, of: SetOperation, store: &Store) -> SortedSet {
-        let (sets, mut found) = (&self.sets, SortedSet::new());
+        let (sets, mut found) = (&self.sets, Scores::new(store.pager()));
         let weigh = |score: f64, weight: f64| {
             let weighed = if self.counts { weight } else { score * weight };
             if weighed.is_nan() { 0.0 } else { weighed }
         };
         match of {
             SetOperation::Difference => {
-                let Some((first, others)) = sets.split_first() else { return found };
-                let members = first.members();
-                let left = members
-                    .filter(|(member, _)| !others.iter().any(|set| set.score(member).is_some()));
-                left.for_each(|(member, score)| found.put_within(&member, score, store.pager()));
+                let Some((first, others)) = sets.split_first() else { return SortedSet::new() };
+                let mut others = Vec::from_iter(others.iter().map(|set| set.finder(*first)));
+                first.visit(|member, score| {
+                    if !others.iter_mut().any(|find| find(member).is_some()) {
+                        found.put(member, score);
+                    }
+                });
             }
             SetOperation::Intersection => {
-                let Some(least) = sets.iter().min_by_key(|set| set.len()) else { return found };
-                for (member, _) in least.members() {
-                    let scores = sets.iter().zip(&self.weights);
-                    let scores =
-                        scores.map(|(set, weight)| Some(weigh(set.score(&member)?, *weight)));
-                    let scores: Option<Vec<f64>> = scores.collect();
+                let Some(least) = (0..sets.len()).min_by_key(|at| sets[*at].len()) else {
+                    return SortedSet::new();
+                };
+                let mut finders = Vec::from_iter(sets.iter().map(|set| set.finder(sets[least])));
+                sets[least].visit(|member, own| {
+                    let mut score =
+                        |at: usize| if at == least { Some(own) } else { finders[at](member) };
+                    let scores = self.weights.iter().enumerate();
+                    let scores: Option<Vec<f64>> =
+                        scores.map(|(at, weight)| Some(weigh(score(at)?, *weight))).collect();
                     if let Some(score) = scores.and_then(|s| s.into_iter().reduce(self.together)) {
-                        found.put_within(&member, score, store.pager());
+                        found.put(member, score);
                     }
-                }
+                });
             }
             SetOperation::Union => {
-                for (set, weight) in sets.iter().zip(&self.weights) {
-                    for (member, score) in set.members() {
+                for (at, (set, weight)) in sets.iter().zip(&self.weights).enumerate() {
+                    set.visit(|member, score| {
                         let score = weigh(score, *weight);
-                        let former = found.score(&member);
-                        let score = former.map_or(score, |other| (self.together)(other, score));
-                        found.put_within(&member, score, store.pager());
-                    }
+                        let former = (at > 0).then(|| found.get(member)).flatten();
+                        found.put(
+                            member,
+                            former.map_or(score, |other| (self.together)(other, score)),
+                        );
+                    });
                 }
             }
         }
-        found
+        found.finish()
     }
 }
 

@@ -200,16 +200,26 @@ type SetOperation = for<'a> fn(&'a [&'a Set]) -> Members<'a>;
 /// They come one by one, since the sets need not fit in memory.
 type Members<'a> = Box<dyn Iterator<Item = Item<'a>> + 'a>;
 
+/// Returns a lookup in each set, for the members of `source` in their order.
+fn finders<'a, S: Iterator<Item = &'a Set>>(
+    sets: S,
+    source: &Set,
+) -> Vec<impl FnMut(&[u8]) -> Option<()> + use<'a, S>> {
+    sets.map(|set| set.0.finder(Some(&source.0), |_| ())).collect()
+}
+
 fn union<'a>(sets: &'a [&'a Set]) -> Members<'a> {
     // Keep the first occurrence of each member. A set that has pages is asked, and the others' members are remembered.
     let (mut seen, mut paged) = (Set::default(), Vec::from_iter(sets.iter().zip(0..)));
     paged.retain(|(set, _)| set.0.items().is_paged());
-    let all = sets.iter().zip(0..).flat_map(|(set, at)| set.0.members().map(move |it| (it, at)));
+    let all = sets.iter().zip(0..).flat_map(move |(set, at)| {
+        let earlier =
+            Vec::from_iter(paged.iter().take_while(|(_, other)| *other < at).map(|(set, _)| **set));
+        without(set, earlier).map(move |member| (member, at))
+    });
     let firsts = all.filter(move |(member, at): &(Item<'_>, usize)| {
-        let mut earlier = paged.iter().take_while(|(_, other)| other < at);
         let is_remembered = at + 1 < sets.len() && !sets[*at].0.items().is_paged();
-        !earlier.any(|(set, _)| set.0.has(member))
-            && if is_remembered { seen.0.put(member, b"") } else { !seen.0.has(member) }
+        if is_remembered { seen.0.put(member, b"") } else { !seen.0.has(member) }
     });
     Box::new(firsts.map(|(member, _)| member))
 }
@@ -217,12 +227,22 @@ fn union<'a>(sets: &'a [&'a Set]) -> Members<'a> {
 fn intersection<'a>(sets: &'a [&'a Set]) -> Members<'a> {
     let least = sets.iter().copied().min_by_key(|set| set.0.len()).unwrap_or(Set::none());
     let others = sets.iter().filter(move |set| !std::ptr::eq(**set, least));
-    Box::new(least.0.members().filter(move |member| others.clone().all(|set| set.0.has(member))))
+    let mut others = finders(others.copied(), least);
+    Box::new(
+        least
+            .0
+            .members()
+            .filter(move |member| others.iter_mut().all(|find| find(member).is_some())),
+    )
 }
 
 fn difference<'a>(sets: &'a [&'a Set]) -> Members<'a> {
-    let members = sets.iter().take(1).flat_map(|first| first.0.members());
-    Box::new(members.filter(|member| !sets[1..].iter().any(|set| set.0.has(member))))
+    Box::new(sets.iter().take(1).flat_map(|first| without(first, sets[1..].to_vec())))
+}
+
+fn without<'a>(set: &'a Set, others: Vec<&'a Set>) -> impl Iterator<Item = Item<'a>> {
+    let mut others = finders(others.into_iter(), set);
+    set.0.members().filter(move |member| !others.iter_mut().any(|find| find(member).is_some()))
 }
 
 fn answer(sets: &[&Set], of: SetOperation) -> Answer {

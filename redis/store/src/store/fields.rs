@@ -6,7 +6,7 @@
 //! As in Redis, small maps keep insertion order, and small integer sets keep numeric order. Large
 //! maps are ordered by hash, so a scan can resume despite concurrent changes.
 
-use std::{cmp::Reverse, collections::BinaryHeap, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use quorate_protocol::cold::Pager;
 
@@ -22,6 +22,9 @@ pub(crate) const FEW: usize = 128;
 pub(crate) const SHORT_BYTES: usize = 64;
 /// Maximum entries of an integer set (`set-max-intset-entries`).
 const FEW_INTEGERS: usize = 512;
+
+/// Scanning this many items costs about as much as one lookup in a page.
+const SCANNED_PER_LOOKUP: usize = 32;
 
 /// Size of the hash and length that precede the field.
 const HEAD_BYTES: usize = 8;
@@ -90,13 +93,10 @@ impl Fields {
 
     /// Merges maps in hash order, within the pager's memory. Returns `None` if a field is there twice.
     pub(crate) fn merged(maps: &[Fields], pager: &Arc<dyn Pager>) -> Option<Fields> {
-        let mut scans: Vec<_> = maps.iter().map(|map| map.items.scan(..)).collect();
-        let mut next_of = |map: usize| scans[map].next().map(|item| Reverse((item, map)));
-        let mut firsts: BinaryHeap<_> = (0..maps.len()).filter_map(&mut next_of).collect();
+        let mut items = Items::merge(maps.iter().map(Fields::items)).peekable();
         let (mut all, bytes_max) = (Fields::new(Order::Hashes), pager.warm_bytes_max() / 4);
-        while let Some(Reverse((item, map))) = firsts.pop() {
-            firsts.extend(next_of(map));
-            if firsts.peek().is_some_and(|Reverse((next, _))| parts(next).0 == parts(&item).0) {
+        while let Some(item) = items.next() {
+            if items.peek().is_some_and(|next| parts(next).0 == parts(&item).0) {
                 return None;
             }
             all.items.push(&[&item]);
@@ -194,6 +194,27 @@ impl Fields {
                 self.items.look_up(Key::Beginning(&head(field)), |item| take(parts(item).1))
             }
             _ => self.get(field).map(take),
+        }
+    }
+
+    /// Returns a function like `look_up`, which may only get the fields of `source`, in their order. If those are many, it reads
+    /// each page once.
+    pub(crate) fn finder<'a, T>(
+        &'a self,
+        source: Option<&Fields>,
+        take: fn(&[u8]) -> T,
+    ) -> impl FnMut(&[u8]) -> Option<T> + use<'a, T> {
+        let is_dense = |source: &Fields| {
+            source.order == Order::Hashes && source.len() >= self.len() / SCANNED_PER_LOOKUP
+        };
+        let scans =
+            self.order == Order::Hashes && self.items.is_paged() && source.is_some_and(is_dense);
+        let mut rest = scans.then(|| self.items.scan(..).peekable());
+        move |field| {
+            let Some(rest) = &mut rest else { return self.look_up(field, take) };
+            let head = head(field);
+            while rest.next_if(|item| **item < *head).is_some() {}
+            rest.peek()?.strip_prefix(&*head).map(take)
         }
     }
 

@@ -94,7 +94,7 @@ pub(crate) use self::{
     items::{Item, Items, Splice, Wanted},
     loaded::{Loaded, Loads, View},
     put_back::PutBackError,
-    sorted_set::SortedSet,
+    sorted_set::{Scores, SortedSet},
     stream::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
     unix::Unix,
     unsaved::Place,

@@ -6,6 +6,8 @@
 //! Members with equal scores are thus ordered by their bytes, as in Redis. Large sets also have an
 //! index by member.
 
+mod builder;
+
 use std::{
     ops::{Bound, Range},
     sync::Arc,
@@ -16,6 +18,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
+pub(crate) use self::builder::Scores;
 use super::{
     fields::{FEW, Fields, SHORT_BYTES},
     items::{Item, Items, Key, Wanted},
@@ -66,6 +69,12 @@ fn is_item(item: &[u8]) -> bool {
 
 fn parts(item: &[u8]) -> (&[u8], f64) {
     split(item).expect("stored items are well-formed")
+}
+
+/// The number of items that can be sorted within the pager's memory.
+fn run_len(items: &Items, pager: &Arc<dyn Pager>) -> usize {
+    let member_bytes = 3 * items.bytes() / items.len().max(1) as u64 + SORTED_BYTES;
+    ((pager.warm_bytes_max() / member_bytes) as usize).max(FEW)
 }
 
 impl SortedSet {
@@ -122,6 +131,19 @@ impl SortedSet {
         match &self.scores {
             None => self.iter().find(|(other, _)| *other == member).map(|(_, score)| score),
             Some(scores) => scores.look_up(member, |key| key.first_chunk().copied())?.map(score_of),
+        }
+    }
+
+    /// Like `score`; see [`Fields::finder`].
+    pub(crate) fn finder<'a>(
+        &'a self,
+        source: Option<&Fields>,
+    ) -> impl FnMut(&[u8]) -> Option<f64> + use<'a> {
+        let mut find =
+            self.scores.as_ref().map(|it| it.finder(source, |key| key.first_chunk().copied()));
+        move |member| match &mut find {
+            Some(find) => find(member)?.map(score_of),
+            None => self.score(member),
         }
     }
 
@@ -218,6 +240,17 @@ impl SortedSet {
         self.items.scan(..).map(|item| (item.clone().behind(SCORE_BYTES), parts(&item).1))
     }
 
+    /// Calls `visit` for each member, in the order of the index. Lookups in another index then go through its pages once.
+    pub(crate) fn visit(&self, mut visit: impl FnMut(&[u8], f64)) {
+        let Some(scores) = &self.scores else {
+            return self.members().for_each(|(member, score)| visit(&member, score));
+        };
+        for pair in scores.members() {
+            let (member, key) = pair.split_last_chunk().expect("stored items are well-formed");
+            visit(member, score_of(*key));
+        }
+    }
+
     /// Copies a range of ranks; see [`Items::fit`].
     pub(crate) fn copy(&self, places: Range<usize>, pager: Option<&Arc<dyn Pager>>) -> SortedSet {
         let mut copy = SortedSet::new();
@@ -230,12 +263,6 @@ impl SortedSet {
             None => copy.complete(),
         };
         copy
-    }
-
-    /// Like `put`; see [`Items::fit`].
-    pub(crate) fn put_within(&mut self, member: &[u8], score: f64, pager: Option<&Arc<dyn Pager>>) {
-        self.put(member, score);
-        self.trees_mut().into_iter().flatten().for_each(|tree| tree.fit(pager));
     }
 
     /// Removes a range of ranks.
@@ -319,8 +346,7 @@ impl SortedSet {
 
     /// Like `complete`, within the pager's memory: it sorts the members in runs, and merges those.
     pub(crate) fn complete_within(&mut self, pager: &Arc<dyn Pager>) -> bool {
-        let member_bytes = 3 * self.items.bytes() / self.len() as u64 + SORTED_BYTES;
-        let run_len = ((pager.warm_bytes_max() / member_bytes) as usize).max(FEW);
+        let run_len = run_len(&self.items, pager);
         if self.len() <= run_len {
             return self.complete();
         }

@@ -1,7 +1,8 @@
 //! Iterates over any number of items with at most one page in memory.
 
 use std::{
-    cmp::Ordering,
+    cmp::{Ordering, Reverse},
+    collections::BinaryHeap,
     ops::{Deref, Range, RangeBounds},
     rc::Rc,
 };
@@ -81,6 +82,21 @@ impl Items {
     pub(crate) fn scan(&self, places: impl RangeBounds<usize>) -> Scan<'_> {
         let Iter { from, to, .. } = self.range(places);
         Scan { items: self, rest: from..to, current: None, pages: 0 }
+    }
+
+    /// Scans sorted sequences together, in order.
+    pub(crate) fn merge<'a>(
+        all: impl Iterator<Item = &'a Items>,
+    ) -> impl Iterator<Item = Item<'a>> {
+        let mut scans = Vec::from_iter(all.map(|items| items.scan(..)));
+        let count = scans.len();
+        let mut next_of = move |at: usize| scans[at].next().map(|item| Reverse((item, at)));
+        let mut firsts: BinaryHeap<_> = (0..count).filter_map(&mut next_of).collect();
+        std::iter::from_fn(move || {
+            let Reverse((item, at)) = firsts.pop()?;
+            firsts.extend(next_of(at));
+            Some(item)
+        })
     }
 }
 
