@@ -6,10 +6,16 @@ use crate::{KvError, Op, Reply, shards::table::Table};
 
 /// Longer replies are kept with their key.
 const SHORT_BYTES_MAX: usize = 1024;
+/// Longer replies are worth a search of all shards for the client's earlier ones.
+const MEDIUM_BYTES_MAX: usize = 64 * 1024;
 
 /// Records the first key of an operation with a long reply. All groups must have feature level 5.
 pub(crate) fn note(scopes: &mut Scopes<Reply>, caller: Caller, op: &Op, reply: &Reply) {
-    if reply.weight() > SHORT_BYTES_MAX
+    let bytes = reply.weight();
+    if bytes > MEDIUM_BYTES_MAX {
+        scopes.drop_acknowledged(caller.client_id, &Reply::Error(KvError::AnswerNotKept));
+    }
+    if bytes > SHORT_BYTES_MAX
         && let Some(key) = op.keys().next()
     {
         scopes.note_key(caller, key);

@@ -162,6 +162,21 @@ impl<R: Clone> Scopes<R> {
         Arc::make_mut(session).keys.insert(caller.serial, Bytes::copy_from_slice(key));
     }
 
+    /// Replaces a client's acknowledged replies that have noted keys by `stub`, in all scopes. A scope would otherwise keep
+    /// them until the client writes there again.
+    pub fn drop_acknowledged(&mut self, client_id: u64, stub: &R) {
+        let sessions = self.0.values().filter_map(|of| of.of(client_id));
+        let acked_below = sessions.map(|session| session.acked_below).max().unwrap_or(0);
+        let sessions = self.0.values_mut().filter_map(|of| of.clients.get_mut(&client_id));
+        for session in sessions.filter(|it| it.keys.range(..acked_below).next().is_some()) {
+            let session = Arc::make_mut(session);
+            let open = session.keys.split_off(&acked_below);
+            for serial in std::mem::replace(&mut session.keys, open).into_keys() {
+                session.replies.entry(serial).and_modify(|reply| *reply = stub.clone());
+            }
+        }
+    }
+
     /// Runs `change`, which splits or copies scopes. A reply with a noted key goes only to that key's new scope. Other copies of its
     /// session get `stub`, so the command counts as applied there too.
     pub fn redistribute(
@@ -411,6 +426,18 @@ mod tests {
         assert_eq!(sessions.check(7, 2), Verdict::Forgotten, "acknowledged without having come");
         assert_eq!(sessions.check(7, 3), Verdict::Replay("three"));
         assert_eq!(sessions.check(8, 3), Verdict::Apply);
+    }
+
+    #[test]
+    fn long_reply_is_dropped_once_any_scope_has_its_acknowledgement() {
+        let mut scopes = Scopes::default();
+        for (scope, serial, acked_below) in [(0, 1, 1), (1, 2, 1), (2, 3, 2)] {
+            scopes.note_key(Caller { scope, client_id: 7, serial, after: 0 }, b"key");
+            scopes.get_mut(scope).applied(7, serial, acked_below, "long", 0);
+        }
+        scopes.drop_acknowledged(7, &"stub");
+        let kept = [0, 1, 2].map(|scope| scopes.get_mut(scope).check(7, u64::from(scope) + 1));
+        assert_eq!(kept, ["stub", "long", "long"].map(Verdict::Replay));
     }
 
     #[test]
