@@ -61,6 +61,7 @@ use crate::{
         settings::{GROUP, SHARDS, first_groups, first_stage, group_config, groups, masters},
     },
     host::{
+        cold::clerk_budget,
         links::{self, Links},
         protection::remember_users,
         resources::{ClientPorts, Resources},
@@ -277,7 +278,7 @@ impl<'a> Groups<'a> {
         let Wiring { host, clerk, gateway, monitor, links, members, inboxes, .. } = &self.wiring;
         let counts = Counts::default();
         let totals = counts.totals();
-        let newest = self.start_clerk(actors.clerk);
+        let newest = self.start_clerk(actors.clerk, totals.clone());
         let (http, connections) = tokio::sync::mpsc::channel(quorate_dashboard::CONNECTIONS_MAX);
         self.start_gateway((actors.gateway, http), actors.listener, &newest, counts)?;
         let asked = gateway.clone();
@@ -304,7 +305,7 @@ impl<'a> Groups<'a> {
         Ok(Frontend { groups: self, totals, client_port })
     }
 
-    fn start_clerk(&self, actor: PendingActor<Clerk>) -> ConfigurationCache {
+    fn start_clerk(&self, actor: PendingActor<Clerk>, totals: Arc<Totals>) -> ConfigurationCache {
         let Wiring { resources, gateway, members, .. } = &self.wiring;
         let (me, directories) = (resources.me.node, self.directories.clone());
         let clerk_config = ClerkConfig {
@@ -336,6 +337,7 @@ impl<'a> Groups<'a> {
         let servers: Vec<NodeId> =
             all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
         let replicas = self.replicas.clone();
+        let tier = self.wiring.host.cold.clone();
         // Clients that are redirected compute hash slots themselves, so their stores have no families.
         let finds_families = resources.config.redirect == Redirect::Never;
         actor.spawn(move |ctx| {
@@ -350,7 +352,8 @@ impl<'a> Groups<'a> {
                 started: Some(started.clone()),
                 configured: Some(configured.clone()),
             };
-            let clerk = Clerk::new(clerk_config, servers, ctx);
+            let budget = tier.clone().map(|tier| clerk_budget(tier, totals.clone()));
+            let clerk = Clerk::new(clerk_config, servers, ctx).within(budget);
             if finds_families { clerk.sampling(ctx) } else { clerk }
         });
         cache

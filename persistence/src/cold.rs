@@ -7,6 +7,7 @@ mod fetcher;
 pub(crate) mod outline;
 mod pages;
 pub(crate) mod scratch;
+mod transit;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -103,6 +104,9 @@ struct Shared {
     limit_bytes: AtomicU64,
     warm_bytes_max: AtomicU64,
     unspilled_bytes_max: AtomicU64,
+    /// What the cache has given up for large operations, and the uptime until which it does.
+    lent_bytes: AtomicU64,
+    lent_until_ms: AtomicU64,
 }
 
 /// The replicas by their checkpoint directories.
@@ -154,6 +158,8 @@ impl ColdTier {
             replicas,
             pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
             opened: 0.into(),
+            lent_bytes: 0.into(),
+            lent_until_ms: 0.into(),
             unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),
             limit_bytes: u64::MAX.into(),
             warm_bytes_max: (budget_bytes / WARM_PART).into(),
@@ -206,6 +212,7 @@ impl ColdTier {
         mut blocks: Vec<MissingBlock>,
         done: impl FnOnce() + Send + 'static,
     ) {
+        self.lend(0);
         let (most, mut bytes) = (FETCHED_BYTES_MIN.max(lock(&self.0.cache).capacity() / 2), 0);
         blocks.retain(|missing| {
             bytes += u64::from(missing.block.bytes);
@@ -238,13 +245,18 @@ impl ColdTier {
     fn divide(&self, dir: &Path, change: impl FnOnce(&mut Replica)) {
         let mut replicas = lock(&self.0.replicas);
         change(replicas.entry(dir.into()).or_default());
+        self.share_out(&replicas);
+    }
+
+    fn share_out(&self, replicas: &Replicas) {
+        let count = replicas.len().max(1) as u64;
         let limit = replicas.values().map(|replica| replica.limit_bytes).max().filter(|it| *it > 0);
         self.0.limit_bytes.store(limit.unwrap_or(u64::MAX).max(LIMIT_BYTES_MIN), Relaxed);
         let budget = self.budget_bytes();
         let free = budget.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
         let warm = (free / WARM_PART).max(budget / WARM_PART_MIN);
-        self.0.warm_bytes_max.store(warm / replicas.len() as u64, Relaxed);
-        let unspilled = self.0.budget_bytes / UNSPILLED_PART / replicas.len() as u64;
+        self.0.warm_bytes_max.store(warm / count, Relaxed);
+        let unspilled = self.0.budget_bytes / UNSPILLED_PART / count;
         self.0.unspilled_bytes_max.store(unspilled.max(UNSPILLED_BYTES_MIN), Relaxed);
         let reserved = match self.0.pages.is_in_use() {
             _ if replicas.values().any(|replica| replica.is_loading) => free,
@@ -252,7 +264,9 @@ impl ColdTier {
             false => 0,
         };
         let step = (budget / STEPS).max(1);
-        let capacity = (free.saturating_sub(reserved) / step).max(1) * step;
+        // A lower memory limit has left room already.
+        let lent = self.0.lent_bytes.load(Relaxed).saturating_sub(self.0.budget_bytes - budget);
+        let capacity = (free.saturating_sub(reserved + lent) / step).max(1) * step;
         let mut cache = lock(&self.0.cache);
         if cache.capacity() != capacity {
             cache.set_capacity(capacity);

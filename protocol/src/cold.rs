@@ -92,6 +92,35 @@ pub trait Pager: fmt::Debug + Send + Sync {
 
     /// Says that a command needs this much memory for a moment.
     fn make_room(&self, _bytes: u64) {}
+
+    /// The limits of its node for large operations.
+    fn transit(&self) -> Transit {
+        Transit::UNLIMITED
+    }
+}
+
+/// A node's limits for requests and replies under way. Each of their bytes is in memory several times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transit {
+    /// An operation above this size is *large*.
+    pub large_bytes: u64,
+    /// The bytes of the large reads that run together, and those of the large writes. A larger operation runs alone.
+    pub running_bytes_max: u64,
+    /// The bytes that one operation may put into a log.
+    pub logged_bytes_max: u64,
+}
+
+impl Transit {
+    /// The limits of a node that keeps all values in memory.
+    pub const UNLIMITED: Transit = Transit::new(256 << 10, u64::MAX, u64::MAX);
+    /// A reply is in its blocks, in its values and in its encoding.
+    pub const COPIES: u64 = 3;
+
+    /// Creates limits from their fields.
+    pub const fn new(large_bytes: u64, running_bytes_max: u64, logged_bytes_max: u64) -> Transit {
+        Transit { large_bytes, running_bytes_max, logged_bytes_max }
+    }
 }
 
 /// A block that is not in the cache.

@@ -42,6 +42,7 @@ pub(super) fn exchange() -> Exchange {
                 is_on_disk: true,
                 gone: vec![NodeId(9)],
                 is_unanimous: true,
+                loan_bytes_max: Some(17 << 20),
             },
         ),
         (0, Command::Regroup { number: 1, families }),

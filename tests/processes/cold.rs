@@ -226,3 +226,102 @@ fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
     let scans = scrape(cluster.debug(1));
     assert!(metric(&scans, "quorate_actor_messages_handled_total", "scanner") > 0.0);
 }
+
+/// The most memory that the first node has had.
+fn peak_memory(cluster: &Cluster) -> u64 {
+    let info: redis::InfoDict = ask(cluster, 0, &["INFO", "server"]);
+    let status = format!("/proc/{}/status", info.get::<u32>("process_id").unwrap());
+    let status = fs::read_to_string(status).unwrap();
+    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+    words.nth(1).unwrap().parse::<u64>().unwrap() << 10
+}
+
+#[test]
+fn large_entry_reaches_many_blocked_readers_within_the_memory() {
+    const MEMORY_BYTES: u64 = 512 << 20;
+    let cluster = Cluster::of(Engine::Raft, 1)
+        .fixed("one node's memory")
+        .with_values_on_disk(MEMORY_BYTES)
+        .ready();
+    let text = &".".repeat(6 << 20);
+    std::thread::scope(|scope| {
+        for mut reader in (0..100).map(|_| cluster.connect(0)) {
+            scope.spawn(move || {
+                reader.set_read_timeout(None).unwrap();
+                let read = redis::cmd("XREAD")
+                    .arg(&["BLOCK", "120000", "STREAMS", "x", "$"])
+                    .query(&mut reader);
+                let mut found: redis::Value = read.unwrap();
+                while let redis::Value::Array(mut items) = found {
+                    found = items.pop().unwrap();
+                }
+                assert!(found == redis::Value::BulkString(text.clone().into()));
+            });
+        }
+        wait_until("all readers wait", || {
+            ask::<String>(&cluster, 0, &["INFO", "clients"])
+                .contains("blocked_clients:100")
+                .then_some(())
+        });
+        ask::<()>(&cluster, 0, &["XADD", "x", "*", "field", text]);
+    });
+    assert!(peak_memory(&cluster) < MEMORY_BYTES);
+}
+
+#[test]
+fn many_large_replies_fit_into_the_memory_and_a_huge_request_is_refused() {
+    const MEMORY_BYTES: u64 = 512 << 20;
+    let cluster = Cluster::of(Engine::Raft, 1)
+        .fixed("one node's memory")
+        .with_values_on_disk(MEMORY_BYTES)
+        .ready();
+    let item = ".".repeat(1 << 20);
+    (0..16).for_each(|_| ask::<()>(&cluster, 0, &["RPUSH", "list", &item]));
+    std::thread::scope(|scope| {
+        for (mut connection, n) in Vec::from_iter((0..48).map(|n| (cluster.connect(0), n))) {
+            scope.spawn(move || {
+                // The node bounds the wait for a turn.
+                connection.set_read_timeout(None).unwrap();
+                let mut pipe = redis::pipe();
+                match n % 3 {
+                    0 => pipe.lrange("list", 0, -1),
+                    1 => pipe.atomic().lrange("list", 0, -1),
+                    _ => pipe.cmd("EVAL").arg(&[
+                        "return redis.call('lrange', KEYS[1], 0, -1)",
+                        "1",
+                        "list",
+                    ]),
+                };
+                let (items,): (Vec<String>,) = pipe.query(&mut connection).unwrap();
+                assert_eq!(items.iter().map(String::len).sum::<usize>(), 16 << 20);
+            });
+        }
+    });
+    let peak = peak_memory(&cluster);
+    assert!((32 << 20..MEMORY_BYTES).contains(&peak), "{peak}");
+    let commands =
+        [redis::cmd("MULTI"), redis::Cmd::rpush("list", vec![&item; 18]), redis::cmd("EXEC")];
+    let connection = &mut cluster.connect(0);
+    let [.., refusal] = commands.map(|command| command.exec(connection));
+    assert!(format!("{refusal:?}").contains("was not executed: split it"), "{refusal:?}");
+    assert_eq!(ask::<u64>(&cluster, 0, &["LLEN", "list"]), 16);
+}
+
+#[test]
+fn pipeline_goes_on_after_a_large_reply_that_fits_the_socket() {
+    let cluster =
+        Cluster::of(Engine::Raft, 3).fixed("values on disk").with_values_on_disk(256 << 20).ready();
+    let value = ".".repeat(300_000);
+    ask::<()>(&cluster, 0, &["SET", "key", &value]);
+    for node in 0..3 {
+        wait_until("the gateway knows of the setting", || {
+            ask::<String>(&cluster, node, &["INFO", "memory"])
+                .contains("cold_resident_bytes_max:134217728")
+                .then_some(())
+        });
+        // Among so many clients, one reply exceeds a client's share.
+        let mut clients = Vec::from_iter((0..20).map(|_| cluster.connect(node)));
+        let replies = ask_many::<String>(&mut clients[0], (0..20).map(|_| redis::Cmd::get("key")));
+        assert!(replies.unwrap() == vec![value.clone(); 20]);
+    }
+}

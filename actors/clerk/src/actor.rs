@@ -11,6 +11,7 @@ use crate::{
     config::Config,
     core::{ClerkCore, Contacts, Timer},
     messages::{CallOutcomes, Inbound, Outbound, Outcomes},
+    turns::MemoryBudget,
 };
 
 type User = Sender<Outcomes>;
@@ -146,6 +147,12 @@ impl Clerk {
     /// See [`ClerkCore::start_sampling`].
     pub fn sampling(mut self, ctx: &mut Context<Self>) -> Self {
         self.driver.step_plain(ctx, &mut self.servers, |core, _| core.start_sampling());
+        self
+    }
+
+    /// See [`ClerkCore::limit_memory`].
+    pub fn within(mut self, budget: Option<MemoryBudget>) -> Self {
+        budget.into_iter().for_each(|budget| self.driver.core_mut().limit_memory(budget));
         self
     }
 

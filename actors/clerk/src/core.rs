@@ -21,11 +21,14 @@ use crate::{
     routes::Routes,
     streams::{Conditions, Streams},
     submission::{Completion, Header, Submission, UNORDERED},
+    turns::MemoryBudget,
     usage::Sampler,
     waits::Waits,
 };
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Nothing tells the clerk when clients have read their replies, so it asks this often while operations wait for memory.
+const MEMORY_POLL: Duration = Duration::from_millis(20);
 /// The streams may hold this many times as many operations as may be under way.
 const HELD_FACTOR: usize = 32;
 
@@ -111,6 +114,11 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.sampler.get_or_insert_default();
     }
 
+    /// Makes large operations take turns (CLERK-10).
+    pub fn limit_memory(&mut self, budget: MemoryBudget) {
+        self.operations.limit_memory(budget);
+    }
+
     /// The hottest keys, and those that are used together.
     pub fn usage(&self) -> Usage {
         self.sampler.as_ref().map(|sampler| sampler.usage.clone()).unwrap_or_default()
@@ -144,13 +152,26 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 refusals.push((token, Outcome::Refused(refusal)));
                 continue;
             }
+            if let Some(error) = self.operations.refuse_size(&op) {
+                refusals.push((token, Outcome::Done(error)));
+                continue;
+            }
             let may_bundle = stream & MAY_BUNDLE != 0 && self.config.sessions;
             let stream = match is_planted(Bug::ShardsOvertakeEachOther) {
                 true => UNORDERED,
                 false => stream & !MAY_BUNDLE,
             };
             let (user, since) = (user.clone(), out.now);
-            let header = Header { token, user, stream, position: 0, since, may_bundle };
+            let header = Header {
+                token,
+                user,
+                stream,
+                position: 0,
+                since,
+                may_bundle,
+                first_serial: 0,
+                waited: Duration::ZERO,
+            };
             match stream {
                 UNORDERED => self.place(Submission { op, header }),
                 _ => self.streams.push(Submission { op, header }),
@@ -470,6 +491,9 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
     fn on_drained(&mut self, out: &mut Out<Self>) {
         let fresh = self.operations.take_fresh(&self.routes, out.now);
         self.send(&fresh, out);
+        if self.operations.awaits_memory() {
+            self.wake_within(MEMORY_POLL, out);
+        }
         if std::mem::take(&mut self.waits_changed) {
             self.send_waits(out);
         }

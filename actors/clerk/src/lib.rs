@@ -29,6 +29,8 @@
 //! limits of other operations.
 //! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep the
 //!     order of one server's answers. The answer to a long read of cold values says that it is out of that order.
+//! CLERK-10. With a [`MemoryBudget`], an operation with a large request or reply runs only in its turn. The server tells
+//!     the size of such a reply, and executes nothing until the clerk asks again.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
@@ -70,6 +72,7 @@ mod session;
 mod spanning;
 mod streams;
 mod submission;
+mod turns;
 mod usage;
 mod waits;
 
@@ -79,3 +82,4 @@ pub use actor::{Clerk, Layout, Message, Servers};
 pub use config::Config;
 pub use messages::*;
 pub use submission::UNORDERED;
+pub use turns::MemoryBudget;

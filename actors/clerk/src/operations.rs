@@ -1,5 +1,6 @@
 //! Pending operations: their serials, retries, deadlines and outcomes.
 
+mod admission;
 mod ordering;
 
 use std::{
@@ -18,9 +19,10 @@ use quorate_protocol::{
     pending::in_messages,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
+use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
+use self::admission::{Admission, Size};
 use crate::{
     config::Config,
     messages::{Outbound, Outcome, Refusal, Stream},
@@ -59,6 +61,7 @@ struct Pending<U> {
     server: Option<Server>,
     attempts: Attempts,
     timeout: AdaptiveTimeout,
+    size: Size,
 }
 
 impl<U> Pending<U> {
@@ -111,6 +114,7 @@ pub(crate) struct Operations<U> {
     split: Option<Duration>,
     /// The operations on each hash slot so far. The counters wrap. It is empty in an unsharded store.
     load: Vec<u32>,
+    admission: Option<Admission>,
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
@@ -131,6 +135,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             shards: 1,
             split: None,
             load: vec![],
+            admission: None,
         }
     }
 
@@ -152,7 +157,8 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Adds an operation. The routes must know the number of shards.
-    pub(crate) fn add(&mut self, submission: Submission<U>, routes: &Routes) {
+    pub(crate) fn add(&mut self, mut submission: Submission<U>, routes: &Routes) {
+        submission.header.first_serial = self.session.next_serial();
         let shards = routes.shards().unwrap_or(1);
         self.shards = shards;
         let only = if shards == 1 {
@@ -178,7 +184,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             return self.add_part(submission, stream, shard, None);
         }
         let Submission { op, header } = submission;
-        self.follow(self.spanning.begin(op, routes, shards), header, None);
+        self.follow(self.spanning.begin((op, header.may_bundle), routes, shards), header, None);
     }
 
     /// Whether the groups are known to take operations on several shards as a whole.
@@ -211,6 +217,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let (round, parts) = match next {
             Next::Send(round, parts) => (round, parts),
             Next::Finish(op, outcome) => {
+                self.end_turn(header.first_serial);
                 let submission = Submission { op, header };
                 return self.completed.push(Completion { submission, outcome, server });
             }
@@ -242,6 +249,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             self.order.on_write(shard, serial);
         }
         let mut pending = Box::new(Pending {
+            size: self.size_of(&op),
             op,
             shard,
             scope,
@@ -256,14 +264,14 @@ impl<U: Clone + PartialEq> Operations<U> {
         });
         self.cost += pending.cost();
         self.parts += usize::from(first_part.is_some());
-        pending.limit = self.limit();
+        pending.limit = (pending.header.waited + self.limit()).min(AGE_MAX);
         self.pending.insert(serial, pending);
         self.fresh.push(serial);
     }
 
     /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty() || self.order.has_advances()
+        !self.fresh.is_empty() || self.order.has_advances() || self.may_admit()
     }
 
     /// Takes the serials of the unparked and the unsent operations.
@@ -274,6 +282,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
         if self.order.has_advances() {
             fresh.splice(..0, self.release(routes, now));
+        }
+        if self.may_admit() {
+            fresh.splice(..0, self.take_admitted(now));
         }
         fresh
     }
@@ -288,9 +299,10 @@ impl<U: Clone + PartialEq> Operations<U> {
     ) {
         // Usually there is only one server.
         let mut by_server: Vec<(Server, Vec<Attempt>)> = vec![];
-        let (retry, cost) = (self.retry.get(), self.cost as u64);
+        let (retry, mut cost) = (self.retry.get(), self.work());
         for &serial in serials {
-            let Some(&Pending { stream, shard, .. }) = self.pending.get(&serial).map(Box::as_ref)
+            let Some(&Pending { stream, shard, size, .. }) =
+                self.pending.get(&serial).map(Box::as_ref)
             else {
                 continue;
             };
@@ -300,6 +312,12 @@ impl<U: Clone + PartialEq> Operations<U> {
                 continue;
             }
             self.order.unpark((stream, serial));
+            if size.awaits_turn() {
+                if !self.admit(serial) {
+                    continue;
+                }
+                cost = self.work();
+            }
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             pending.retry_at = now + pending.timeout.time(retry, cost);
             pending.server = routes.find(Lane::Operations, shard, now);
@@ -325,7 +343,12 @@ impl<U: Clone + PartialEq> Operations<U> {
     fn message(&mut self, attempts: &[Attempt]) -> ToServer {
         let attempts = attempts.iter().map(|attempt| {
             let pending = &self.pending[&attempt.serial];
-            (pending.attempts.token(attempt.serial), attempt, pending)
+            (
+                pending.attempts.token(attempt.serial)
+                    | pending.size.token_flags(self.pending.len()),
+                attempt,
+                pending,
+            )
         });
         if !self.config.sessions {
             let ops = attempts.map(|(token, _, pending)| (token, pending.op.clone())).collect();
@@ -352,7 +375,10 @@ impl<U: Clone + PartialEq> Operations<U> {
         let mut next = FollowUp::default();
         let limit = self.limit();
         for (token, answer) in answers {
-            let serial = serial_of(token);
+            if self.put_off(token, &answer, now, &mut next) {
+                continue;
+            }
+            let serial = serial_of(token & !ASKS_SIZE);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.header.since);
             let may_detach = || matches!(op, Op::Redis(_)) && op.is_read();
@@ -414,6 +440,10 @@ impl<U: Clone + PartialEq> Operations<U> {
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
+                    if let Size::Admitted(_) = pending.size {
+                        // A further round must not inherit the time that this one has waited.
+                        pending.header.waited = age;
+                    }
                     self.finish(serial, outcome, server);
                     continue;
                 }
@@ -430,7 +460,8 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     fn finish(&mut self, serial: u64, outcome: Outcome, server: Option<Server>) {
         let Some(pending) = self.remove(serial) else { return };
-        let Pending { op, header, stream, first_part, .. } = *pending;
+        let Pending { op, header, stream, first_part, size, .. } = *pending;
+        self.learn_size(&op, size, &outcome);
         self.order.on_ended(stream, matches!(outcome, Outcome::Done(_)));
         let Some(first) = first_part else {
             return self.follow(Next::Finish(op, outcome), header, server);
@@ -447,16 +478,21 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
         self.order.unpark((pending.stream, serial));
+        self.withdraw(pending.header.first_serial, serial);
         Some(pending)
     }
 
     /// Gives up the operations whose deadline is at or before `time`.
     pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
+        self.keep_waiting(time);
         let limit = self.limit();
         for serial in
             self.serials(|pending| pending.header.since + pending.limit.max(limit) <= time)
         {
             let pending = &self.pending[&serial];
+            let is_crowded_out =
+                pending.size.awaits_turn() && time >= pending.header.since + admission::WAIT_MAX;
+            let reason = if is_crowded_out { Refusal::Busy } else { reason };
             self.finish(serial, pending.attempts.give_up(&pending.op, reason), None);
         }
     }
@@ -507,6 +543,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(crate) fn needs_configuration(&self) -> bool {
         self.pending
             .values()
+            .filter(|pending| !pending.size.awaits_turn())
             .any(|pending| pending.server.is_none() || pending.attempts.doubts_group())
     }
 
@@ -522,7 +559,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     /// The time limit of a new operation. It grows with the pending work.
     pub(crate) fn limit(&self) -> Duration {
         let shortest = self.config.deadline.unwrap_or(AGE_MAX);
-        AdaptiveTimeout::default().time(shortest, self.cost as u64).min(AGE_MAX)
+        AdaptiveTimeout::default().time(shortest, self.work()).min(AGE_MAX)
     }
 
     fn serials(&self, matches: impl Fn(&Pending<U>) -> bool) -> Vec<u64> {

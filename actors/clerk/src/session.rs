@@ -12,7 +12,7 @@ use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Outcome as Answer, Request};
+use quorate_rsm::{IS_CROWDED, Outcome as Answer, Request};
 use quorate_shardmaster::ShardId;
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The pause before a retry when a server cannot serve.
-const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// A new group reaches its feature level within this time after its first node is ready.
 pub(crate) const FORMATION: Duration = Duration::from_millis(500);
 /// The first pause before a retry while a shard moves.
@@ -29,11 +29,11 @@ const DETOUR: Duration = Duration::from_millis(4);
 /// The number of redirections that use the short pause. Together they last about as long as a shard
 /// may be unavailable.
 const QUICK_DETOURS: u32 = 24;
-/// The number of token bits that hold the attempt number. The other 48 hold the serial.
+/// The number of token bits that hold the attempt number and a flag. The others hold the serial and another flag.
 const ATTEMPT_BITS: u32 = 16;
 /// Attempts from this number on share a token, so an answer cannot prove that a particular one had
 /// no effect.
-const ATTEMPTS_MAX: u64 = (1 << ATTEMPT_BITS) - 1;
+const ATTEMPTS_MAX: u64 = IS_CROWDED - 1;
 
 /// A pseudo-shard for operations that were opened before a split. They may belong to any of the new
 /// shards.
@@ -341,7 +341,7 @@ impl Attempts {
     }
 
     /// The last attempt had no effect, and will have none.
-    fn on_refusal(&mut self, pause: Duration) -> Decision {
+    pub(crate) fn on_refusal(&mut self, pause: Duration) -> Decision {
         self.is_last_in_doubt = false;
         Decision::Retry(pause)
     }

@@ -95,8 +95,13 @@ fn fetch(op: Op, shards: u16, mut comparison: Comparison) -> Next {
 }
 
 impl Spanning {
-    /// Chooses how an operation on several shards begins.
-    pub(crate) fn begin(&self, op: Op, routes: &Routes, shards: u16) -> Next {
+    /// Chooses how an operation on several shards begins. `is_one_store` says that all groups have feature level 5.
+    pub(crate) fn begin(
+        &self,
+        (op, is_one_store): (Op, bool),
+        routes: &Routes,
+        shards: u16,
+    ) -> Next {
         if bundle::only_reads(&op) {
             let comparison = Comparison::new(&op, routes, shards);
             return fetch(op, shards, comparison);
@@ -107,7 +112,10 @@ impl Spanning {
         }
         let mut groups = shards_of(&op, &routes.families, shards).map(|shard| routes.owner(shard));
         let first = groups.next().flatten();
-        if op.is_read() && self.support == Support::Present && groups.any(|group| group != first) {
+        if op.is_read()
+            && (is_one_store || self.is_supported())
+            && groups.any(|group| group != first)
+        {
             let comparison = Comparison::new(&op, routes, shards);
             drop(groups);
             return fetch(op, shards, comparison);

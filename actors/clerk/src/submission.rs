@@ -30,6 +30,10 @@ pub(crate) struct Header<U> {
     /// The time from which its deadline counts.
     pub(crate) since: Duration,
     pub(crate) may_bundle: bool,
+    /// The serial of its first part, once it has one.
+    pub(crate) first_serial: u64,
+    /// The time that its large parts have taken, which extends the deadline.
+    pub(crate) waited: Duration,
 }
 
 /// A submission that has its outcome.

@@ -148,6 +148,15 @@ impl Gateway {
     /// Advances a connection as far as possible. Queues its requests for the clerk, and writes its
     /// replies to the socket.
     fn advance(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
+        // No message follows a write that the socket takes at once.
+        while self.advance_once(id, ctx)
+            && self.clients.get(&id).is_some_and(|client| !client.connection.awaits_reader())
+        {
+        }
+    }
+
+    /// Returns whether the client's requests had to wait for its replies to be written.
+    fn advance_once(&mut self, id: ConnectionId, ctx: &mut Context<Self>) -> bool {
         self.sweep();
         self.users.judge(&mut self.info);
         if self.closes_at.is_some()
@@ -155,7 +164,7 @@ impl Gateway {
         {
             client.connection.end_if_waiting();
         }
-        let Some(has_side_effects) = self.read_requests(id, ctx) else { return };
+        let Some(has_side_effects) = self.read_requests(id, ctx) else { return false };
         if has_side_effects {
             self.await_users(id, ctx);
             let own_calls =
@@ -167,7 +176,8 @@ impl Gateway {
             let invalidations = self.caches.on_reads(id, &mut self.clients, &self.info);
             self.invalidate(invalidations, ctx);
         }
-        let Some(client) = self.clients.get_mut(&id) else { return };
+        let Some(client) = self.clients.get_mut(&id) else { return false };
+        let awaits_reader = client.connection.awaits_reader();
         // Prefer to close while the connection is idle. A client cannot tell which part of an
         // interrupted pipeline was executed.
         if let Some(at) = self.closes_at
@@ -192,6 +202,7 @@ impl Gateway {
         }
         self.clients.read_on(id, &mut self.info);
         self.run_deferred_unblocks(ctx);
+        awaits_reader
     }
 
     /// Drops the remaining state of disconnected clients, and updates the gauges.

@@ -2,9 +2,11 @@
 //!
 //! A node with values on disk may have far less memory than data, and its replies are copies. So its limits follow its memory.
 
-use crate::NodeInfo;
+use crate::{NodeInfo, socket::READ_BYTES};
 
 const MIB: usize = 1 << 20;
+/// Most commands are shorter.
+const FREE_INPUT_MIN: usize = 4096;
 /// Less would slow a pipeline down.
 const REPLY_BYTES_MIN: usize = 256 * 1024;
 
@@ -13,6 +15,8 @@ const REPLY_BYTES_MIN: usize = 256 * 1024;
 pub(crate) struct ClientMemory {
     /// The unanswered requests of all clients. Above it, clients with large inputs are read one at a time.
     pub(crate) input: usize,
+    /// A client with at most this much pending input is never throttled. It is read in steps of this size.
+    pub(crate) free_input: usize,
     /// The unread replies of all clients. Above it, the non-reading client with the most is disconnected.
     pub(crate) unread: usize,
     /// The estimated size of one client's replies in flight.
@@ -21,8 +25,13 @@ pub(crate) struct ClientMemory {
 }
 
 impl ClientMemory {
-    pub(crate) const USUAL: ClientMemory =
-        ClientMemory { input: 256 * MIB, unread: 1024 * MIB, replies: 16 * MIB, is_on_disk: false };
+    pub(crate) const USUAL: ClientMemory = ClientMemory {
+        input: 256 * MIB,
+        free_input: READ_BYTES,
+        unread: 1024 * MIB,
+        replies: 16 * MIB,
+        is_on_disk: false,
+    };
 
     pub(crate) fn of(node: &NodeInfo) -> ClientMemory {
         let usual = ClientMemory::USUAL;
@@ -31,6 +40,7 @@ impl ClientMemory {
         let share = budget / 32 / node.counters.clients.max(1) as usize;
         ClientMemory {
             input: usual.input.min(budget / 16),
+            free_input: (2 * share).clamp(FREE_INPUT_MIN, usual.free_input),
             unread: (budget / 2).min(usual.unread),
             replies: share.clamp(REPLY_BYTES_MIN, usual.replies),
             is_on_disk: true,

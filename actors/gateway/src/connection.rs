@@ -419,6 +419,16 @@ impl Connection {
         self.decoder.buffered() + held + queued + self.replies.operation_bytes()
     }
 
+    /// Whether further requests wait until the output is drained.
+    pub(crate) fn awaits_reader(&self) -> bool {
+        self.replies.awaits_reader()
+    }
+
+    /// Bytes of the pending operations, unless one is blocked.
+    pub(crate) fn running_bytes(&self) -> usize {
+        if self.is_waiting.is_some() { 0 } else { self.replies.operation_bytes() }
+    }
+
     /// Bytes that wait for the client to read them.
     pub fn output_bytes(&self) -> usize {
         self.replies.output_bytes()

@@ -78,7 +78,12 @@ impl TlsSession {
     }
 
     /// Appends the received plaintext and returns its length. 0 means end of stream.
-    pub(crate) fn read(&self, stream: &TcpStream, into: &mut BytesMut) -> io::Result<usize> {
+    pub(crate) fn read(
+        &self,
+        stream: &TcpStream,
+        into: &mut BytesMut,
+        enough: usize,
+    ) -> io::Result<usize> {
         let (mut connection, before) = (self.connection(), into.len());
         loop {
             let came = match connection.read_tls(&mut Raw(stream)) {
@@ -102,7 +107,7 @@ impl TlsSession {
                 true => flush(&mut connection, stream).map_err(io::Error::other)?,
                 false => flush_some(&mut connection, stream)?,
             }
-            let has_enough = came < PIECE_BYTES || into.len() - before >= READ_BYTES;
+            let has_enough = came < PIECE_BYTES || into.len() - before >= READ_BYTES.min(enough);
             if came == 0 || state.peer_has_closed() || into.len() > before && has_enough {
                 break;
             }

@@ -7,13 +7,16 @@ use std::{
     rc::Rc,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{
+            AtomicBool, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 use quorate_tls::Encryption;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{io::Interest, net::TcpStream, sync::Notify, task::spawn_local, time::timeout};
@@ -25,7 +28,7 @@ use crate::{
 };
 
 /// The size of one socket read.
-const READ_BYTES: usize = 64 * 1024;
+pub(crate) const READ_BYTES: usize = 64 * 1024;
 /// A client that has not read for this long may be sending all its requests before it reads.
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
 /// How long input is still drained after a connection has ended.
@@ -67,6 +70,8 @@ pub struct Socket {
     waits: AtomicBool,
     /// Wakes the reader when it may continue, or when the socket is closed.
     go_on: Notify,
+    /// The size of the next read. An encrypted one may add a record.
+    read_bytes: AtomicUsize,
 }
 
 /// Reads up to `room` bytes. A short read has emptied the socket, so it clears the readiness flag.
@@ -106,7 +111,13 @@ impl Socket {
             wanted: AtomicBool::new(true),
             waits: AtomicBool::new(false),
             go_on: Notify::new(),
+            read_bytes: READ_BYTES.into(),
         }
+    }
+
+    /// Limits the further reads. [`READ_BYTES`] ends the limit.
+    pub(crate) fn limit_reads(&self, bytes: usize) {
+        self.read_bytes.store(bytes, Relaxed);
     }
 
     /// Waits for the client's first byte, and performs the handshake if it starts TLS. Returns the
@@ -142,7 +153,7 @@ impl Socket {
         let mut behind = BytesMut::new();
         while encrypted.is_handshaking() {
             self.stream.readable().await?;
-            match encrypted.read(&self.stream, &mut behind) {
+            match encrypted.read(&self.stream, &mut behind, READ_BYTES) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => {}
@@ -152,12 +163,17 @@ impl Socket {
     }
 
     fn try_read(&self, buffer: &mut BytesMut) -> io::Result<usize> {
+        let most = Some(self.read_bytes.load(Relaxed))
+            .filter(|most| *most < READ_BYTES)
+            .unwrap_or(usize::MAX);
         match self.encrypted.get() {
             None => {
-                let room = buffer.capacity() - buffer.len();
-                read_available(&self.stream, room, || self.stream.try_read_buf(buffer))
+                let room = (buffer.capacity() - buffer.len()).min(most);
+                read_available(&self.stream, room, || {
+                    self.stream.try_read_buf(&mut buffer.limit(most))
+                })
             }
-            Some(encrypted) => encrypted.read(&self.stream, buffer),
+            Some(encrypted) => encrypted.read(&self.stream, buffer, most),
         }
     }
 

@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use quorate_protocol::{FeatureLevel, GroupId};
+use quorate_rsm::ASKS_SIZE;
 use serde::{Deserialize, Serialize};
 
 use crate::{Copies, Envelope, VALUE_BYTES_MAX, Value, Version, Versioned, View, backup::Capture};
@@ -65,6 +66,17 @@ const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
 impl Reply {
     /// Says that a long read is still running. Its reply follows, as the only element of a [`Reply::Each`]. Requires feature level 5.
     pub const SCANNING: Reply = Reply::Count(u64::MAX);
+
+    /// Tells a client that has set [`ASKS_SIZE`] the bytes that its operation would copy. The operation had no effect.
+    pub fn size_notice(bytes: u32) -> Reply {
+        Reply::Count(ASKS_SIZE | u64::from(bytes))
+    }
+
+    /// The bytes of a [`Reply::size_notice`].
+    pub fn noticed_size(&self) -> Option<u32> {
+        let Reply::Count(count) = self else { return None };
+        (count ^ ASKS_SIZE).try_into().ok()
+    }
 
     /// Splits the reply to a [read of hash slots](crate::Op::reads_slots) into its result and the epoch of the families.
     pub fn without_epoch(self) -> (Reply, u64) {

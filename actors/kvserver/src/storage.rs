@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use quorate_protocol::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::shards::Command;
+use crate::{OPERATION_BYTES_MAX, shards::Command};
+
+/// A node, whether it keeps values on disk, and its limit for loans.
+type Setting = (NodeId, bool, Option<u64>);
 
 /// What the nodes have announced. Requires feature level 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,22 +21,28 @@ pub(crate) struct Storage {
     settings: BTreeMap<NodeId, bool>,
     /// Whether all members had the setting at one time, and some have had it ever since.
     was_unanimous: bool,
+    /// The nodes whose memory allows smaller loans than usual.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    loan_limits: BTreeMap<NodeId, u64>,
 }
 
 /// The forms that checkpoints have.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stored {
+    Limited(BTreeMap<NodeId, bool>, bool, BTreeMap<NodeId, u64>),
     Whole(BTreeMap<NodeId, bool>, bool),
     Settings(BTreeMap<NodeId, bool>),
 }
 
 impl From<Stored> for Storage {
     fn from(stored: Stored) -> Storage {
-        match stored {
-            Stored::Whole(settings, was_unanimous) => Storage { settings, was_unanimous },
-            Stored::Settings(settings) => Storage { settings, was_unanimous: false },
-        }
+        let (settings, was_unanimous, loan_limits) = match stored {
+            Stored::Limited(settings, was_unanimous, limits) => (settings, was_unanimous, limits),
+            Stored::Whole(settings, was_unanimous) => (settings, was_unanimous, [].into()),
+            Stored::Settings(settings) => (settings, false, [].into()),
+        };
+        Storage { settings, was_unanimous, loan_limits }
     }
 }
 
@@ -42,14 +51,19 @@ impl Storage {
         self.was_unanimous || !self.settings.is_empty() && self.settings.values().all(|it| *it)
     }
 
+    /// The bytes that one operation may move between groups.
+    pub(crate) fn loan_bytes_max(&self) -> usize {
+        self.loan_limits.values().map(|bytes| *bytes as usize).fold(OPERATION_BYTES_MAX, usize::min)
+    }
+
     /// Returns a member's announcement, if one is due.
     pub(crate) fn news(
         &self,
-        node: NodeId,
-        is_on_disk: bool,
+        (node, is_on_disk, loan_bytes_max): Setting,
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
-        let is_known = self.settings.get(&node) == Some(&is_on_disk);
+        let is_known = self.settings.get(&node) == Some(&is_on_disk)
+            && self.loan_limits.get(&node) == loan_bytes_max.as_ref();
         let is_settled = if is_on_disk { self.was_unanimous } else { !self.is_on_disk() };
         if is_known && is_settled || !is_on_disk && self.settings.is_empty() {
             return None;
@@ -59,18 +73,20 @@ impl Storage {
         let agrees = |other: &NodeId| *other == node || self.settings.get(other) == Some(&true);
         let is_unanimous = is_on_disk && members.iter().all(agrees);
         (members.contains(&node) && (!is_known || !gone.is_empty() || is_unanimous))
-            .then_some(Command::Storage { node, is_on_disk, gone, is_unanimous })
+            .then_some(Command::Storage { node, is_on_disk, gone, is_unanimous, loan_bytes_max })
     }
 
     /// Records an announcement. A member that is forgotten by mistake speaks again.
     pub(crate) fn record(
         &mut self,
-        (node, is_on_disk): (NodeId, bool),
+        (node, is_on_disk, loan_bytes_max): Setting,
         gone: &[NodeId],
         is_unanimous: bool,
     ) {
         self.settings.retain(|other, _| !gone.contains(other));
         self.settings.insert(node, is_on_disk);
+        self.loan_limits.retain(|other, _| *other != node && !gone.contains(other));
+        self.loan_limits.extend(loan_bytes_max.map(|bytes| (node, bytes)));
         self.was_unanimous =
             (self.was_unanimous || is_unanimous) && self.settings.values().any(|it| *it);
     }
@@ -85,9 +101,9 @@ mod tests {
         let (members, mut count) = (|| settings.iter().map(|(node, _)| NodeId(*node)).collect(), 0);
         for (node, is_on_disk) in settings.repeat(3) {
             if let Some(Command::Storage { node, gone, is_unanimous, .. }) =
-                storage.news(NodeId(node), is_on_disk, &members)
+                storage.news((NodeId(node), is_on_disk, None), &members)
             {
-                storage.record((node, is_on_disk), &gone, is_unanimous);
+                storage.record((node, is_on_disk, None), &gone, is_unanimous);
                 count += 1;
             }
         }
@@ -95,14 +111,30 @@ mod tests {
     }
 
     #[test]
-    fn storage_is_decoded_from_both_forms() {
+    fn storage_is_decoded_from_all_forms() {
         use quorate_protocol::{decode, encode};
-        let storage = Storage { settings: [(NodeId(1), true)].into(), was_unanimous: true };
-        assert_eq!(decode::<Storage>(&encode(&storage)).unwrap(), storage);
+        let mut storage = Storage::default();
+        for limit in [None, Some(7)] {
+            storage.record((NodeId(1), true, limit), &[], true);
+            assert_eq!(decode::<Storage>(&encode(&storage)).unwrap(), storage);
+        }
         assert_eq!(
             decode::<Storage>(&encode(&storage.settings)).unwrap().settings,
             storage.settings
         );
+    }
+
+    #[test]
+    fn smallest_member_limits_the_loans() {
+        let (mut storage, members) = (Storage::default(), || vec![NodeId(1), NodeId(2)]);
+        let limits = [(1, Some(9)), (2, Some(7)), (2, None), (1, None)].map(|(node, limit)| {
+            let setting = (NodeId(node), true, limit);
+            assert!(storage.news(setting, &members).is_some());
+            storage.record(setting, &[], true);
+            assert!(storage.news(setting, &members).is_none());
+            storage.loan_bytes_max()
+        });
+        assert_eq!(limits, [9, 7, 9, OPERATION_BYTES_MAX]);
     }
 
     #[test]
@@ -120,6 +152,9 @@ mod tests {
         ] {
             assert_eq!((settle(storage, settings), storage.is_on_disk()), wanted, "{settings:?}");
         }
-        assert!(storage.news(NodeId(3), false, &|| vec![NodeId(1)]).is_none(), "it has left");
+        assert!(
+            storage.news((NodeId(3), false, None), &|| vec![NodeId(1)]).is_none(),
+            "it has left"
+        );
     }
 }

@@ -21,7 +21,9 @@ use crate::{
         Admission, ColdValues, Effects, Garbage, Input, Policy, ReplicatedMachine, Section,
         Statistics,
     },
-    messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
+    messages::{
+        ASKS_SIZE, Changed, IS_CROWDED, Outbox, Outcome, Placing, Request, StateChanged, Status,
+    },
     offers::Offers,
     own_batches::OwnBatches,
     pace::Pace,
@@ -272,6 +274,15 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 && self.replica.cold_values().is_some_and(|it| it.can_wait(&request.command))
             {
                 refused.push((token, Outcome::Busy));
+                continue;
+            }
+            if token & ASKS_SIZE != 0
+                && let Some(notice) = self
+                    .replica
+                    .cold_values()
+                    .and_then(|it| it.size_notice(&request.command, token & IS_CROWDED != 0))
+            {
+                refused.push((token, Outcome::Done(notice)));
                 continue;
             }
             let waiter = Waiter { token, reply: Some(reply.clone()), since };

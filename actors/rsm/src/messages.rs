@@ -133,3 +133,9 @@ pub struct Status {
     #[serde(default)]
     pub feature_level: FeatureLevel,
 }
+
+/// A flag in a request's token. A command that would copy many bytes is then not executed, and its client gets their number
+/// instead. An older rsm ignores the flag.
+pub const ASKS_SIZE: u64 = 1 << 63;
+/// A flag beside [`ASKS_SIZE`]: the client has many commands under way, so fewer bytes count as many.
+pub const IS_CROWDED: u64 = 1 << 15;

@@ -12,11 +12,11 @@ use std::{
 use bytes::Bytes;
 use quorate_protocol::{
     Name,
-    cold::{Block, BlockFile, ColdImage, Hole, Pager},
+    cold::{Block, BlockFile, ColdImage, Hole, Pager, Transit},
     planted_bugs::{Bug, is_planted},
 };
 
-use super::{BLOCK_BYTES_MIN, ColdTier, Fetch, Key, Loaded, lock};
+use super::{BLOCK_BYTES_MIN, ColdTier, Fetch, Key, Loaded, lock, transit};
 use crate::{
     disk::{DiskError, DiskFile},
     files,
@@ -213,10 +213,11 @@ impl Pager for ColdTier {
     }
 
     fn make_room(&self, bytes: u64) {
-        let mut cache = lock(&self.0.cache);
-        let capacity = cache.capacity();
-        cache.set_capacity(capacity.saturating_sub(bytes).max(1));
-        cache.set_capacity(capacity);
+        self.lend(bytes);
+    }
+
+    fn transit(&self) -> Transit {
+        transit::limits(self.0.budget_bytes)
     }
 
     fn page_bytes(&self) -> usize {

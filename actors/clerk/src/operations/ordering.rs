@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{AGE_MAX, Operations};
+use super::{AGE_MAX, Operations, admission::Size};
 use crate::{messages::Stream, order::Predecessor, routes::Routes};
 
 /// The minimum number of parked operations to resend when their stream advances. Each completed
@@ -31,7 +31,9 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(super) fn must_wait(&self, stream: Stream, predecessor: Predecessor) -> bool {
         match predecessor {
             Predecessor::None => false,
-            Predecessor::One(serial) => self.order.is_parked((stream, serial)),
+            Predecessor::One(serial) => {
+                self.order.is_parked((stream, serial)) || self.is_queued(serial)
+            }
             Predecessor::Unnamed => true,
         }
     }
@@ -41,6 +43,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         if let Some(pending) = self.pending.get_mut(&serial) {
             pending.retry_at = Duration::MAX;
             self.order.park((pending.stream, serial));
+            // Its predecessor may need the turn.
+            if let Size::Large(bytes) | Size::Admitted(bytes) = pending.size {
+                let first = pending.header.first_serial;
+                pending.size = Size::Large(bytes);
+                self.withdraw(first, serial);
+                self.end_turn(first);
+            }
         }
     }
 

@@ -25,6 +25,9 @@ use crate::{
 /// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
+/// Large operations stop waiting for a client that has left its replies unread for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
 /// The connected clients. Other modules modify clients, but only this table adds and removes them.
 pub(super) struct ClientTable {
     config: Rc<Config>,
@@ -33,6 +36,8 @@ pub(super) struct ClientTable {
     throttle: Throttle,
     /// Bytes of answers that clients have not read.
     unread: usize,
+    /// The part of stalled clients, at the last look.
+    stalled: usize,
     /// Disconnected clients that the gateway has not taken yet.
     closed: Vec<ConnectionId>,
 }
@@ -47,6 +52,7 @@ impl ClientTable {
             logins: PendingLogins::default(),
             throttle: Throttle::default(),
             unread: 0,
+            stalled: 0,
             closed: vec![],
         }
     }
@@ -78,6 +84,7 @@ impl ClientTable {
             .insert(id, Client::new(session, socket.clone(), io.clone(), &mailbox, ctx.now()));
         self.count(node);
         let begin = self.config.encryption.clone().map(|how| (how, self.config.login_deadline));
+        socket.limit_reads(ClientMemory::of(node).free_input);
         io.read(id, socket, begin);
     }
 
@@ -108,7 +115,8 @@ impl ClientTable {
 
     /// Resumes reading from a client, within the limit on the input of all clients.
     pub(super) fn read_on(&mut self, id: ConnectionId, node: &mut NodeInfo) {
-        self.throttle.input_max = ClientMemory::of(node).input;
+        let memory = ClientMemory::of(node);
+        (self.throttle.input_max, self.throttle.free) = (memory.input, memory.free_input);
         if let Some(client) = self.clients.get_mut(&id)
             && self.throttle.read_on(id, client, &self.logins).is_err()
         {
@@ -137,6 +145,12 @@ impl ClientTable {
             self.close(id, node);
         }
         self.shed_unread(node);
+        self.report_unread();
+    }
+
+    fn report_unread(&self) {
+        let bytes = self.unread.saturating_sub(self.stalled);
+        self.config.counts.totals.unread_bytes.store(bytes as u64, Relaxed);
     }
 
     /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
@@ -177,6 +191,10 @@ impl ClientTable {
     /// periodically.
     pub(super) fn look(&mut self, node: &mut NodeInfo, now: Instant) {
         self.throttle.look_at_favoured(&mut self.clients);
+        let is_stalled =
+            |client: &&Client| client.only_writes && now >= client.active + STALLED_AFTER;
+        self.stalled = self.clients.values().filter(is_stalled).map(|client| client.unread).sum();
+        self.report_unread();
         for id in self.logins.overdue(now, self.config.login_deadline) {
             self.turn_away(id, logins::TOO_LATE, node);
         }
@@ -206,6 +224,7 @@ impl ClientTable {
         }
         node.monitors.remove(&id.0);
         self.unread -= client.unread;
+        self.report_unread();
         self.throttle.forget(id, &client);
         self.closed.push(id);
         self.count(node);

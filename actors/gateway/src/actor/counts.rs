@@ -33,6 +33,7 @@ pub struct Totals {
     pub(super) socket_writes: AtomicU64,
     pub(super) hits: AtomicU64,
     pub(super) misses: AtomicU64,
+    pub(super) unread_bytes: AtomicU64,
     reads: Timings,
     writes: Timings,
     load: Mutex<Load>,
@@ -56,6 +57,11 @@ impl Totals {
             expired: 0,
             evicted: 0,
         }
+    }
+
+    /// The bytes of the replies that clients have yet to read, without those of clients that have stopped reading.
+    pub fn unread_bytes(&self) -> u64 {
+        self.unread_bytes.load(Relaxed)
     }
 
     /// Latency of store reads, from parsing to reply.

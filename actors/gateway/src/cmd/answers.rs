@@ -55,7 +55,8 @@ impl Shape {
 
     fn reply(self, reply: Reply) -> Value {
         match (self, reply) {
-            (Shape::Whole, Reply::Redis(value)) => value,
+            (Shape::Whole, Reply::Redis(value))
+            | (Shape::Each(_), Reply::Redis(value @ Value::Error(_))) => value,
             (Shape::Parameters { own, .. }, Reply::Redis(Value::Map(found))) => {
                 parameters(own, found)
             }
@@ -109,8 +110,9 @@ impl Shape {
                 error::fixed("CROSSSLOT Keys in request don't hash to the same slot")
             }
             KvError::TooMuchToBorrow => Value::error(format!(
-                "ERR the command would move more than {OPERATION_BYTES_MAX} bytes between groups, or list more than \
-                 {LISTED_KEYS_MAX} keys of one, and was not executed: give large keys that are used together one {{hash tag}}"
+                "ERR the command would move more than {OPERATION_BYTES_MAX} bytes between groups (with values_on_disk, \
+                 1/30 of a node's memory), or list more than {LISTED_KEYS_MAX} keys of one, and was not executed: give large \
+                 keys that are used together one {{hash tag}}"
             )),
             KvError::FeatureLevel { needed } => Value::error(format!(
                 "ERR the command needs feature level {needed}, which is reached once all nodes of the \

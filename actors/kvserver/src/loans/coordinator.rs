@@ -17,12 +17,14 @@ use super::{
     operation::{Loan, LoanState, Operation, Phase},
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, long_replies, once, shards::table::Table};
+use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, long_replies, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
 /// The maximum total size of deferred operations.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
+/// Copies up to this size are never refused because of others.
+const SMALL_COPY_BYTES: usize = 256 * 1024;
 /// The maximum number of `Return` messages that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
 
@@ -226,14 +228,37 @@ impl Coordinator {
                     coordinator.commit(operation, result, turn);
                     Some(reply.clone())
                 }
-                Execution::Incomplete(needs)
-                    if operation.learn(needs, turn.table.group, turn.store.small_bytes_max()) =>
-                {
-                    coordinator.advance(number, operation, turn)
+                Execution::Incomplete(needs) => {
+                    let bytes =
+                        operation.learn(needs, turn.table.group, turn.store.small_bytes_max());
+                    let refusal = bytes.map_or(Some(KvError::TooMuchToBorrow), |bytes| {
+                        coordinator.reserve(operation, bytes, turn).err()
+                    });
+                    refusal
+                        .map(Reply::Error)
+                        .or_else(|| coordinator.advance(number, operation, turn))
                 }
-                _ => Some(Reply::Error(KvError::TooMuchToBorrow)),
+                Execution::TooLarge => Some(Reply::Error(KvError::TooMuchToBorrow)),
             }
         });
+    }
+
+    /// Lets an operation copy this many bytes. On small nodes, the large copies share the limit.
+    fn reserve(
+        &self,
+        operation: &mut Operation,
+        bytes: usize,
+        turn: &Turn<'_>,
+    ) -> Result<(), KvError> {
+        let bytes_max = turn.sharing.storage.loan_bytes_max();
+        let rest = bytes_max.checked_sub(bytes).ok_or(KvError::TooMuchToBorrow)?;
+        if bytes_max < OPERATION_BYTES_MAX && bytes > SMALL_COPY_BYTES {
+            if self.operations.values().filter_map(|it| it.reserved_bytes).sum::<usize>() > rest {
+                return Err(KvError::Unavailable);
+            }
+            operation.reserved_bytes = Some(bytes);
+        }
+        Ok(())
     }
 
     pub(super) fn on_returned(&mut self, lender: GroupId, loan: u64) {

@@ -339,7 +339,8 @@ fn execute(
     let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
     let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
     let may_call = turn.sharing.is_enabled && claim.span == Span::None && !order.is_listed;
-    let borrowed = Borrowed::new(&order.copies, listed, OPERATION_BYTES_MAX as u64)
+    let bytes_max = turn.sharing.storage.loan_bytes_max();
+    let borrowed = Borrowed::new(&order.copies, listed, bytes_max as u64)
         .with_remote_calls(may_call)
         .with_deletions(turn.sharing.is_enabled);
     let is_complete = |Attempt { access, .. }: &Attempt| {
@@ -358,7 +359,7 @@ fn execute(
         !turn.sharing.is_enabled || op.call().is_some() || order.copies.is_empty();
     let fits = |Attempt { reply, changes, .. }: &Attempt| {
         let others = shared_bytes + if is_remote { reply.weight() } else { 0 };
-        changes.as_ref().is_some_and(|changes| changes.weight() + others <= OPERATION_BYTES_MAX)
+        changes.as_ref().is_some_and(|changes| changes.weight() + others <= bytes_max)
             && (is_reply_bounded || reply.weight() <= OPERATION_BYTES_MAX)
     };
     turn.store.serve_nothing();

@@ -40,6 +40,9 @@ pub(super) struct Operation {
     routes: BTreeMap<ShardId, Peer>,
     /// Groups that may serve shards although the configuration gives them none.
     others: BTreeMap<GroupId, Peer>,
+    /// Its share of what a group of small nodes may copy at a time. Requires feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) reserved_bytes: Option<usize>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -131,6 +134,7 @@ impl Operation {
             values: BTreeSet::new(),
             routes: BTreeMap::new(),
             others: BTreeMap::new(),
+            reserved_bytes: None,
         }
     }
 
@@ -270,8 +274,13 @@ impl Operation {
     }
 
     /// Extends the claim after an incomplete attempt, and chooses the executor so that the largest values stay where they are.
-    /// Returns false if the rest is too large to copy.
-    pub(super) fn learn(&mut self, needs: &Needs, coordinator: GroupId, small_bytes: u64) -> bool {
+    /// Returns the bytes of the rest, which is to be copied, or `None` if another attempt would end alike.
+    pub(super) fn learn(
+        &mut self,
+        needs: &Needs,
+        coordinator: GroupId,
+        small_bytes: u64,
+    ) -> Option<usize> {
         let before = (self.claim.clone(), self.executor);
         self.claim.extend(&needs.keys, needs.is_about_all);
         let may_call = self.attempts < REMOTE_ATTEMPTS_MAX && self.claim.span == Span::None;
@@ -297,7 +306,7 @@ impl Operation {
         self.claim.calls = needs.calls.on_keys(is_called);
         let bytes: u64 = usages.values().map(|usage| usage.copied_bytes).sum();
         let has_changed = (&self.claim, self.executor) != (&before.0, before.1);
-        has_changed && bytes + self.claim.weight() as u64 <= OPERATION_BYTES_MAX as u64
+        has_changed.then(|| bytes as usize + self.claim.weight())
     }
 
     /// Divides the changes among the lenders.

@@ -10,7 +10,7 @@ use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits};
-use crate::{Form, Op, Reply, Store, commands};
+use crate::{ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -45,6 +45,9 @@ impl ColdValues<Command, Reply> for Machine {
     fn find_missing(&mut self, command: &Command, blocks: &mut Vec<MissingBlock>) -> bool {
         let mut is_long = false;
         match command {
+            Command::Op(Op::Fetch { call, need }) => {
+                self.store.find_missing_for_copies(call, *need, blocks)
+            }
             Command::Op(op) => {
                 op.calls().for_each(|call| is_long |= self.store.find_missing(call, blocks))
             }
@@ -91,6 +94,20 @@ impl ColdValues<Command, Reply> for Machine {
         Reply::SCANNING
     }
 
+    fn size_notice(&self, command: &Command, is_crowded: bool) -> Option<Reply> {
+        let bytes = match command {
+            Command::Op(Op::Fetch { call, need }) => self.store.fetched_bytes(call, *need),
+            // It may return all of its keys. The clerk stops asking once it knows better.
+            Command::Op(Op::Redis(call)) if call.is_script() => {
+                self.store.fetched_bytes(call, Need::Whole)
+            }
+            Command::Op(op) => op.calls().map(|call| self.store.copied_bytes(call)).sum(),
+            _ => 0,
+        };
+        let bytes = bytes.min(ANSWER_BYTES_MAX as u64);
+        self.store.expect_bytes(bytes, is_crowded).then(|| Reply::size_notice(bytes as u32))
+    }
+
     fn unload(&mut self) -> bool {
         self.store.unload(UNLOADED_MAX)
     }
@@ -128,6 +145,8 @@ impl ColdValues<Command, Reply> for Machine {
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
         let may_enter = self.store.level() >= FeatureLevel::ONE_STORE;
-        may_enter.then(|| self.loans.sharing.storage.news(node, is_on_disk, members))?
+        let limit = Some(self.store.transit().logged_bytes_max)
+            .filter(|it| *it < OPERATION_BYTES_MAX as u64);
+        may_enter.then(|| self.loans.sharing.storage.news((node, is_on_disk, limit), members))?
     }
 }

@@ -130,6 +130,9 @@ pub enum Command {
         /// Whether all members keep them on disk.
         #[serde(default)]
         is_unanimous: bool,
+        /// The bytes that one operation may move between groups, if the node's memory allows less than usual.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        loan_bytes_max: Option<u64>,
     },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]

@@ -369,8 +369,12 @@ impl StateMachine for Machine {
             Command::Regroup { number, families } => self.with_loans(scopes, |loans, parts| {
                 loans.begin_regrouping(caller, number, families, parts)
             }),
-            Command::Storage { node, is_on_disk, gone, is_unanimous } => {
-                self.loans.sharing.storage.record((node, is_on_disk), &gone, is_unanimous);
+            Command::Storage { node, is_on_disk, gone, is_unanimous, loan_bytes_max } => {
+                self.loans.sharing.storage.record(
+                    (node, is_on_disk, loan_bytes_max),
+                    &gone,
+                    is_unanimous,
+                );
                 self.store.set_on_disk(self.loans.sharing.storage.is_on_disk());
                 Reply::Count(1)
             }

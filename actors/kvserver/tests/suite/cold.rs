@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::{Command, Machine, Reply, Value};
+use quorate_kvserver::{Command, Machine, Need, Op, RedisCall, Reply, Value};
 use quorate_persistence::Scratch;
 use quorate_protocol::{
     FeatureLevel, NodeId,
@@ -615,7 +615,13 @@ fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
     let at = At { index: machine.store().index(), time_ms: machine.store().time_ms() };
     machine.apply(
         at,
-        Command::Storage { node: NodeId(1), is_on_disk: true, gone: vec![], is_unanimous: true },
+        Command::Storage {
+            node: NodeId(1),
+            is_on_disk: true,
+            gone: vec![],
+            is_unanimous: true,
+            loan_bytes_max: None,
+        },
     );
     for (line, reads_max) in
         [("sort l alpha store out", 0), ("dump l", 0), ("sort names get k* store out", 70)]
@@ -625,4 +631,107 @@ fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
         assert!(cold.reads.load(Relaxed) <= reads_max, "{line}");
     }
     assert_eq!(cold.saved.run("llen out"), Value::Integer(1));
+}
+
+#[test]
+fn size_notice_follows_the_reply_and_reads_nothing() {
+    let mut cold = Cold::with_pages(1000, 8192, 0);
+    for n in 0..100 {
+        for line in
+            ["rpush l $", "hset h @ $", "sadd s @$", "zadd z @ @$", "xadd x * f $", "append k $"]
+        {
+            cold.saved.run(&line.replace('@', &n.to_string()).replace('$', &".".repeat(10_000)));
+        }
+    }
+    let small = [
+        "lrange l 0 5",
+        "hget h 1",
+        "llen l",
+        "lrem l 0 a",
+        "getbit k 5",
+        "getrange k 5 9",
+        "sinter s none",
+        "xrange x - + count 3",
+    ];
+    let large = [
+        "lrange l 0 59",
+        "hvals h",
+        "smembers s",
+        "zrangebyscore z 20 80",
+        "xrange x - +",
+        "mget k k",
+        "dump s",
+        "lpop l 50",
+        "spop s 50",
+        "getdel k",
+    ];
+    for line in small.into_iter().chain(large) {
+        let command = cold.saved.log.call(line).into();
+        cold.reads.store(0, Relaxed);
+        let noticed =
+            cold.saved.log.machine.size_notice(&command, false).and_then(|it| it.noticed_size());
+        assert_eq!(cold.reads.load(Relaxed), 0, "{line}");
+        let bytes = cold.saved.run(line).weight();
+        let is_near = noticed.map(|noticed| bytes.abs_diff(noticed as usize) < bytes / 5);
+        assert_eq!(is_near, large.contains(&line).then_some(true), "{line}: {noticed:?}, {bytes}");
+    }
+}
+
+#[test]
+fn size_notice_sees_one_large_entry_among_many_and_is_stricter_in_a_crowd() {
+    let mut cold = Cold::with_pages(1000, 8192, 50_000);
+    (1..=2000).for_each(|n| _ = cold.saved.run(&format!("xadd x {n} f v")));
+    cold.saved.run(&format!("xadd x 3000 f {}", ".".repeat(500_000)));
+    cold.saved.run(&format!("set k {}", ".".repeat(100_000)));
+    let cases = [("xread block 0 streams x 2000", false), ("get k", false), ("get k", true)];
+    let notices = cases.map(|(line, is_crowded)| {
+        let command = cold.saved.log.call(line).into();
+        cold.saved.log.machine.size_notice(&command, is_crowded).is_some()
+    });
+    assert_eq!(notices, [true, false, true]);
+}
+
+#[test]
+fn combining_sets_reads_far_fewer_pages_than_members() {
+    const MEMBERS: usize = 10_000;
+    let mut both = [Cold::new(1000), Cold::with_pages(1000, 2000, 100_000)];
+    for (one, (key, first)) in (0..2).flat_map(|one| [(one, ("a", 0)), (one, ("b", MEMBERS / 2))]) {
+        let numbers = first..first + MEMBERS;
+        let pairs = numbers.clone().map(|n| format!(" {} {n:060}", n * 7919 % 1009));
+        both[one].saved.run(&format!("zadd z{key}{}", String::from_iter(pairs)));
+        both[one].saved.run(&format!(
+            "sadd s{key}{}",
+            String::from_iter(numbers.map(|n| format!(" {n:060}")))
+        ));
+    }
+    for (line, count) in [
+        ("zunionstore out 2 za zb", 15_000),
+        ("zinterstore out 3 za zb sb", 5000),
+        ("zdiffstore out 2 za zb", 5000),
+        ("sunionstore out sa sb", 15_000),
+        ("sinterstore out sa sb", 5000),
+        ("sdiffstore out sa sb", 5000),
+    ] {
+        let [warm, cold] = both.each_mut().map(|one| {
+            one.reads.store(0, Relaxed);
+            assert_eq!(one.saved.run(line), Value::Integer(count), "{line}");
+            assert!(one.reads.load(Relaxed) < count as usize / 2, "{line}: {:?}", one.reads);
+            ["dump out", "zscan out 0 count 99999"].map(|line| one.saved.run(line))
+        });
+        assert!(warm == cold, "{line}");
+    }
+}
+
+#[test]
+fn values_for_a_read_of_several_groups_are_fetched_in_advance() {
+    let mut cold = Cold::new(1000);
+    cold.saved.run(&format!("set k {}", ".".repeat(1000)));
+    cold.save();
+    cold.unload();
+    let counts = [Need::Version, Need::String].map(|need| {
+        let (call, mut blocks) = (RedisCall::new(vec!["exists".into(), "k".into()]), vec![]);
+        cold.saved.log.machine.find_missing(&Op::Fetch { call, need }.into(), &mut blocks);
+        blocks.len()
+    });
+    assert_eq!(counts, [0, 1]);
 }

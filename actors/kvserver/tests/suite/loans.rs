@@ -120,6 +120,35 @@ fn cross_group_operation_does_not_copy_its_largest_value() {
 }
 
 #[test]
+fn small_node_limits_each_loan_and_their_sum() {
+    let mut store = Store::new();
+    let (node, loan_bytes_max) = (quorate_protocol::NodeId(1), Some(3 << 20));
+    for group in OWNERS {
+        let news = Command::Storage {
+            node,
+            is_on_disk: true,
+            gone: vec![],
+            is_unanimous: true,
+            loan_bytes_max,
+        };
+        store.groups.apply(group, (9, 1, 0), news);
+    }
+    for (name, mebibytes) in [("large", 4), ("one", 2), ("two", 2)] {
+        for group in ["a", "b"] {
+            store.ask(&format!("sadd {group}:{name} {}", group.repeat(mebibytes << 20)));
+        }
+    }
+    for line in ["rename a:large c:new", "sintercard 2 a:large b:large"] {
+        assert_eq!(store.run(atomic(&[line])), Reply::Error(KvError::TooMuchToBorrow), "{line}");
+    }
+    assert!(store.groups.bytes < 64 * 1024, "they are refused before a value is copied");
+    store.begin(2, op("sinterstore a:first a:one b:one"));
+    let second = "sinterstore a:second a:two b:two";
+    assert_eq!(store.run(op(second)), Reply::Error(KvError::Unavailable));
+    assert_eq!(store.ask(second), Value::Integer(0));
+}
+
+#[test]
 fn operation_that_would_borrow_too_much_data_is_refused_without_effect() {
     let mut store = Store::new();
     store.fill("a:large", 64);

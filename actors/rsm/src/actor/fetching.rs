@@ -10,13 +10,16 @@ use std::{
 };
 
 use quorate_protocol::{
-    cold::MissingBlock,
+    cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
 };
 use quorate_runtime::{AsideTo, Context};
 
 use super::{RsmActor, mailbox::Message};
 use crate::{batch::Batch, cold_reads::DiskWork, machine::ReplicatedMachine};
+
+/// An entry is in the log, on the links, in the journal and in its decoded forms, and so are the loans that follow it.
+const ENTRY_COPIES: u64 = 10;
 
 /// From the cold tier: some work has ended, perhaps by a failure.
 pub(super) enum Fetched {
@@ -85,6 +88,12 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let mut blocks = vec![];
         let Some(values) = self.driver.core_mut().cold_values() else { return blocks };
         for proposal in entries.iter().filter_map(|entry| entry.proposal.as_ref()) {
+            let bytes = proposal.command.len() as u64;
+            if let Some(tier) =
+                self.shell.ports.cold.as_ref().filter(|_| bytes > Transit::UNLIMITED.large_bytes)
+            {
+                tier.make_room(ENTRY_COPIES * bytes);
+            }
             // An unreadable entry is reported when it is applied.
             if let Ok(batch) = quorate_protocol::decode::<Batch<M::Command>>(&proposal.command) {
                 batch.commands().for_each(|command| _ = values.find_missing(command, &mut blocks));

@@ -35,7 +35,7 @@ const ON_STUBS: [&str; 18] = [
 
 impl RedisCall {
     /// Whether this runs a script or a function.
-    pub(crate) fn is_script(&self) -> bool {
+    pub fn is_script(&self) -> bool {
         self.whole().is_some_and(|row| row.keys.last == Keys::COUNTED && row.group == "scripting")
     }
 

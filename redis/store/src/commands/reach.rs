@@ -15,12 +15,34 @@ use crate::{
 
 /// Returns the pages that a command needs of a collection which it names.
 pub(crate) fn pages(call: &RedisCall, collection: Arc<Collection>) -> Wanted {
-    let Reach { mut wanted, is_partial, .. } = Reach::of(call, &collection);
+    let Reach { mut wanted, is_partial, .. } = Reach::of(call, &collection, Wanted::default());
     if let Some(last) = wanted.missing.last_mut().filter(|_| is_partial) {
         let call = call.clone();
-        last.then = Some(Box::new(move || Reach::of(&call, &collection).wanted.missing));
+        last.then =
+            Some(Box::new(move || Reach::of(&call, &collection, Wanted::default()).wanted.missing));
     }
     wanted
+}
+
+/// Estimates the bytes that a command copies from a collection which it names.
+pub(crate) fn bytes(call: &RedisCall, collection: &Collection) -> u64 {
+    let mut reach = Reach::of(call, collection, Wanted { bytes: Some(0), ..Wanted::default() });
+    // These commands tell how many items they take, but not which.
+    let count = match reach.name {
+        "hrandfield" | "spop" | "srandmember" | "zpopmax" | "zpopmin" | "zrandmember" => {
+            reach.number(2).map_or(1, |count| count.unsigned_abs() as usize)
+        }
+        "blmpop" | "bzmpop" | "lmpop" | "xreadgroup" | "zmpop" => reach.count().unwrap_or(1),
+        "zrangebylex" | "zrevrangebylex"
+            if call.args.iter().skip(2).all(|bound| bound.len() == 1) =>
+        {
+            usize::MAX
+        }
+        "sinter" | "zinter" => usize::MAX,
+        _ => 0,
+    };
+    reach.want(collection.items(), 0..count);
+    reach.wanted.bytes.unwrap_or(0)
 }
 
 /// Whether a command is short if any of its operands is.
@@ -39,10 +61,9 @@ struct Reach<'a> {
 }
 
 impl<'a> Reach<'a> {
-    fn of(call: &'a RedisCall, collection: &Collection) -> Reach<'a> {
+    fn of(call: &'a RedisCall, collection: &Collection, wanted: Wanted) -> Reach<'a> {
         let name = call.command().map_or("", |command| command.name);
-        let mut reach =
-            Reach { name, args: &call.args, wanted: Wanted::default(), is_partial: false };
+        let mut reach = Reach { name, args: &call.args, wanted, is_partial: false };
         match (name, collection) {
             ("hlen" | "llen" | "scard" | "zcard" | "object|encoding", _) => {}
             (

@@ -291,12 +291,7 @@ impl<'a> Copier<'a> {
         if entry.has_expired(self.store.now()) {
             return self.raise_lost(slot, entry.version());
         }
-        let is_wanted = match need {
-            Need::Version => false,
-            Need::String if entry.kind() == Kind::String => true,
-            Need::Small | Need::String => entry.weight() <= self.store.small_bytes_max,
-            Need::Whole => true,
-        };
+        let is_wanted = self.store.copies_value(entry, need);
         let fits = self.bytes as u64 + entry.weight() <= OPERATION_BYTES_MAX as u64;
         if is_wanted && self.store.counts_uses() {
             // Record the access.
@@ -319,6 +314,16 @@ impl<'a> Copier<'a> {
 }
 
 impl Store {
+    /// Whether a copy for this need has the entry's value.
+    pub(super) fn copies_value(&self, entry: &Entry, need: Need) -> bool {
+        match need {
+            Need::Version => false,
+            Need::String if entry.kind() == Kind::String => true,
+            Need::Small | Need::String => entry.weight() <= self.small_bytes_max,
+            Need::Whole => true,
+        }
+    }
+
     /// Sets the size up to which a value counts as [`Need::Small`].
     pub fn set_small_bytes_max(&mut self, bytes: u64) {
         self.small_bytes_max = bytes;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use bytes::Buf;
 use quorate_protocol::cold::MissingBlock;
 
-use super::{Address, Collection, Entry, Store, Wanted, fields::FEW};
+use super::{Address, Collection, Entry, Need, Store, Wanted, fields::FEW};
 use crate::{RedisCall, commands::reach};
 
 impl Entry {
@@ -41,14 +41,36 @@ impl Store {
                 Some(collection) => wanted = reach::pages(call, collection),
                 None => entry.want(0, 0, &mut wanted),
             }
-            match wanted.missing.is_empty() {
-                true => self.cold.hits += u64::from(wanted.has_cached),
-                false => self.cold.misses += 1,
-            }
             is_long |= wanted.is_long;
-            blocks.append(&mut wanted.missing);
+            self.add_wanted(wanted, blocks);
         }
         is_long && !(has_short && reach::is_intersection(call))
+    }
+
+    /// Like [`Store::find_missing`], for [`Copies`](super::Copies) of the command's keys.
+    pub fn find_missing_for_copies(
+        &mut self,
+        call: &RedisCall,
+        need: Need,
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        let want = |entry: &Entry| {
+            let mut wanted = Wanted::default();
+            entry.want(0, usize::MAX, &mut wanted);
+            wanted
+        };
+        for wanted in Vec::from_iter(self.fetched(call, need).map(want)) {
+            self.add_wanted(wanted, blocks);
+        }
+    }
+
+    /// Counts a key as a hit or a miss, and adds its missing blocks.
+    fn add_wanted(&mut self, mut wanted: Wanted, blocks: &mut Vec<MissingBlock>) {
+        match wanted.missing.is_empty() {
+            true => self.cold.hits += u64::from(wanted.has_cached),
+            false => self.cold.misses += 1,
+        }
+        blocks.append(&mut wanted.missing);
     }
 
     /// Adds the missing blocks of about `bytes` of values, in the order of [`Store::entries_from`]. The first one begins

@@ -19,6 +19,7 @@ mod due;
 mod edit_list;
 mod editing;
 mod entry;
+mod estimates;
 mod eviction;
 mod expiry;
 mod families;

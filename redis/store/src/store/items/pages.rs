@@ -9,7 +9,7 @@
 use std::{borrow::Cow, cmp::Ordering, fmt, iter, mem, ops::Range, ptr, sync::Arc};
 
 use elsa::sync::FrozenBTreeMap;
-use quorate_protocol::cold::{Block, BlockFile, MissingBlock, Pager};
+use quorate_protocol::cold::{Block, BlockFile, MissingBlock, Pager, Transit};
 
 use super::{Child, ITEM_BYTES, Items, Key, Leaf, Node, Place, child_at};
 
@@ -22,8 +22,10 @@ const SHARED_BYTES_MAX: usize = 104;
 const STEP_PAGES: u64 = 32;
 /// Lookups pin this many pages. Further ones pin only the items that they find.
 const PINS_MAX: usize = 256;
-/// The items of a long range are in its pages, in the reply, and in its encoding.
-const PINNED_COPIES: u64 = 3;
+/// What an item adds to each copy of a reply, on average.
+const REPLY_ITEM_BYTES: u64 = 16;
+/// An estimate takes the average for the items beyond this many leaves.
+const MEASURED_MAX: usize = 64;
 /// One command has at most this many leaves of a range looked at. More would push each other out of the cache.
 const WANTED_MAX: usize = 1024;
 
@@ -192,6 +194,8 @@ pub(crate) struct Wanted {
     pub(crate) has_cached: bool,
     /// Whether they are too many for the cache.
     pub(crate) is_long: bool,
+    /// If set, it only adds up the sizes of the items, and no page is looked at.
+    pub(crate) bytes: Option<u64>,
 }
 
 impl Items {
@@ -258,7 +262,7 @@ impl Items {
         paging.pins.get(&key).unwrap_or_else(|| {
             let pins = paging.pins.len() + 1;
             if item.is_none() && pins.is_multiple_of(PINS_MAX) {
-                paging.pager.make_room(PINNED_COPIES * pins as u64 * u64::from(page.block.bytes));
+                paging.pager.make_room(Transit::COPIES * pins as u64 * u64::from(page.block.bytes));
             }
             paging.pins.insert(key, Box::new(read(page)))
         })
@@ -341,8 +345,32 @@ impl Items {
         iter::from_fn(next).take(WANTED_MAX).flatten()
     }
 
+    /// Estimates the size of a range in a reply. One item may be far larger than the others, so the first leaves are measured.
+    fn reply_bytes(&self, range: Range<usize>) -> u64 {
+        let mut rest = range.start..range.end.min(self.len);
+        let mut bytes = rest.len() as u64 * REPLY_ITEM_BYTES;
+        for _ in 0..MEASURED_MAX {
+            if rest.is_empty() {
+                return bytes;
+            }
+            let (node, first) = self.root.bottom_at(rest.start);
+            let whole = match node {
+                Node::Page(page) => page.block.bytes as usize,
+                leaf => self.leaf(leaf).bytes.len(),
+            };
+            let end = rest.end.min(first + node.len());
+            bytes += (whole * (end - rest.start) / node.len()) as u64;
+            rest.start = end;
+        }
+        bytes + rest.len() as u64 * (self.bytes / self.len as u64)
+    }
+
     /// Adds the pages of a range. Returns whether it can be read without the disk.
     pub(crate) fn want(&self, range: Range<usize>, wanted: &mut Wanted) -> bool {
+        if let Some(bytes) = &mut wanted.bytes {
+            *bytes += self.reply_bytes(range);
+            return false;
+        }
         let before = wanted.missing.len();
         if let Some(paging) = self.paging.as_ref().filter(|_| self.len > 0) {
             let items = range.end.min(self.len).saturating_sub(range.start) as u64;
