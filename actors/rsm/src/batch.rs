@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::{
     FeatureLevel,
     log::Index,
+    log::ProposalId,
     planted_bugs::{Bug, is_planted},
 };
 use serde::{Deserialize, Serialize, Serializer};
@@ -118,6 +119,8 @@ pub(crate) struct OwnBatch<A> {
     pub(crate) proposed: Duration,
     /// The batch was already in flight when the retry timer was set.
     pub(crate) old: bool,
+    /// Its ids in former epochs, the latest first.
+    pub(crate) former_ids: Vec<ProposalId>,
 }
 
 /// Commands that wait for room in a batch.

@@ -385,6 +385,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             waiters,
             proposed: out.now,
             old: false,
+            former_ids: vec![],
         });
         out.send(Outbound::Engine(ToEngine::Propose(Proposal::new(id, command))));
     }
@@ -641,9 +642,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         // The snapshot may have completed these commands. Their clients retry and get the cached
         // replies.
         drop(self.deferred.release());
-        self.answer_installed(out);
+        let covered = self.replica.last_seq(self.node, self.own.in_flight().epoch());
+        let has_open = self.own.in_flight().iter().any(|(id, _)| id.seq > covered);
+        self.answer_installed(covered, out);
         self.send_outbox(effects, out);
-        if self.own.under_way() > 0 && !is_planted(Bug::BatchesOutliveASnapshot) {
+        if has_open && !is_planted(Bug::BatchesOutliveASnapshot) {
             // The snapshot may cover entries in which these batches were chosen but skipped.
             // Nothing else would propose them again.
             self.begin_epoch(out);
@@ -655,10 +658,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// Answers the local batches that the installed snapshot contains, using its sessions. They
     /// were applied once before the snapshot was taken (RSM-2). Proposing them again would have no
     /// effect, because their origin has advanced past them.
-    fn answer_installed(&mut self, out: &mut Out<Self>) {
+    fn answer_installed(&mut self, last_seq: u64, out: &mut Out<Self>) {
         let replica = &self.replica;
-        let covered =
-            self.own.take_through(replica.last_seq(self.node, self.own.in_flight().epoch()));
+        // Each snapshot begins an epoch. A replica whose own proposals keep it behind would never find them in the newest.
+        let before =
+            self.own.last_applied_before(|id| id.seq <= replica.last_seq(id.node, id.life));
+        let covered = self.own.take_through(last_seq.max(before));
         let once = self.offers.take_covered(replica.origins()).map(|own| (Ownership::Own, own));
         for (ownership, own) in covered.into_iter().chain(once) {
             let Ok(batch) = quorate_protocol::decode(&own.command) else { continue };

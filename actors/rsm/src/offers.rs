@@ -72,6 +72,7 @@ impl<M: ReplicatedMachine, A> Offers<M, A> {
             waiters,
             proposed: Duration::ZERO,
             old: false,
+            former_ids: vec![],
         };
         self.offered = Some((self.last_seq, batch));
         ToEngine::Offer(Proposal::new(id, command))

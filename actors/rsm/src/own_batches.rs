@@ -15,6 +15,8 @@ use crate::{
 /// Number of batches allowed in flight regardless of size, so that one large command does not block
 /// the others.
 const FEW: usize = 4;
+/// The number of former ids that a batch keeps. A snapshot is only a few epochs behind.
+const FORMER_IDS_MAX: usize = 64;
 
 /// Local requests that are not yet applied. A retried request is stored only once, however long it
 /// is pending, and gets the same reply.
@@ -162,7 +164,19 @@ impl<M: ReplicatedMachine, A> OwnBatches<M, A> {
 
     /// See [`InFlight::renumber`].
     pub(crate) fn renumber(&mut self, epoch: u64) {
+        let ids = Vec::from_iter(self.proposed.iter().map(|(id, _)| id));
+        for (batch, id) in self.proposed.batches_mut().zip(ids) {
+            batch.former_ids.insert(0, id);
+            batch.former_ids.truncate(FORMER_IDS_MAX);
+        }
         self.proposed.renumber(epoch);
+    }
+
+    /// The number of the last batch that was applied in a former epoch, or 0. Those before it were too (RSM-4).
+    pub(crate) fn last_applied_before(&self, is_applied: impl Fn(&ProposalId) -> bool) -> u64 {
+        let applied =
+            self.proposed.iter().filter(|(_, batch)| batch.former_ids.iter().any(&is_applied));
+        applied.last().map_or(0, |(id, _)| id.seq)
     }
 
     /// Removes all requests, and returns their waiters.
@@ -197,6 +211,7 @@ mod tests {
             waiters,
             proposed: Duration::ZERO,
             old: false,
+            former_ids: vec![],
         })
     }
 
@@ -243,6 +258,20 @@ mod tests {
             Some(Duration::ZERO),
             "nothing is under way any more"
         );
+    }
+
+    #[test]
+    fn batch_is_recognized_by_its_id_of_any_former_epoch() {
+        let mut own = OwnBatches::<Text, ()>::new(NodeId(1), 5);
+        for serial in 1..=4 {
+            push(&mut own, serial, 1, serial);
+            propose(&mut own, &Limits::default());
+        }
+        own.take_through(1);
+        own.renumber(6);
+        own.renumber(7);
+        let last = |(epoch, seq)| own.last_applied_before(|id| id.life == epoch && id.seq <= seq);
+        assert_eq!([(5, 1), (5, 3), (6, 3), (4, 9)].map(last), [0, 2, 3, 0]);
     }
 
     #[test]
