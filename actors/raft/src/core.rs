@@ -433,6 +433,11 @@ impl Peer {
         shared.commit = log_index;
         shared.next = shared.next.map(|next| next.max(saved.index.next()));
         out.persist(Record::Installed { base: saved });
+        if shared.forwarding.pending.iter().next().is_some() {
+            // Only the rsm knows which proposals the snapshot has. Repeating those would keep this peer behind.
+            shared.forwarding.pending.retain(|_| false);
+            out.send_at_once(Outbound::Log(Event::ProposeAgain));
+        }
         if let Role::Follower(follower) = &mut self.role {
             follower.installed(&mut self.shared, log_index, out);
         }

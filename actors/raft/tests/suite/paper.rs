@@ -810,6 +810,20 @@ fn snapshot_beyond_the_last_entry_replaces_the_log() {
     assert_eq!(chosen, Some(Index(9)));
 }
 
+#[test]
+fn follower_forwards_only_what_is_proposed_again_after_a_snapshot() {
+    let mut solo = Solo::with_log(1, THREE, 5, &[]);
+    solo.receive(2, append(5, (0, 0), vec![], 0));
+    let propose = |seq| Message::Log(Request::Propose(proposal(1, seq)));
+    solo.receive(1, propose(1));
+    solo.receive(1, propose(2));
+    let installed = Request::Forget { saved: position(8, 10, 5), below: Index(9) };
+    assert!(solo.receive(1, Message::Log(installed)).events().contains(&Event::ProposeAgain));
+    solo.receive(1, propose(2));
+    let forward = Message::Forward { proposals: vec![proposal(1, 2)], barrier: None };
+    assert!(solo.receive(3, append(6, (10, 5), vec![], 10)).to(3).contains(&forward));
+}
+
 /// Section 7: a snapshot of a log prefix preserves later entries. A snapshot older than the base
 /// changes nothing.
 #[test]

@@ -74,6 +74,8 @@ pub struct Node {
     epoch: u64,
     journal: Journal,
     fetching: bool,
+    /// The proposals since the node started.
+    proposed: Vec<u64>,
     /// The rsm's applied index, position and saved position.
     pub applied: u64,
     position: Position,
@@ -130,6 +132,7 @@ impl World {
             epoch: 0,
             journal: Journal::default(),
             fetching: false,
+proposed: vec![],
             applied: 0,
             position: saved.clone(),
             saved,
@@ -158,6 +161,7 @@ impl World {
         on.epoch += 1;
         self.env.spawn(id);
         on.events.clear();
+on.proposed.clear();
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
         let (saved, from) = (on.saved.clone(), on.saved.index.next());
@@ -195,6 +199,7 @@ impl World {
     }
 
     pub fn propose(&mut self, number: u32, seq: u64) {
+self.nodes.get_mut(&NodeId(number)).unwrap().proposed.push(seq);
         self.tell(NodeId(number), Request::Propose(proposal(number, seq)));
     }
 
@@ -413,10 +418,12 @@ impl World {
             Event::Dropped { id: offer } => {
                 self.offered.remove(&offer);
             }
-            Event::Offered { .. }
-            | Event::Role { .. }
-            | Event::SubscribeAgain
-            | Event::ProposeAgain => {}
+Event::ProposeAgain => {
+ let applied = Vec::from_iter(self.chosen.range(..=Index(on.applied)).map(|it| *it.1));
+ on.proposed.retain(|seq| !applied.contains(&proposal(id.0, *seq).id));
+ for seq in on.proposed.clone() { self.tell(id, Request::Propose(proposal(id.0, seq))); }
+}
+Event::Offered { .. } | Event::Role { .. } | Event::SubscribeAgain => {}
         }
     }
 
