@@ -5,8 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use quorate_protocol::{
     FeatureLevel,
-    log::Index,
-    log::ProposalId,
+    log::{Index, ProposalId},
     planted_bugs::{Bug, is_planted},
 };
 use serde::{Deserialize, Serialize, Serializer};

@@ -1,5 +1,6 @@
 //! The rules of the rsm: it batches requests, applies the log, and answers clients.
 
+mod installing;
 mod reading;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -18,8 +19,7 @@ use crate::{
     deferred::Deferred,
     log_time::LogTime,
     machine::{
-        Admission, ColdValues, Effects, Garbage, Input, Policy, ReplicatedMachine, Section,
-        Statistics,
+        Admission, ColdValues, Effects, Input, Policy, ReplicatedMachine, Section, Statistics,
     },
     messages::{
         ASKS_SIZE, Changed, IS_CROWDED, Outbox, Outcome, Placing, Request, StateChanged, Status,
@@ -28,7 +28,6 @@ use crate::{
     own_batches::OwnBatches,
     pace::Pace,
     reads::WaitingReads,
-    replica::Restored,
 };
 pub use crate::{
     batch::Batch,
@@ -276,12 +275,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 refused.push((token, Outcome::Busy));
                 continue;
             }
-            if token & ASKS_SIZE != 0
-                && let Some(notice) = self
-                    .replica
-                    .cold_values()
-                    .and_then(|it| it.size_notice(&request.command, token & IS_CROWDED != 0))
-            {
+            let skips_log = is_read && !self.limits.reads_in_log;
+            if !skips_log && let Some(notice) = self.size_notice(token, &request.command) {
                 refused.push((token, Outcome::Done(notice)));
                 continue;
             }
@@ -290,7 +285,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 // This replica may lag. It must pass a read barrier before it can refuse the
                 // command.
                 self.reads.push(Read { request, waiter });
-            } else if is_read && !self.limits.reads_in_log {
+            } else if skips_log {
                 let read = Read { request, waiter };
                 match is_planted(Bug::ReadServedLocally) {
                     true => self.reads.push_at_index(self.next(), read),
@@ -314,6 +309,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             self.answer_reads(false, out);
         }
         out.want_drained();
+    }
+
+    /// The reply to a large command whose client has asked for the size first.
+    fn size_notice(&mut self, token: u64, command: &M::Command) -> Option<M::Reply> {
+        let values = self.replica.cold_values().filter(|_| token & ASKS_SIZE != 0)?;
+        values.size_notice(command, token & IS_CROWDED != 0)
     }
 
     /// RSM-8. Returns a refusal if a command may not enter the log yet, because some members cannot
@@ -625,51 +626,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             false => self.time.delay(deadline, is_leader, self.is_full, out.now),
         };
         out.set_timer(Timer::Due, delay, delay);
-    }
-
-    fn on_install(&mut self, state: Restored<M>, out: &mut Out<Self>) {
-        assert!(state.position.index.next() >= self.next(), "RSM-6: the state goes back");
-        self.position = state.position.clone();
-        self.time.learn(state.time_ms, !state.level.is_first(), out.now);
-        let effects = &mut Effects::default();
-        let restored = Replica::restore(state, self.limits.supports, effects);
-        let former = std::mem::replace(&mut self.replica, restored);
-        out.send(Outbound::Garbage(Garbage { what: Box::new(former), bytes: 0 }));
-        if std::mem::take(&mut self.tracks_changes) {
-            self.track_changes(true, out);
-        }
-        self.notify_watcher(out);
-        // The snapshot may have completed these commands. Their clients retry and get the cached
-        // replies.
-        drop(self.deferred.release());
-        let covered = self.replica.last_seq(self.node, self.own.in_flight().epoch());
-        let has_open = self.own.in_flight().iter().any(|(id, _)| id.seq > covered);
-        self.answer_installed(covered, out);
-        self.send_outbox(effects, out);
-        if has_open && !is_planted(Bug::BatchesOutliveASnapshot) {
-            // The snapshot may cover entries in which these batches were chosen but skipped.
-            // Nothing else would propose them again.
-            self.begin_epoch(out);
-        }
-        self.answer_reads(false, out);
-        out.want_drained();
-    }
-
-    /// Answers the local batches that the installed snapshot contains, using its sessions. They
-    /// were applied once before the snapshot was taken (RSM-2). Proposing them again would have no
-    /// effect, because their origin has advanced past them.
-    fn answer_installed(&mut self, last_seq: u64, out: &mut Out<Self>) {
-        let replica = &self.replica;
-        // Each snapshot begins an epoch. A replica whose own proposals keep it behind would never find them in the newest.
-        let before =
-            self.own.last_applied_before(|id| id.seq <= replica.last_seq(id.node, id.life));
-        let covered = self.own.take_through(last_seq.max(before));
-        let once = self.offers.take_covered(replica.origins()).map(|own| (Ownership::Own, own));
-        for (ownership, own) in covered.into_iter().chain(once) {
-            let Ok(batch) = quorate_protocol::decode(&own.command) else { continue };
-            let answers = own.waiters.into_iter().zip(replica.look_up(batch, ownership));
-            Self::answer(self.deferred.sift::<M>(own.requests, answers), out);
-        }
     }
 
     /// A new listener first learns that it has missed earlier changes.

@@ -27,6 +27,15 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         };
         let awaiting = self.reads.take_awaiting(machine.signals().fulfilled, all);
         let mut reads = self.reads.take_passed(reached);
+        M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
+        // Before its barrier, a replica that lags would not know the sizes.
+        reads.retain(|Read { request, waiter }| {
+            let Some(notice) = self.size_notice(waiter.token, &request.command) else {
+                return true;
+            };
+            Self::answer_all([waiter.clone()], &Outcome::Done(notice), out);
+            false
+        });
         reads.extend(awaiting);
         let at = self.at(out.now);
         if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
@@ -44,7 +53,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     fn execute_reads(&mut self, reads: Vec<Read<M, A>>, out: &mut Out<Self>) {
         let machine = self.replica.machine();
-        M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
         let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
         for Read { request, waiter } in reads {
