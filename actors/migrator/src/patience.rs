@@ -1,6 +1,6 @@
 //! How long a transfer may be silent before it restarts (MIGRATOR-6).
 //!
-//! A chunk holds at least one whole value, so a slow link or disk can need many timer rounds for it. With a fixed timeout
+//! A chunk can have megabytes, so a slow link or disk can need many timer rounds for it. With a fixed timeout
 //! it would never arrive, and each restart would add a copy to the links and the log.
 
 use std::collections::BTreeSet;

@@ -100,14 +100,14 @@ impl Machine {
             // A replica of an older version cannot read such a chunk.
             && (!chunk.extras.has_calendar || level >= CORRECTIONS)
             && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
-            && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits))
+            && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits) && !chunk.ends_within_value())
             && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !chunk.pairs.iter().any(is_foreign)
             && fits()
     }
 
     /// Returns false if the transfer has to start over.
-    fn store_chunk(&mut self, at: At, chunk: Chunk, arrival: &mut Arrival) -> bool {
+    fn store_chunk(&mut self, at: At, mut chunk: Chunk, arrival: &mut Arrival) -> bool {
         let (slots, mut since) = (self.slots(chunk.shard), at.time_ms as i64);
         let mut has_extras = chunk.after == Cursor::Start;
         if let Some(round) = &chunk.round {
@@ -117,6 +117,10 @@ impl Machine {
             (arrival.lead, since) = (Some(lead), lead.round_ms);
             has_extras = round.is_first && round.is_last;
             self.remove_replaced(round);
+            if !arrival.fragments.join(&mut chunk) {
+                return false;
+            }
+            self.store.expect_bytes(arrival.fragments.bytes() as u64, false);
         }
         arrival.total = Some(chunk.total);
         for (client_id, image) in chunk.sessions {

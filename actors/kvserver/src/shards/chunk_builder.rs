@@ -2,12 +2,14 @@
 
 use std::{cmp::Ordering, collections::BTreeSet, ops::RangeInclusive};
 
+use bytes::Buf;
 use quorate_redis::{Address, Dirty, DirtySlot, EditList, Entry, Text, hash};
 use quorate_rsm::Sessions;
 use quorate_shardmaster::ShardId;
 
 use super::{
     Machine,
+    fragments::{Offset, fragment_bytes},
     messages::{Chunk, ChunkExtras, ChunkRound, KEY_COST, session_bytes},
     table::ShardState,
     view::{Cursor, Load},
@@ -84,6 +86,7 @@ impl Machine {
         let changes = round.filter(|_| !is_whole);
         let mut builder =
             ChunkBuilder::new((&self.store, time_ms), &mut chunk, within, bytes_max as usize);
+        builder.may_fragment = round.is_some() && self.loans.is_one_store();
         let ends_round = builder.add_sessions(sessions, changes.map(|round| &round.clients))
             && match by_key() {
                 Some(last) => builder.add_by_key(self.slots(shard), last),
@@ -131,6 +134,8 @@ struct ChunkBuilder<'a> {
     pair_bytes: usize,
     /// The log time that deadlines are relative to.
     since: u64,
+    /// Whether the receiver takes a value in fragments.
+    may_fragment: bool,
 }
 
 impl<'a> ChunkBuilder<'a> {
@@ -144,7 +149,16 @@ impl<'a> ChunkBuilder<'a> {
             Some(_) => (KEY_COST, 0),
             None => (PAIR_BYTES, time_ms),
         };
-        ChunkBuilder { store, chunk, after, bytes: 0, bytes_max, pair_bytes, since }
+        ChunkBuilder {
+            store,
+            chunk,
+            after,
+            bytes: 0,
+            bytes_max,
+            pair_bytes,
+            since,
+            may_fragment: false,
+        }
     }
 
     fn add_sessions(&mut self, sessions: &Sessions<Reply>, only: Option<&BTreeSet<u64>>) -> bool {
@@ -242,52 +256,65 @@ impl<'a> ChunkBuilder<'a> {
 
     fn add_entry(&mut self, place: (u16, u32), entry: &Entry) -> bool {
         let Address { database, key, .. } = entry.address();
-        let at_item = |from: usize| {
+        let at = |items, bytes| {
             let key = (database, Key::copy_from_slice(key));
-            Some(Cursor::Items { place, key, from: from as u64 })
+            Some(Cursor::Items { place, key, from: Offset { items, bytes }.encode() })
         };
         let original = self.store.original(place, entry);
         if self.is_full() {
             // The cursor must not pass over other keys with the same hash.
             if self.chunk.next == Some(Cursor::Hash(place.0, place.1)) && original.is_some() {
-                self.chunk.next = at_item(0);
+                self.chunk.next = at(0, 0);
             }
             return false;
         }
         let Some(entry) = original else { return self.pass(place, PAIR_BYTES) };
-        let first = match self.after {
-            Cursor::Items { place: within, key: (database, key), from } if *within == place => {
+        let sent = match self.after {
+            Cursor::Items { place: within, key: (database, key), .. } if *within == place => {
                 match entry.address().cmp(&Address::new(*database, key)) {
                     Ordering::Less => return true,
-                    Ordering::Equal => *from as usize,
-                    Ordering::Greater => 0,
+                    Ordering::Equal => Offset::of(self.after),
+                    Ordering::Greater => Offset::default(),
                 }
             }
-            _ => 0,
+            _ => Offset::default(),
         };
         let mut pair = self.pair(entry);
-        let is_scattered = matches!(entry.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
-            && entry.weight() >= SCATTERED_BYTES_MIN;
-        let mut room = self.bytes_max.saturating_sub(self.bytes);
-        if is_scattered {
-            let item_bytes = entry.weight() as usize / entry.item_count().max(1);
-            room = (SCATTERED_ITEMS * item_bytes).clamp(room / SCATTERED_FRACTION, room);
-            if entry.kind() == Kind::SortedSet && entry.is_paged() {
-                // Half of its weight is the index, which is not sent.
-                room = room.min(PAGED_MEMBERS * item_bytes / 2);
-            }
-        }
-        if let Some((part, items, to)) = entry.part(first, room, self.since) {
+        // A part that was begun ends with the item in which it was cut.
+        let room = if sent.bytes > 0 { sent.bytes + 1 } else { self.room_for(entry) };
+        let mut rest = None;
+        if let Some((part, items, to)) = entry.part(sent.items, room, self.since) {
             (pair.value, pair.extras.part) = (items, Some(part));
-            if !part.is_last {
-                self.chunk.next = at_item(to);
-                self.chunk.pairs.push(pair);
-                return false;
-            }
+            rest = (!part.is_last).then_some((to, 0));
         }
+        let end = sent.bytes + fragment_bytes(pair.value.len(), self.bytes_max);
+        if self.may_fragment && end < pair.value.len() {
+            pair.value.truncate(end);
+            rest = Some((sent.items, end));
+        }
+        pair.value.advance(sent.bytes.min(pair.value.len()));
         let bytes = pair.key.len() + pair.value.len() + self.pair_bytes;
         self.chunk.pairs.push(pair);
-        self.pass(place, bytes)
+        let Some((items, bytes)) = rest else { return self.pass(place, bytes) };
+        self.chunk.next = at(items, bytes);
+        false
+    }
+
+    /// The bytes that the chunk takes of a collection's items.
+    fn room_for(&self, entry: &Entry) -> usize {
+        let room = self.bytes_max.saturating_sub(self.bytes);
+        let is_scattered = matches!(entry.kind(), Kind::Hash | Kind::Set | Kind::SortedSet)
+            && entry.weight() >= SCATTERED_BYTES_MIN;
+        if !is_scattered {
+            return room;
+        }
+        let item_bytes = entry.weight() as usize / entry.item_count().max(1);
+        let room = (SCATTERED_ITEMS * item_bytes).clamp(room / SCATTERED_FRACTION, room);
+        match entry.kind() == Kind::SortedSet && entry.is_paged() {
+            // Half of its weight is the index, which is not sent.
+            true => room.min(PAGED_MEMBERS * item_bytes / 2),
+            false => room,
+        }
     }
 
     /// Moves the cursor past a hash slot and hash. Always returns true.

@@ -9,7 +9,7 @@ use quorate_protocol::{
 use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, ColdValues, DetachedRead, Plan, Writer};
 
-use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits};
+use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
 use crate::{ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
@@ -36,7 +36,7 @@ fn start_of_copy(cursor: &Cursor) -> Option<((u16, u32), usize)> {
     match cursor {
         Cursor::Round { is_whole, within, .. } => start_of_copy(within).filter(|_| *is_whole),
         Cursor::Hash(slot, hash) => Some(((*slot, hash.saturating_add(1)), 0)),
-        Cursor::Items { place, from, .. } => Some((*place, *from as usize)),
+        Cursor::Items { place, .. } => Some((*place, Offset::of(cursor).items)),
         _ => Some(((0, 0), 0)),
     }
 }
@@ -53,8 +53,10 @@ impl ColdValues<Command, Reply> for Machine {
             }
             Command::Receive { piece, .. } => {
                 // Only a chunk's first pair can continue a collection.
-                let first =
-                    Chunk::parse(piece).ok().and_then(|chunk| chunk.pairs.into_iter().next());
+                let first = Chunk::parse(piece)
+                    .ok()
+                    .filter(|chunk| !chunk.begins_within_value())
+                    .and_then(|chunk| chunk.pairs.into_iter().next());
                 if let Some(pair) = first.filter(|it| it.extras.part.is_some() && !has_edits(it)) {
                     let address = Address::new(pair.extras.database, &pair.key);
                     self.store.find_missing_for_part(address, &pair.value, blocks);

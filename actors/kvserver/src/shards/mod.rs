@@ -14,6 +14,7 @@ mod cold;
 mod deltas;
 mod divide;
 mod families;
+mod fragments;
 mod memory;
 mod messages;
 mod moves;

@@ -23,7 +23,10 @@ use quorate_rsm::Sessions;
 use quorate_shardmaster::{Configuration, SHARDS_MAX, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::view::{Cursor, Load, Moving, Phase, View};
+use super::{
+    fragments::Fragments,
+    view::{Cursor, Load, Moving, Phase, View},
+};
 use crate::{
     HashSlot, Key, Neighbours, Op, Peer, Store,
     backup::{Capture, Held, HeldAs},
@@ -58,6 +61,9 @@ pub(crate) struct Arrival {
     /// Set if the shard comes in rounds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lead: Option<ClockLead>,
+    /// Fields are encoded by position, so there are none without `lead`.
+    #[serde(default, skip_serializing_if = "Fragments::is_empty")]
+    pub(crate) fragments: Fragments,
 }
 
 /// How far this group's log time is ahead of the sender's, in milliseconds.
@@ -72,8 +78,8 @@ pub(crate) struct ClockLead {
 impl Arrival {
     /// Nothing has arrived yet.
     pub(crate) fn new(way: Way) -> Self {
-        let (cursor, here, total, sessions, lead) = Default::default();
-        Arrival { way, cursor, here, total, sessions, lead }
+        let (cursor, here, total, sessions, lead, fragments) = Default::default();
+        Arrival { way, cursor, here, total, sessions, lead, fragments }
     }
 }
 

@@ -27,7 +27,7 @@ pub enum Cursor {
         place: (u16, u32),
         /// The key.
         key: (Database, Key),
-        /// Number of items transferred.
+        /// Number of items transferred. From feature level 5, bits 36 and up count the bytes of a value that is sent in part.
         from: u64,
     },
     /// The rounds before this one, and a part of it. Requires [`FeatureLevel::GROWTH`].

@@ -483,21 +483,42 @@ fn large_hot_string_is_reported_and_moves_in_the_last_round() {
     assert!(scene.has_arrived_intact());
 }
 
-/// A chunk must fit one message between nodes.
 #[test]
-fn maximum_size_values_are_transferred_one_per_chunk() {
+fn values_of_the_maximum_size_move_in_fragments() {
     let (mut scene, key) = (Move::new(2000), tag(0));
-    let value = vec![7; VALUE_BYTES_MAX];
+    let value = Vec::from_iter((0..251).cycle().take(VALUE_BYTES_MAX));
     let push = op(0, [b"rpush", key.as_bytes(), &value[..900], &value[200..]]);
     for write in
         [push, op(1, [b"set", key.as_bytes(), &value]), op(2, [b"set", key.as_bytes(), &value])]
     {
         scene.groups.run(OLD, OWN, write.into());
     }
-    let pairs: Vec<usize> = scene.round(1000).iter().map(|chunk| chunk.pairs.len()).collect();
-    assert_eq!(pairs[..3], [1, 1, 1]);
+    let sizes = Vec::from_iter(scene.round(1000).iter().map(|chunk| chunk.encode().len()));
+    assert!(sizes.len() <= 50 && sizes.iter().all(|it| *it < 1_100_000), "{sizes:?}");
     scene.finish();
     assert!(scene.has_arrived_intact());
+}
+
+#[test]
+fn fragments_survive_a_restart_and_never_join_another_value() {
+    let text = |from: u32| String::from_iter((from..from + 2000).map(|it| it.to_string()));
+    for (change, is_given_up) in
+        ["get #a".into(), "del #a #b".into(), format!("mset #a {0} #b {0}", text(7))]
+            .iter()
+            .flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut scene = Move::new(0);
+        scene.ask(OLD, &format!("mset #a {} #b {}", text(0), text(1)));
+        let first = scene.next_chunk(1000);
+        assert!(scene.receive(&first) && first.pairs[0].value.len() == 2000);
+        *scene.groups.group(NEW) = restarted(scene.groups.group(NEW));
+        scene.ask(OLD, change);
+        if is_given_up {
+            scene.groups.run(OLD, OWN, Command::GiveUp { shard: SHARD, number: NUMBER });
+        }
+        scene.finish();
+        assert!(scene.has_arrived_intact(), "{change:.9}, {is_given_up}");
+    }
 }
 
 #[test]
