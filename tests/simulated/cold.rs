@@ -6,6 +6,7 @@ use quorate_clerk::Outcome;
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
+use quorate_runtime::Sender;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 use tokio::time::{Instant, timeout};
 
@@ -70,6 +71,22 @@ fn read_from_disk_holds_up_no_other_client() {
             (figure(&world, "cache_hits").await, figure(&world, "cache_misses").await),
             (1, 2)
         );
+    });
+}
+
+/// Moves read their chunks this way.
+#[test]
+fn read_of_the_local_state_leaves_the_disk_to_the_fetcher() {
+    with_cold_values("cold peek", async |world, _| {
+        world.disk(NODE).set_sync_delay(SLOW..=SLOW);
+        let rsm = world.node(NODE).replica().expect("it runs").group.rsm.clone();
+        let (commands, begin) = (vec![(0, Op::command(["get", "k3"]).into())], Instant::now());
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let reply = Sender::from_fn(move |_, answers| _ = tell.send(answers));
+        rsm.send(rsm.name(), ToRsm::Peek { commands, reply });
+        let expected = quorate_rsm::Outcome::Done(Reply::Redis(Value::bulk(value(3))));
+        assert_eq!(told.recv().await.expect("it runs"), [(0, expected)]);
+        assert!(begin.elapsed() >= SLOW && figure(&world, "cache_misses").await == 1);
     });
 }
 

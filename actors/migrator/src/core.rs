@@ -19,6 +19,8 @@ pub const CHUNK_BYTES: u32 = 256 * 1024;
 pub(crate) const PULLS_MAX: usize = 256;
 /// Timer rounds without progress before a non-leader's migrator acts.
 const IDLE_ROUNDS_MAX: u32 = 3;
+/// Timer rounds for reading a chunk, which may wait for the disk.
+const READ_ROUNDS_MAX: u32 = 16;
 /// Delay before retrying a source group that had no chunk ready.
 pub(crate) const SOON: Duration = Duration::from_millis(10);
 
@@ -160,6 +162,8 @@ pub(crate) struct Pull {
     pub(crate) shard: ShardId,
     pub(crate) number: u64,
     pub(crate) after: Cursor,
+    /// How often the timer has fired while its chunk was read.
+    pub(crate) rounds: u32,
 }
 
 /// The migrator of one replica.
@@ -428,9 +432,13 @@ impl Migrator {
         // Assume that a request pending for a full round was lost in an actor crash. Retrying a
         // merely slow request is harmless.
         let old = std::mem::replace(&mut self.marked, self.last);
-        let transfers = &self.transfers;
+        let (transfers, has_room) = (&self.transfers, self.open.len() < PULLS_MAX);
         self.open.retain(|token, purpose| match purpose {
             Purpose::Receive { shard, .. } => transfers.contains_key(shard) || *token > old,
+            Purpose::Chunk(pull) if has_room => {
+                pull.rounds += 1;
+                pull.rounds < READ_ROUNDS_MAX
+            }
             _ => *token > old,
         });
         if !self.open.values().any(|purpose| matches!(purpose, Purpose::Look)) {
@@ -483,7 +491,7 @@ impl Core for Migrator {
             }
             Message::Told(configuration) => self.on_told(configuration, out),
             Message::Pull { question, shard, number, after } => {
-                self.on_pull(Pull { from, question, shard, number, after }, out);
+                self.on_pull(Pull { from, question, shard, number, after, rounds: 0 }, out);
             }
             Message::Pulled { question, piece: chunk, crc } => {
                 self.on_pulled(question, chunk, crc, out)

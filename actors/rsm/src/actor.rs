@@ -30,7 +30,7 @@ use self::{
     checkpoints::Checkpoints,
     checksums::Checksums,
     config::{Config, Empty, Wiring},
-    fetching::HeldEvents,
+    fetching::{HeldEvents, Peek},
     idle::IdleWatch,
     loader::Loader,
     mailbox::{Message, Submit},
@@ -40,7 +40,7 @@ use self::{
 use crate::{
     core::{Inbound, RsmCore, Timer},
     machine::ReplicatedMachine,
-    messages::{Outcome, Status},
+    messages::Status,
     replica::{Restored, check_level},
 };
 
@@ -399,11 +399,7 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
             Message::Submit(Submit { requests, placing, reply }) => {
                 self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
             }
-            Message::Peek { commands, reply } => {
-                let now = ctx.uptime();
-                let answer = |(token, command)| (token, Outcome::Done(core.peek(&command, now)));
-                reply.send(me, commands.into_iter().map(answer).collect());
-            }
+            Message::Peek { commands, reply } => self.on_peek(Peek { commands, reply }, ctx),
             Message::Engine(event) => {
                 if let Some(event) = self.hold(event) {
                     self.on_engine(event, ctx);

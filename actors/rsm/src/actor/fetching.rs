@@ -13,10 +13,15 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
 };
-use quorate_runtime::{AsideTo, Context};
+use quorate_runtime::{AsideTo, Context, Sender};
 
 use super::{RsmActor, mailbox::Message};
-use crate::{batch::Batch, cold_reads::DiskWork, machine::ReplicatedMachine};
+use crate::{
+    batch::Batch,
+    cold_reads::DiskWork,
+    machine::ReplicatedMachine,
+    messages::{Answers, Outcome},
+};
 
 /// An entry is in the log, on the links, in the journal and in its decoded forms, and so are the loans that follow it.
 const ENTRY_COPIES: u64 = 10;
@@ -30,6 +35,14 @@ pub(super) enum Fetched {
 }
 
 impl<M: ReplicatedMachine> AsideTo<Message<M>> for Fetched {}
+
+/// Reads of the local state, such as the chunks of a move. The fetcher sends them back once it has their values.
+pub(super) struct Peek<M: ReplicatedMachine> {
+    pub(super) commands: Vec<(u64, M::Command)>,
+    pub(super) reply: Sender<Answers<M::Reply>>,
+}
+
+impl<M: ReplicatedMachine> AsideTo<Message<M>> for Peek<M> {}
 
 /// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
 pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
@@ -65,6 +78,24 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         for (number, work) in self.driver.core_mut().take_disk_work() {
             self.request(work, Fetched::Reads(number));
         }
+    }
+
+    pub(super) fn on_peek(&mut self, peek: Peek<M>, ctx: &Context<Self>) {
+        let mut blocks = vec![];
+        if let Some(values) = self.driver.core_mut().cold_values() {
+            peek.commands.iter().for_each(|(_, it)| _ = values.find_missing(it, &mut blocks));
+        }
+        let Some(tier) = self.shell.ports.cold.as_ref().filter(|_| !blocks.is_empty()) else {
+            return self.answer_peek(peek, ctx);
+        };
+        let mailbox = self.shell.mailbox.clone();
+        tier.fetch(ctx.name(), blocks, move || mailbox.send_aside(peek));
+    }
+
+    fn answer_peek(&self, Peek { commands, reply }: Peek<M>, ctx: &Context<Self>) {
+        let (core, now) = (self.driver.core(), ctx.uptime());
+        let answer = |(token, command)| (token, Outcome::Done(core.peek(&command, now)));
+        reply.send(ctx.name(), commands.into_iter().map(answer).collect());
     }
 
     /// Returns an event of the engine, unless it has to wait.
@@ -109,7 +140,12 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         ctx: &mut Context<Self>,
     ) -> Option<Box<dyn Any + Send>> {
         match message.downcast().map(|fetched| *fetched) {
-            Err(other) => return Some(other),
+            Err(other) => match other.downcast() {
+                // The rsm has restarted meanwhile, which loses requests.
+                Ok(_) if self.backlog.is_some() => {}
+                Ok(peek) => self.answer_peek(*peek, ctx),
+                Err(other) => return Some(other),
+            },
             Ok(Fetched::Reads(number)) => {
                 let reply = self
                     .scans

@@ -132,7 +132,7 @@ impl World {
             epoch: 0,
             journal: Journal::default(),
             fetching: false,
-proposed: vec![],
+            proposed: vec![],
             applied: 0,
             position: saved.clone(),
             saved,
@@ -161,7 +161,7 @@ proposed: vec![],
         on.epoch += 1;
         self.env.spawn(id);
         on.events.clear();
-on.proposed.clear();
+        on.proposed.clear();
         on.applied = on.saved.index.0;
         on.position = on.saved.clone();
         let (saved, from) = (on.saved.clone(), on.saved.index.next());
@@ -199,7 +199,7 @@ on.proposed.clear();
     }
 
     pub fn propose(&mut self, number: u32, seq: u64) {
-self.nodes.get_mut(&NodeId(number)).unwrap().proposed.push(seq);
+        self.nodes.get_mut(&NodeId(number)).unwrap().proposed.push(seq);
         self.tell(NodeId(number), Request::Propose(proposal(number, seq)));
     }
 
@@ -418,12 +418,15 @@ self.nodes.get_mut(&NodeId(number)).unwrap().proposed.push(seq);
             Event::Dropped { id: offer } => {
                 self.offered.remove(&offer);
             }
-Event::ProposeAgain => {
- let applied = Vec::from_iter(self.chosen.range(..=Index(on.applied)).map(|it| *it.1));
- on.proposed.retain(|seq| !applied.contains(&proposal(id.0, *seq).id));
- for seq in on.proposed.clone() { self.tell(id, Request::Propose(proposal(id.0, seq))); }
-}
-Event::Offered { .. } | Event::Role { .. } | Event::SubscribeAgain => {}
+            Event::ProposeAgain => {
+                let applied =
+                    Vec::from_iter(self.chosen.range(..=Index(on.applied)).map(|it| *it.1));
+                on.proposed.retain(|seq| !applied.contains(&proposal(id.0, *seq).id));
+                for seq in on.proposed.clone() {
+                    self.tell(id, Request::Propose(proposal(id.0, seq)));
+                }
+            }
+            Event::Offered { .. } | Event::Role { .. } | Event::SubscribeAgain => {}
         }
     }
 
