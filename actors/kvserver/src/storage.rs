@@ -56,6 +56,11 @@ impl Storage {
         self.loan_limits.values().map(|bytes| *bytes as usize).fold(OPERATION_BYTES_MAX, usize::min)
     }
 
+    /// The bytes that the edit lists of moving collections may have, if a node is small.
+    pub(crate) fn edit_bytes_max(&self) -> Option<u64> {
+        self.loan_limits.values().min().map(|bytes| bytes.saturating_mul(2))
+    }
+
     /// Returns a member's announcement, if one is due.
     pub(crate) fn news(
         &self,

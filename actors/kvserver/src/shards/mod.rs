@@ -359,6 +359,7 @@ impl StateMachine for Machine {
         self.store.at(at.index, at.time_ms);
         self.store.page_out();
         self.store.allow_edit_lists(self.loans.is_one_store());
+        self.store.limit_edit_lists(self.loans.sharing.storage.edit_bytes_max());
         match command {
             Command::Op(op) => self.apply_op(caller, op, scopes),
             Command::Loan { from, message } => {

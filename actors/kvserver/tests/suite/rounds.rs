@@ -414,6 +414,33 @@ fn change_tracking_stays_bounded_under_many_short_lived_keys() {
 }
 
 #[test]
+fn edits_beyond_the_memory_of_a_small_node_are_dropped_alike_on_all_replicas() {
+    let mut scene = Move::new(2000);
+    let (node, gone, loan_bytes_max) = (quorate_protocol::NodeId(1), vec![], Some(10_000));
+    scene.groups.run(
+        OLD,
+        OWN,
+        Command::Storage { node, is_on_disk: true, gone, is_unanimous: true, loan_bytes_max },
+    );
+    let items = format!(" {:01000}", 0).repeat(50);
+    ["a", "b"].into_iter().for_each(|name| _ = scene.ask(OLD, &format!("rpush #{name}{items}")));
+    scene.round(100_000);
+    let (before, mut most) = (snapshot(scene.groups.group(OLD)).len(), 0);
+    for (at, name) in (0..60).zip(["a", "b"].iter().cycle()) {
+        let write = op(0, format!("lset {}{name} 7 {at:01000}", tag(0)).split(' '));
+        let group = scene.groups.group(OLD);
+        let mut twin = restarted(group);
+        twin.apply((2, at + 1, 0), write.clone().into());
+        group.apply((2, at + 1, 0), write.into());
+        assert!(snapshot(&twin) == snapshot(group));
+        most = most.max(snapshot(group).len().saturating_sub(before));
+    }
+    assert!((15_000..25_000).contains(&most), "{most}");
+    scene.finish();
+    assert!(scene.has_arrived_intact());
+}
+
+#[test]
 fn large_hot_collections_move_once_and_then_only_their_edits() {
     let mut scene = Move::new(2000);
     let items = |item: fn(u32) -> String| (0..5000).map(item).collect::<String>();

@@ -47,6 +47,17 @@ impl DirtySlot {
         }
     }
 
+    pub(super) fn edit_cost(&self) -> u64 {
+        let DirtySlot::Edited(_, edit_lists) = self else { return 0 };
+        edit_lists.values().map(|it| it.cost() as u64).sum()
+    }
+
+    pub(super) fn drop_edit_lists(&mut self) {
+        if let DirtySlot::Edited(hashes, _) = self {
+            *self = DirtySlot::Hashes(std::mem::take(hashes));
+        }
+    }
+
     pub(super) fn add_edit_list(&mut self, hash: u32, edit_list: EditList) {
         if let DirtySlot::Hashes(hashes) = self {
             *self = DirtySlot::Edited(std::mem::take(hashes), Arc::default());
@@ -89,6 +100,7 @@ impl Store {
 
     /// Restores the dirty keys from a checkpoint, in the hash slots that are tracked.
     pub fn restore_dirty(&mut self, dirty: Dirty) {
+        self.edit_budget.estimate = None;
         for (slot, dirty) in dirty {
             if let Some(Some(record)) = self.dirty.get_mut(usize::from(slot)) {
                 *record = dirty;

@@ -26,6 +26,14 @@ fn items(entry: &Entry) -> Option<usize> {
         .then(|| entry.item_count())
 }
 
+/// Bounds the memory of all edit lists together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EditBudget {
+    cost_max: Option<u64>,
+    /// At least their cost, if that is known. Replicas differ in it, so it only says when to count.
+    pub(super) estimate: Option<u64>,
+}
+
 impl Store {
     fn place_of(&self, key: &[u8]) -> (u16, u32) {
         (self.slot_of(key).number(), hash(key))
@@ -34,6 +42,22 @@ impl Store {
     /// Sets whether all groups can repeat edits.
     pub fn allow_edit_lists(&mut self, allows_edit_lists: bool) {
         self.allows_edit_lists = allows_edit_lists;
+    }
+
+    /// Sets the bytes that all edit lists may have. All replicas must use the same.
+    pub fn limit_edit_lists(&mut self, bytes_max: Option<u64>) {
+        self.edit_budget.cost_max = bytes_max;
+    }
+
+    /// Notes a new edit. Beyond the budget, all edit lists go, and the next round copies their collections again.
+    fn charge_edit(&mut self, cost: usize) {
+        let EditBudget { cost_max, estimate } = &mut self.edit_budget;
+        *estimate = estimate.map(|it| it + cost as u64);
+        if let Some(most) = cost_max.filter(|most| estimate.is_none_or(|it| it > *most))
+            && *estimate.insert(self.dirty.iter().flatten().map(DirtySlot::edit_cost).sum()) > most
+        {
+            self.dirty.iter_mut().flatten().for_each(DirtySlot::drop_edit_lists);
+        }
     }
 
     /// Whether some keys may have edit lists.
@@ -61,9 +85,11 @@ impl Store {
             (Some(edit_list), Some((version, deadline, bytes)))
                 if (edit_list.cost as u64) < bytes =>
             {
-                edit_list.cost += edit.cost();
+                let cost = edit.cost();
+                edit_list.cost += cost;
                 edit_list.edits.push(Edit { version, deadline, ..edit });
                 self.undo.last_mut().into_iter().for_each(|undo| undo.edits.push(place));
+                self.charge_edit(cost);
             }
             _ => self.mark_key(place.0.into(), key),
         }

@@ -135,8 +135,10 @@ impl Store {
             let is_edit = self.keeps_edit_lists() && is_unchanged;
             scratch.allows_edit_lists = is_edit;
             std::mem::swap(&mut self.dirty, &mut scratch.dirty);
+            std::mem::swap(&mut self.edit_budget, &mut scratch.edit_budget);
             let after = frozen.run(scratch, key, calls, |_, _| true);
             std::mem::swap(&mut self.dirty, &mut scratch.dirty);
+            std::mem::swap(&mut self.edit_budget, &mut scratch.edit_budget);
             let Some(after) = after else { continue };
             if after.get(address).zip(original).is_some_and(|(entry, other)| entry.is(other)) {
                 continue;

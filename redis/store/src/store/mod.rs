@@ -148,6 +148,7 @@ pub struct Store {
     unsaved: UnsavedRegions,
     cold: ColdState,
     allows_edit_lists: bool,
+    edit_budget: editing::EditBudget,
     /// Whether the running command is recorded in its key's edit list.
     is_editing: bool,
     /// The log index being applied. `changed` holds the index of each unit's last change.
@@ -223,6 +224,7 @@ impl Store {
             unsaved: UnsavedRegions::default(),
             cold: ColdState::default(),
             allows_edit_lists: false,
+            edit_budget: Default::default(),
             is_editing: false,
             index: Index(0),
             changed: vec![Index(0); UNITS],
