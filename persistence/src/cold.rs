@@ -4,6 +4,7 @@
 //! no manifest names it any more. Nothing here is durable: a restart finds the values in the newest checkpoint again.
 
 mod fetcher;
+mod intake;
 pub(crate) mod outline;
 mod pages;
 pub(crate) mod scratch;
@@ -33,6 +34,7 @@ use quorate_protocol::{
 use quorate_runtime::{InjectedCrash, Mailbox, Node};
 use tokio::task::AbortHandle;
 
+pub use self::intake::Intake;
 use self::{
     fetcher::{Fetch, Fetcher},
     pages::PageFiles,
@@ -107,6 +109,9 @@ struct Shared {
     /// What the cache has given up for large operations, and the uptime until which it does.
     lent_bytes: AtomicU64,
     lent_until_ms: AtomicU64,
+    /// The sum of all [`Intake`]s, and its bound.
+    intake_bytes: AtomicU64,
+    intake_bytes_max: AtomicU64,
 }
 
 /// The replicas by their checkpoint directories.
@@ -159,6 +164,8 @@ impl ColdTier {
             pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
             opened: 0.into(),
             lent_bytes: 0.into(),
+            intake_bytes: 0.into(),
+            intake_bytes_max: (budget_bytes.max(transit::BUDGET_BYTES_MIN) / 2).into(),
             lent_until_ms: 0.into(),
             unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),
             limit_bytes: u64::MAX.into(),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_clerk::Outcome;
 use quorate_kvserver::{Op, Reply, Value};
-use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
 use quorate_runtime::Sender;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
@@ -34,16 +34,20 @@ fn with_cold_values(name: &str, test: impl AsyncFn(World, Client)) {
                 for key in 0..KEYS {
                     client.put(&format!("k{key}"), value(key)).await;
                 }
-                while figure(&world, "cold_keys").await < KEYS {
-                    assert!(world.elapsed().as_secs() < 60, "the values stay in memory");
-                    let rsm = world.node(NODE).replica().expect("it runs").group.rsm.clone();
-                    rsm.send(rsm.name(), ToRsm::TakeCheckpoint);
-                    world.sleep_ms(100).await;
-                }
+                make_cold(&world, KEYS).await;
                 test(world, client).await;
             });
         }
     });
+}
+
+async fn make_cold(world: &World, keys: u64) {
+    while figure(world, "cold_keys").await < keys {
+        assert!(world.elapsed().as_secs() < 60, "the values stay in memory");
+        let rsm = world.node(NODE).replica().expect("it runs").group.rsm.clone();
+        rsm.send(rsm.name(), ToRsm::TakeCheckpoint);
+        world.sleep_ms(100).await;
+    }
 }
 
 async fn figure(world: &World, name: &str) -> u64 {
@@ -164,6 +168,42 @@ fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
         for engine in ENGINES {
             let (paced, free) = (unsaved(seed, engine, Some(1 << 19)), unsaved(seed, engine, None));
             assert!(paced < free / 2, "{paced} bytes with a pace, {free} without");
+        }
+    });
+}
+
+#[test]
+fn log_stays_bounded_while_a_replica_loads_under_writes() {
+    const BOUND: u64 = 1 << 20;
+    for_each_seed("cold intake", 1, |seed| {
+        for engine in ENGINES {
+            let options =
+                Options { engine, log_bytes_max: BOUND / 16, step_bytes: 1, ..Options::servers(3) };
+            run(seed, options, async |world| {
+                world
+                    .servers()
+                    .into_iter()
+                    .for_each(|node| world.install(node, FeatureLevel::NEWEST));
+                world.set_budget(NODE, Some(1 << 19));
+                world.start_all(false);
+                let client = Client::new(&world, vec![NodeId(2)]);
+                for key in 0..4 * KEYS {
+                    client.put(&format!("k{key}"), vec![7; 1000]).await;
+                }
+                make_cold(&world, 4 * KEYS).await;
+                world.kill(NODE);
+                world.disk(NODE).set_sync_delay(LAGGING..=LAGGING);
+                world.start(NODE, false);
+                let (mut written, mut most) = (0, 0);
+                while !world.status(NODE).await.is_some_and(|status| status.ready) {
+                    client.put("k0", vec![8; 8192]).await;
+                    written += 8192;
+                    most = most.max(world.log_bytes_of(NODE, GroupId(1)).await);
+                }
+                assert!(written > 2 * BOUND && most < BOUND * 5 / 4, "{most} of {written} bytes");
+                client.put("k0", "last").await;
+                assert_eq!(Client::new(&world, vec![NODE]).get("k0").await, "last");
+            });
         }
     });
 }

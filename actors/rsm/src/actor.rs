@@ -8,6 +8,7 @@ pub(crate) mod config;
 mod fetching;
 mod idle;
 mod loader;
+mod log_bound;
 pub(crate) mod mailbox;
 mod ports;
 mod retention;
@@ -16,7 +17,7 @@ pub(crate) mod stages;
 
 use std::{any::Any, time::Duration};
 
-use quorate_persistence::{ColdTier, FileEvent, FilesMessage};
+use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Intake};
 use quorate_protocol::{
     Core, Name, NodeId, Out,
     log::{Chosen, Event, Index, Request as ToEngine},
@@ -33,6 +34,7 @@ use self::{
     fetching::{HeldEvents, Peek},
     idle::IdleWatch,
     loader::Loader,
+    log_bound::{Loading, LogBound},
     mailbox::{Message, Submit},
     ports::Ports,
     shell::{Client, Shell},
@@ -61,6 +63,7 @@ pub struct RsmActor<M: ReplicatedMachine> {
     follower: Option<Sender<Vec<Chosen>>>,
     held: HeldEvents,
     scans: fetching::Scans<M::Reply>,
+    log_bound: Option<LogBound>,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -88,6 +91,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             follower: None,
             held: HeldEvents::default(),
             scans: [].into(),
+            log_bound: None,
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports {
@@ -121,6 +125,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self.shell.ports.cold = tier;
         self.shell.checkpoints.adopt(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.idle = IdleWatch::new(self.shell.ports.log_bytes_max());
+        self
+    }
+
+    /// Makes the replica bound its log through the engine's `intake`. `log_bytes` asks the engine for the log's size.
+    #[must_use]
+    pub fn with_intake(mut self, intake: Option<Intake>, log_bytes: Sender<Sender<u64>>) -> Self {
+        self.log_bound = intake.map(|intake| LogBound::new(intake, log_bytes));
         self
     }
 
@@ -357,9 +368,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         }
     }
 
-    fn watch_files(&self, ctx: &mut Context<Self>) {
+    fn watch_files(&mut self, ctx: &mut Context<Self>) {
+        let loading = self.loader.loading();
+        if let Some(bound) = &mut self.log_bound {
+            bound.update(&self.shell.checkpoints, loading, ctx.name(), ctx.uptime());
+        }
         let is_busy = self.backlog.is_some()
-            || self.loader.is_busy()
+            || loading != Loading::No
             || self.shell.checkpoints.saving().is_some();
         if is_busy && !ctx.timer_is_set(&Timer::Files) {
             ctx.set_timer(Timer::Files, self.shell.ports.config.propose_again);

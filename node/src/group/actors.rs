@@ -6,7 +6,7 @@ use quorate_clerk::Message as ToClerk;
 use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
 use quorate_membership::{Message as ToMembership, Replica};
 use quorate_migrator::{Message as ToMigrator, Migrator, MigratorActor, Wiring as MigratorWiring};
-use quorate_persistence::{ColdTier, FilesMessage, JournalMessage};
+use quorate_persistence::{ColdTier, FilesMessage, Intake, JournalMessage};
 use quorate_protocol::{
     Configuration, GroupId, NodeId, Role,
     log::{Event, Testimony},
@@ -111,8 +111,13 @@ fn replica<M: ReplicatedMachine>(
     let reply = config.room.clone().unwrap_or_else(|| rsm.sender());
     journal.send(rsm.name(), JournalMessage::Watch { group: config.group, reply });
     let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
+    let intake = cold.clone().map(Intake::new);
+    let guarded = intake.as_ref().map(|intake| intake.transport(transport.clone()));
     let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } =
-        engine(node, config, transport, journal, events);
+        engine(node, config, guarded.as_ref().unwrap_or(transport), journal, events);
+    if let Some(intake) = &intake {
+        inboxes.values_mut().for_each(|inbox| *inbox = intake.inbox(inbox.clone()));
+    }
     let (raised, shared) = (rsm.clone(), journal.clone());
     let raise = Sender::from_fn(move |from, (to, reply)| {
         let reply = follow_level(shared.clone(), reply);
@@ -140,10 +145,11 @@ fn replica<M: ReplicatedMachine>(
         let core = SnapshotTransfer::new(me, nodes.clone(), bounds, ctx.rng().number());
         SnapshotTransferActor::new(core, snapshots_wiring.clone())
     }));
-    let rsm_config = config.rsm.clone();
+    let (rsm_config, log_bytes) = (config.rsm.clone(), bytes.clone());
     aborts.push(rsm_actor.spawn(move |ctx| {
         RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
             .with_cold_tier(cold.clone())
+            .with_intake(intake.clone(), log_bytes.clone())
     }));
     Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
 }

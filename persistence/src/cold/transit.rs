@@ -7,7 +7,7 @@ use quorate_protocol::cold::Transit;
 use super::{ColdTier, TESTING_BYTES, lock};
 
 /// A smaller budget counts as this, so that a value of the maximum size fits into a log.
-const BUDGET_BYTES_MIN: u64 = 256 << 20;
+pub(super) const BUDGET_BYTES_MIN: u64 = 256 << 20;
 const RUNNING_PART: u64 = 16;
 const LOGGED_PART: u64 = 15;
 /// The unread replies and the next large one may take this part of the budget.

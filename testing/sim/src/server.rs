@@ -270,6 +270,8 @@ impl World {
                 let _ = remove_leftovers(&*disk, DATA.as_ref());
                 let (tier, abort) = ColdTier::spawn(&ctx, disk, DATA.as_ref(), *budget, log_bytes);
                 aborts.extend([abort, tier.spawn_scanner()]);
+                // Simulated logs would never reach the bound of a real node.
+                tier.limit_intake(log_bytes.max(2048).saturating_mul(16));
                 cold = Some(tier);
             }
             let files = self.files(&ctx, cold.clone(), &mut aborts);

@@ -19,7 +19,7 @@ use quorate_protocol::{NodeId, log::Index};
 use quorate_runtime::Sender;
 use quorate_snapshots::Message as ToSnapshots;
 
-use super::ports::Ports;
+use super::{log_bound::Loading, ports::Ports};
 use crate::{
     checkpoint::CheckpointReader, machine::ReplicatedMachine, messages::Status, replica::Restored,
 };
@@ -127,8 +127,14 @@ impl<M: ReplicatedMachine> Loader<M> {
         }
     }
 
-    pub(crate) fn is_busy(&self) -> bool {
-        self.reading != Reading::Nothing || self.behind.is_some()
+    pub(super) fn loading(&self) -> Loading {
+        match (self.reading, self.behind) {
+            (Reading::Nothing, None) => Loading::No,
+            (Reading::Nothing, Some(_)) => {
+                Loading::Fetching(self.fetch_progress.map(|(done, _)| done))
+            }
+            _ => Loading::Reading,
+        }
     }
 
     /// Resends the pending request or queries its status, since it may have been lost.
