@@ -371,7 +371,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     fn watch_files(&mut self, ctx: &mut Context<Self>) {
         let loading = self.loader.loading();
         if let Some(bound) = &mut self.log_bound {
-            bound.update(&self.shell.checkpoints, loading, ctx.name(), ctx.uptime());
+            bound.update(self.shell.checkpoints.last().index, loading, ctx.name(), ctx.uptime());
         }
         let is_busy = self.backlog.is_some()
             || loading != Loading::No

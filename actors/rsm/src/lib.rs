@@ -30,7 +30,7 @@
 //!     the last two checkpoints, is kept for replicas that lag slightly. It is also discarded when
 //!     the group is idle, or when the log would exceed `log_bytes_max`. While another replica
 //!     fetches and loads a large checkpoint, the log may grow to 16 times that limit. A replica with values on
-//!     disk takes no entries while its node's logs are at their bound and it loads or writes a checkpoint.
+//!     disk takes no entries while its node's logs are at their bound and it loads a checkpoint.
 //! RSM-6. The state in a checkpoint is a function of its index. An image is named by its part and
 //!     the last entry that changed it, and the name determines its bytes. So a replica never writes
 //!     or fetches an image twice. A delta has a name that no other replica gives, and is added only

@@ -1,6 +1,6 @@
-//! Bounds the logs in a node's memory while its replicas load or write checkpoints.
+//! Bounds the logs in a node's memory while its replicas fetch or load checkpoints.
 //!
-//! A replica cannot shorten its log until that work ends, and one that loads cannot announce a pace. So at the bound its engine
+//! Such a replica can neither shorten its log nor announce a pace. So at the bound its engine
 //! neither hears nor answers its peers. They take that for a partition, which is always safe.
 
 use std::sync::{Arc, Mutex, atomic::Ordering::Relaxed};

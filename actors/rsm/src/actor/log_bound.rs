@@ -1,12 +1,12 @@
-//! Tells the engine's [`Intake`] while the replica cannot shorten its log (RSM-5).
+//! Tells the engine's [`Intake`] while the replica loads a checkpoint (RSM-5).
+//!
+//! Writing one is left to the pace. All replicas do that at the same time, so pausing them would cost their group its majority.
 
 use std::time::Duration;
 
 use quorate_persistence::Intake;
 use quorate_protocol::{Name, log::Index};
 use quorate_runtime::Sender;
-
-use super::checkpoints::Checkpoints;
 
 /// A fetch that is silent for this long may need another source, which only the engine can find. The time doubles
 /// with each try, since each lengthens the log.
@@ -45,29 +45,20 @@ impl LogBound {
         }
     }
 
-    pub(super) fn update(
-        &mut self,
-        checkpoints: &Checkpoints,
-        loading: Loading,
-        me: Name,
-        now: Duration,
-    ) {
-        let (is_saving, is_loading) = (checkpoints.saving().is_some(), loading != Loading::No);
-        let waits_after = (is_saving || is_loading).then(|| checkpoints.last().index);
+    pub(super) fn update(&mut self, saved: Index, loading: Loading, me: Name, now: Duration) {
+        let is_loading = loading != Loading::No;
+        let waits_after = is_loading.then_some(saved);
         let is_new = std::mem::replace(&mut self.waits_after, waits_after) != waits_after;
         if is_new {
-            self.intake.reset(waits_after.is_some());
+            self.intake.reset(is_loading);
             self.silence_max = SILENCE;
         }
-        if is_saving {
-            self.intake.note_log(checkpoints.log_bytes());
-        }
-        if is_loading && (is_new || self.loading.0 == Loading::No) {
+        if is_loading && is_new {
             // Only the engine knows the entries that are not applied, such as those of its journal.
             let intake = self.intake.clone();
             self.log_bytes.send(me, Sender::from_fn(move |_, bytes| intake.note_log(bytes)));
         }
-        let is_closed = waits_after.is_some() && self.intake.is_closed();
+        let is_closed = is_loading && self.intake.is_closed();
         let is_stuck = is_closed
             && matches!(loading, Loading::Fetching(_))
             && now > self.loading.1 + self.silence_max;
@@ -78,7 +69,7 @@ impl LogBound {
             self.intake.admit_more();
         }
         if !std::mem::replace(&mut self.was_closed, is_closed) && is_closed {
-            tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until its snapshot is loaded or written");
+            tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until its snapshot is loaded");
         }
     }
 }
