@@ -2,6 +2,7 @@
 """Measures nodes with `values_on_disk`, each in a control group that limits its memory. It needs the right to create those.
 
 `survive` fills three nodes, and compares every value after `kill -9` of all, a lost disk and a fourth node.
+`rejoin` measures how long one of three nodes takes to catch up under steady writes, after a lost disk and after a restart.
 `compare` runs one node beside Kvrocks, with every write synced. `hot` runs one beside a node that keeps all values in memory.
 """
 
@@ -111,7 +112,8 @@ def strings(count: int, size: int) -> Iterator[tuple[list[Command], Command, Any
 
 def collections(total: int) -> Iterator[tuple[list[Command], Command, Any]]:
     """Like `strings`. Each type has one collection of half its bytes. The others have 1 MB, 20 KB and 4 KB."""
-    numbers, share = itertools.count(), total // 5 // ITEM_BYTES // 6
+    # Streams take their items in fours.
+    numbers, share = itertools.count(), total // 5 // ITEM_BYTES // 24 * 4
     lengths = [3 * share] + [length for length in (5000, 100, 20) for _ in range(share // length)]
     for (name, length), kind in itertools.product(enumerate(lengths), ("hash", "list", "set", "zset", "stream")):
         key = f"{kind}:{name}"
@@ -147,14 +149,26 @@ def send(server: Server, data: Iterable[tuple[list[Command], Command, Any]], *, 
             sys.exit(f"{server.address} has a wrong value at or after {first[1][:2]}")
 
 
+def wipe(server: Server) -> None:
+    """Removes a node's data."""
+    config = Path(server.command[-1])
+    shutil.rmtree(config.parent / re.findall(r'^dir = "(.*)"', config.read_text(), re.MULTILINE)[0])
+
+
+def catch_up(args: argparse.Namespace, server: Server, peer: Server) -> None:
+    """Starts a node, and waits until the store could do without its peer."""
+    server.start()
+    while subprocess.run([args.binary, "may-stop", "--node", peer.address], capture_output=True, check=False).returncode:
+        server.memory()
+        time.sleep(1)
+
+
 def survive(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path) -> None:
     """Prints the time and the nodes' peak memory for each step."""
     servers = nodes(stack, args, folder / "local", 3)
-    # Streams take their items in fours.
-    total = args.collections * 10**6 // 24_000 * 24_000
     parts = {
         "strings": functools.partial(strings, args.strings * 10**6 // 4096, 4096),
-        "collections": functools.partial(collections, total),
+        "collections": functools.partial(collections, args.collections * 10**6),
     }
 
     @contextlib.contextmanager
@@ -173,12 +187,8 @@ def survive(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path)
                     action(server)
     with step("replace a lost disk"):
         servers[2].kill()
-        config = Path(servers[2].command[-1])
-        shutil.rmtree(config.parent / re.findall(r'^dir = "(.*)"', config.read_text(), re.MULTILINE)[0])
-        servers[2].start()
-        while subprocess.run([args.binary, "may-stop", "--node", servers[0].address], capture_output=True, check=False).returncode:
-            servers[2].memory()
-            time.sleep(1)
+        wipe(servers[2])
+        catch_up(args, servers[2], servers[0])
     with step("add a fourth node"):
         address = free_address()
         join = [args.binary, "node", "--join", servers[0].address, f"--dir={folder}/n4", f"--listen-resp={address}"]
@@ -240,6 +250,26 @@ def rate(args: argparse.Namespace, server: Server, **options: Any) -> float:
     return float(bench(args, server, **options)["ops_per_second"])
 
 
+def rejoin(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path) -> None:
+    """Prints the time until a node has caught up, the puts a second meanwhile, and the nodes' peak memory."""
+    servers = nodes(stack, args, folder / "local", 3)
+    send(servers[0], collections(args.collections * 10**6), checks=False)
+    puts = functools.partial(rate, args, servers[0], workload="put", keys=args.strings * 10**6 // 4096, value_size=4096, warmup=0)
+    print(f"With all nodes: {medians([puts])[0]} puts a second", flush=True)
+    for name in ("lost disk", "restart"):
+        servers[2].kill()
+        if name == "lost disk":
+            wipe(servers[2])
+        rates, begin = [puts()], time.monotonic()
+        waiter = threading.Thread(target=catch_up, args=(args, servers[2], servers[0]), daemon=True)
+        waiter.start()
+        while waiter.is_alive():
+            rates.append(puts())
+        seconds, peaks = time.monotonic() - begin, [one.memory() for one in servers]
+        print(f"{name}: {seconds:.0f} s, {statistics.mean(rates):.0f} puts a second, at least {min(rates):.0f}, {peaks} MiB", flush=True)
+    send(servers[2], collections(args.collections * 10**6), checks=True)
+
+
 def hot(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path) -> None:
     """Prints the speed and the latency of keys that fit the memory."""
     servers = [*nodes(stack, args, folder / "cold", 1), *nodes(stack, args, folder / "plain", 1, is_cold=False)]
@@ -269,7 +299,7 @@ def own_cgroup() -> str:
 
 def main() -> None:
     """Runs one part."""
-    parts = {"survive": survive, "compare": compare, "hot": hot}
+    parts = {"survive": survive, "rejoin": rejoin, "compare": compare, "hot": hot}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
     parser.add_argument("part", choices=parts)

@@ -123,6 +123,8 @@ struct Replica {
     images: BTreeMap<Numbered, Weak<ImageFile>>,
     resident_bytes: u64,
     limit_bytes: u64,
+    /// The log that waits for the checkpoint that it writes.
+    unsaved_log_bytes: u64,
     /// Whether it reads a checkpoint, whose size in memory is not known yet.
     is_loading: bool,
 }
@@ -272,7 +274,8 @@ impl ColdTier {
         };
         let step = (budget / STEPS).max(1);
         // A lower memory limit has left room already.
-        let lent = self.0.lent_bytes.load(Relaxed).saturating_sub(self.0.budget_bytes - budget);
+        let lent = (self.0.lent_bytes.load(Relaxed) + self.log_excess(replicas))
+            .saturating_sub(self.0.budget_bytes - budget);
         let capacity = (free.saturating_sub(reserved + lent) / step).max(1) * step;
         let mut cache = lock(&self.0.cache);
         if cache.capacity() != capacity {

@@ -372,6 +372,8 @@ bugs! {
     PageReusedEarly = "page-reused-early",
     /// The clerk takes the answer to a long read as if the read had executed just then.
     LongReadTakenInOrder = "long-read-taken-in-order",
+    /// A node with values on disk keeps only the log in its memory for a replica that loads a checkpoint.
+    LogNotSpooled = "log-not-spooled",
 }
 
 impl fmt::Display for Bug {

@@ -31,7 +31,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(16);
+    pub const NEWEST: Protocol = Protocol(17);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -48,6 +48,8 @@ impl Protocol {
     pub const ONE_STORE: Protocol = Protocol(15);
     /// The first protocol in which nodes keep an archive.
     pub const ARCHIVE: Protocol = Protocol(16);
+    /// The first protocol in which replicas take old entries from the spools of others.
+    pub const SPOOL: Protocol = Protocol(17);
 }
 
 impl fmt::Display for Protocol {

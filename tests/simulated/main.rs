@@ -4,6 +4,7 @@
 
 mod actors;
 mod archive;
+mod catch_up;
 mod chaos;
 mod cold;
 mod conformance;

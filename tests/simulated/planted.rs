@@ -77,9 +77,10 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 
 /// Bugs that random simulation rarely or never triggers. Dedicated tests find them: persistence's
 /// `scrub.rs` and `reuse.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
-/// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
+/// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `catch_up.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 37] = [
+const ELSEWHERE: [Bug; 38] = [
+    Bug::LogNotSpooled,
     Bug::ReusedBeforeSync,
     Bug::StampIgnoresCauses,
     Bug::LoansLeftOpen,

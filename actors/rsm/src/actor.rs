@@ -2,6 +2,7 @@
 
 pub(crate) mod archiving;
 mod backlog;
+mod catch_up;
 mod checkpoints;
 mod checksums;
 pub(crate) mod config;
@@ -11,13 +12,15 @@ mod loader;
 mod log_bound;
 pub(crate) mod mailbox;
 mod ports;
+mod replaying;
 mod retention;
 mod shell;
+mod spool;
 pub(crate) mod stages;
 
 use std::{any::Any, time::Duration};
 
-use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Intake};
+use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Image, Intake};
 use quorate_protocol::{
     Core, Name, NodeId, Out,
     log::{Chosen, Event, Index, Request as ToEngine},
@@ -37,7 +40,9 @@ use self::{
     log_bound::{Loading, LogBound},
     mailbox::{Message, Submit},
     ports::Ports,
+    replaying::Replaying,
     shell::{Client, Shell},
+    spool::Spool,
 };
 use crate::{
     core::{Inbound, RsmCore, Timer},
@@ -64,6 +69,9 @@ pub struct RsmActor<M: ReplicatedMachine> {
     held: HeldEvents,
     scans: fetching::Scans<M::Reply>,
     log_bound: Option<LogBound>,
+    peers: Option<catch_up::Peers>,
+    spool: Spool,
+    replaying: Replaying,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -92,6 +100,9 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             held: HeldEvents::default(),
             scans: [].into(),
             log_bound: None,
+            peers: None,
+            spool: Spool::default(),
+            replaying: Replaying::default(),
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports {
@@ -144,8 +155,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
         self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
-        let pace = self.shell.checkpoints.pace(&self.shell.ports);
-        self.driver.core_mut().set_pace(pace);
+        let pace = self.shell.checkpoints.pace(ctx.uptime(), &self.shell.ports);
+        self.driver.core_mut().set_pace(pace.into_iter().chain(self.spool.pace()).min());
         self.driver.step_plain(ctx, &mut self.shell, step);
         self.fetch_for_reads();
         if std::mem::take(&mut self.shell.has_notified) {
@@ -180,16 +191,18 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     fn on_chosen(&mut self, event: Event, ctx: &mut Context<Self>) {
         let (next, level) = (self.driver.core().next(), self.driver.core().level());
-        let mut followed = match (&self.follower, &event) {
-            (Some(_), Event::Chosen { entries, .. }) => entries.clone(),
+        let is_kept = self.follower.is_some() || self.shell.ports.cold.is_some();
+        let mut applied = match &event {
+            Event::Chosen { entries, .. } if is_kept => entries.clone(),
             _ => vec![],
         };
         self.deliver(Inbound::Engine(event), ctx);
+        applied.retain(|entry| (next..self.driver.core().next()).contains(&entry.index));
+        self.add_to_spool(&applied);
         let (core, ports) = (self.driver.core(), &self.shell.ports);
         if core.next() > next {
             if let Some(follower) = &self.follower {
-                followed.retain(|entry| (next..core.next()).contains(&entry.index));
-                follower.send(ports.me, followed);
+                follower.send(ports.me, applied);
             }
             ports.config.stages.applied.observe(ctx.node().uptime().saturating_sub(ctx.uptime()));
         }
@@ -199,6 +212,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self.loader.on_progress(core.next(), ports);
         self.shell.checkpoints.observe(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.save_if_needed(ctx);
+        self.shell.checkpoints.weigh_log(ctx.uptime(), &self.shell.ports);
         self.watch_idleness(ctx);
     }
 
@@ -238,9 +252,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     self.loader.read(index, &self.shell.ports);
                 }
             }
-            SnapshotsEvent::Served(is_fetched) => {
-                self.shell.checkpoints.set_fetched(is_fetched, ctx.uptime())
-            }
+            SnapshotsEvent::Served(is_fetched) => self.on_served(is_fetched, ctx.uptime()),
             // The snapshot transfer logs the error and retries.
             SnapshotsEvent::Failed { .. } => self.loader.set_progress(None),
         }
@@ -268,12 +280,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         ));
             }
             FileEvent::Checkpointed { id, images, bytes } => {
-                checkpoints.on_saved(Index(id), (images, bytes), ctx.uptime(), ports);
-                self.unload(ctx);
-                if self.shell.ports.cold.is_some() {
-                    // The next step ends the pace.
-                    ctx.request_flush();
-                }
+                self.on_saved(Index(id), (images, bytes), ctx)
             }
             // Replies arrive in order, so a request that is neither running nor answered was lost.
             FileEvent::Asked { id, under_way: false } if checkpoints.abandon(Index(id)) => {
@@ -299,6 +306,26 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 ctx.set_timer(Timer::Save, SAVE_AGAIN)
             }
             _ => {}
+        }
+    }
+
+    fn on_saved(&mut self, index: Index, written: (Vec<Image>, u64), ctx: &mut Context<Self>) {
+        // The engine takes a checkpoint with replayed entries like a fetched one.
+        let skips_log = self.is_ahead_of_engine() && self.shell.checkpoints.saving() == Some(index);
+        let Shell { checkpoints, ports, .. } = &mut self.shell;
+        if skips_log {
+            checkpoints.discard_log(ports);
+        }
+        checkpoints.on_saved(index, written, ctx.uptime(), ports);
+        checkpoints.weigh_log(ctx.uptime(), ports);
+        if skips_log {
+            ports.log(ToEngine::Subscribe { from: index.next() });
+        }
+        self.trim_spool(ctx.uptime());
+        self.unload(ctx);
+        if self.shell.ports.cold.is_some() {
+            // The next step ends the pace.
+            ctx.request_flush();
         }
     }
 
@@ -369,12 +396,18 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     }
 
     fn watch_files(&mut self, ctx: &mut Context<Self>) {
-        let loading = self.loader.loading();
+        self.replay(ctx);
+        let loading =
+            match self.replaying.has_more() || self.shell.checkpoints.is_stuck(ctx.uptime()) {
+                true => Loading::Reading,
+                false => self.loader.loading(),
+            };
         if let Some(bound) = &mut self.log_bound {
             bound.update(self.shell.checkpoints.last().index, loading, ctx.name(), ctx.uptime());
         }
         let is_busy = self.backlog.is_some()
             || loading != Loading::No
+            || self.spool.is_needed()
             || self.shell.checkpoints.saving().is_some();
         if is_busy && !ctx.timer_is_set(&Timer::Files) {
             ctx.set_timer(Timer::Files, self.shell.ports.config.propose_again);
@@ -416,6 +449,9 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
             }
             Message::Peek { commands, reply } => self.on_peek(Peek { commands, reply }, ctx),
             Message::Engine(event) => {
+                if let Event::Chosen { .. } = event {
+                    self.replaying.stop();
+                }
                 if let Some(event) = self.hold(event) {
                     self.on_engine(event, ctx);
                 }
@@ -451,6 +487,10 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
     }
 
     fn receive_aside(&mut self, message: Box<dyn Any + Send>, ctx: &mut Context<Self>) {
+        let message = match message.downcast() {
+            Ok(message) => return self.on_peer(*message, ctx),
+            Err(other) => other,
+        };
         if let Some(Ok(message)) = self.on_fetched(message, ctx).map(|other| other.downcast()) {
             self.on_archiving(*message, ctx);
         }
@@ -467,6 +507,8 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
     fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
         match timer {
             Timer::Files => {
+                self.remind_peers(ctx);
+                self.shell.checkpoints.weigh_log(ctx.uptime(), &self.shell.ports);
                 self.loader.retry(self.backlog.is_some(), &self.shell.ports);
                 if let Some(index) = self.shell.checkpoints.saving() {
                     self.shell.ports.probe(index);

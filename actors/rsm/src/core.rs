@@ -42,6 +42,11 @@ pub const AWAITED_FOR: Duration = Duration::from_millis(400);
 /// Estimated size of a log entry without its command: id, index, and term or ballot.
 const ENTRY_BYTES: u64 = 48;
 
+/// The estimated size of a log entry.
+pub(crate) fn entry_bytes(proposal: Option<&Proposal>) -> u64 {
+    ENTRY_BYTES + proposal.map_or(0, |proposal| proposal.command.len() as u64)
+}
+
 /// The rsm's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
@@ -471,8 +476,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             if index != self.next() && !(index > self.next() && is_planted(Bug::GapApplied)) {
                 continue;
             }
-            bytes +=
-                ENTRY_BYTES + proposal.as_ref().map_or(0, |proposal| proposal.command.len() as u64);
+            bytes += entry_bytes(proposal.as_ref());
             match proposal {
                 Some(proposal) => self.apply(index, &proposal, effects, out),
                 None => self.replica.pass(index),

@@ -43,6 +43,9 @@
 //! RSM-9. Log time never runs ahead of real time, measured from when a request was sent. A replica
 //! measures elapsed time from the last entry with requests that it applied. Its measurement enters
 //! the log only if no other entry was committed in between.
+//! RSM-10. A spool has only applied entries, without gaps. A replica that replays one stops only at a position, and its
+//!     engine learns of those entries only by a durable checkpoint. So a spool takes no part in consensus, and need not
+//!     be durable.
 //!
 //! # Deviations
 //! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A

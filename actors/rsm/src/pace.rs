@@ -9,17 +9,24 @@ use quorate_protocol::NodeId;
 
 /// Below this pace, many writes miss their deadlines. A replica asks for less only if it is far behind.
 pub(crate) const PACE_MIN: u64 = 1 << 20;
+/// The pace of a replica whose memory is full. All commands wait, and are then refused.
+pub(crate) const HALT: u64 = 0;
 /// The announcement that ends a pace.
 const UNLIMITED: u64 = u64::MAX;
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
 /// While a large command waits, the log may be silent. Only the retry timer repeats a pace then, once a second.
 const LAPSES_AFTER: Duration = Duration::from_secs(2);
+/// A halt has to outlast an election.
+const HALT_LAPSES_AFTER: Duration = Duration::from_secs(5);
 /// A batch has the bytes of at most this time. One larger command causes no longer pause for small ones.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Larger commands would exceed the lowest pace with such pauses. So they wait for the whole time of those before them.
 const LARGE_BYTES: usize = 128 << 10;
 /// They are refused after this time, which leaves the commands behind them enough of their deadline.
 const WAIT_MAX: Duration = Duration::from_millis(1200);
+
+/// The progress of a replica that catches up is judged over this time, which spans several of its checkpoints.
+const PERIOD: Duration = Duration::from_secs(5);
 
 /// The paces of a group's replicas, in bytes a second, as one of them knows them.
 #[derive(Default)]
@@ -66,6 +73,7 @@ impl Pace {
     pub(crate) fn learn(&mut self, node: NodeId, pace: u64, now: Duration) {
         match pace {
             UNLIMITED => self.learned.remove(&node),
+            HALT => self.learned.insert(node, (pace, now + HALT_LAPSES_AFTER)),
             _ => self.learned.insert(node, (pace, now + LAPSES_AFTER)),
         };
     }
@@ -75,14 +83,16 @@ impl Pace {
         match self.slowest(now) {
             None => Duration::ZERO,
             // The pace may end earlier.
+            Some(HALT) => now + REPEATED_AFTER,
             Some(_) if bytes > LARGE_BYTES => self.paid_at.min(now + REPEATED_AFTER),
             Some(_) => self.paused_until,
         }
     }
 
-    /// Whether a request of this size, which arrived at `since`, has waited too long for a large one before it.
+    /// Whether a request of this size, which arrived at `since`, has waited too long for a halt, or for a large one before it.
     pub(crate) fn refuses(&self, bytes: usize, since: Duration, now: Duration) -> bool {
-        bytes > LARGE_BYTES && now >= since + WAIT_MAX && self.is_in_debt(now)
+        now >= since + WAIT_MAX
+            && (bytes > LARGE_BYTES && self.is_in_debt(now) || self.slowest(now) == Some(HALT))
     }
 
     fn is_in_debt(&self, now: Duration) -> bool {
@@ -104,6 +114,40 @@ impl Pace {
     fn slowest(&self, now: Duration) -> Option<u64> {
         let valid = self.learned.values().filter(|(_, lapses_at)| now < *lapses_at);
         valid.map(|(pace, _)| *pace).chain(self.own).min()
+    }
+}
+
+/// Finds a pace at which a replica that is behind gains on its group.
+#[derive(Default)]
+pub(crate) struct CatchUpPace {
+    pace: Option<u64>,
+    /// The start of the period, with the lag and the written bytes then.
+    start: Option<(Duration, u64, u64)>,
+}
+
+impl CatchUpPace {
+    /// Notes the bytes by which a replica lags, if any does, and all bytes that the group has written.
+    pub(crate) fn observe(&mut self, lag: Option<u64>, written: u64, now: Duration) {
+        let Some(lag) = lag else {
+            *self = CatchUpPace::default();
+            return;
+        };
+        let (since, former_lag, before) = *self.start.get_or_insert((now, lag, written));
+        if now < since + PERIOD {
+            return;
+        }
+        let (gained, new) = (former_lag.saturating_sub(lag), written - before);
+        if gained < new / 4 {
+            let rate = new / (now - since).as_secs();
+            self.pace = Some((rate.min(self.pace.unwrap_or(rate)) / 2).max(PACE_MIN));
+        } else if gained > new {
+            self.pace = self.pace.and_then(|pace| pace.checked_add(pace / 2));
+        }
+        self.start = Some((now, lag, written));
+    }
+
+    pub(crate) fn get(&self) -> Option<u64> {
+        self.pace
     }
 }
 
@@ -136,6 +180,37 @@ mod tests {
         assert!(pace.is_critical(ms(1999)) && !pace.is_critical(ms(2000)));
         pace.learn(NodeId(2), UNLIMITED, ms(1));
         assert_eq!(pace.paused_until(large, ms(1)), Duration::ZERO);
+    }
+
+    #[test]
+    fn halt_holds_back_and_then_refuses_even_a_small_command() {
+        let mut pace = Pace::default();
+        pace.learn(NodeId(2), HALT, ms(0));
+        let fate = |now| (pace.paused_until(1, now) > now, pace.refuses(1, ms(0), now));
+        assert_eq!(
+            [ms(1), LAPSES_AFTER, HALT_LAPSES_AFTER].map(fate),
+            [(true, false), (true, true), (false, false)]
+        );
+    }
+
+    #[test]
+    fn writes_are_slowed_only_for_a_replica_that_does_not_gain() {
+        // Returns the seconds to close a lag of 1000 MiB beside 20 MiB of writes a second, and the slowest writes.
+        let chase = |replayed_mib: u64| {
+            let (mut pace, mut lag, mut written, mut slowest) =
+                (CatchUpPace::default(), 1000 << 20, 0, 20);
+            let seconds = (0..1000).find(|second| {
+                pace.observe(Some(lag), written, Duration::from_secs(*second));
+                let new = pace.get().unwrap_or(u64::MAX).min(20 << 20);
+                (written, slowest) = (written + new, slowest.min(new >> 20));
+                lag = (lag + new).saturating_sub(replayed_mib << 20);
+                lag == 0
+            });
+            pace.observe(None, written, Duration::MAX);
+            assert_eq!(pace.get(), None);
+            (seconds, slowest)
+        };
+        assert_eq!([30, 20, 10].map(chase), [(Some(99), 20), (Some(104), 10), (Some(219), 5)]);
     }
 
     #[test]

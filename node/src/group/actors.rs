@@ -125,6 +125,7 @@ fn replica<M: ReplicatedMachine>(
     });
     let replica = Replica { engine: proposals.clone(), room: rsm.sender(), raise };
     inboxes.insert(snapshots.name(), snapshots.inbox());
+    inboxes.insert(rsm.name(), RsmActor::inbox(rsm.clone()));
     let wiring = RsmWiring {
         proposals,
         log,
@@ -146,9 +147,11 @@ fn replica<M: ReplicatedMachine>(
         SnapshotTransferActor::new(core, snapshots_wiring.clone())
     }));
     let (rsm_config, log_bytes) = (config.rsm.clone(), bytes.clone());
+    let (transport, machines) = (transport.clone(), config.machines());
     aborts.push(rsm_actor.spawn(move |ctx| {
         RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
             .with_cold_tier(cold.clone())
+            .with_peers(transport.clone(), machines.clone())
             .with_intake(intake.clone(), log_bytes.clone())
     }));
     Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }

@@ -1,14 +1,17 @@
-//! Bounds the logs in a node's memory while its replicas fetch or load checkpoints.
+//! Bounds the logs in a node's memory while its replicas wait for checkpoints.
 //!
-//! Such a replica can neither shorten its log nor announce a pace. So at the bound its engine
+//! A replica that writes one halts its group. One that fetches or loads one can neither shorten its log nor announce a pace. So at the bound its engine
 //! neither hears nor answers its peers. They take that for a partition, which is always safe.
 
-use std::sync::{Arc, Mutex, atomic::Ordering::Relaxed};
+use std::{
+    path::Path,
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+};
 
 use quorate_protocol::Name;
 use quorate_runtime::{DecodeError, Envelope, Inbox, Transport};
 
-use super::{ColdTier, lock};
+use super::{ColdTier, Replicas, lock};
 
 /// A message of this size has no entry.
 const HEADER_BYTES: usize = 64;
@@ -38,6 +41,26 @@ impl ColdTier {
     /// Replaces the bound of all [`Intake`]s together, which is half of the budget.
     pub fn limit_intake(&self, bytes: u64) {
         self.0.intake_bytes_max.store(bytes, Relaxed);
+    }
+
+    /// Notes the log that waits for a checkpoint in `dir`. Returns whether that log must stop growing: all are half above
+    /// the bound of the intakes, and this one is above its share.
+    pub fn set_unsaved_log(&self, dir: &Path, bytes: u64) -> bool {
+        let (mut replicas, most) = (lock(&self.0.replicas), self.0.intake_bytes_max.load(Relaxed));
+        let before = self.log_excess(&replicas);
+        let Some(replica) = replicas.get_mut(dir) else { return false };
+        replica.unsaved_log_bytes = bytes;
+        let excess = self.log_excess(&replicas);
+        if excess != before {
+            self.share_out(&replicas);
+        }
+        excess / COPIES > most && bytes > most / replicas.len() as u64
+    }
+
+    /// The memory that the cache gives up for such logs.
+    pub(super) fn log_excess(&self, replicas: &Replicas) -> u64 {
+        let all: u64 = replicas.values().map(|it| it.unsaved_log_bytes).sum();
+        COPIES * all.saturating_sub(self.0.intake_bytes_max.load(Relaxed) / 2)
     }
 }
 

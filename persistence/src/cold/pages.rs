@@ -155,7 +155,7 @@ impl ColdTier {
     }
 
     /// Has the unused ends of the files cut off, and the pages written that a crash or a full disk has left.
-    pub(super) fn shrink_pages(&self) {
+    pub fn shrink_pages(&self) {
         if lock(&self.0.pages.state).by_size.is_empty() {
             return;
         }

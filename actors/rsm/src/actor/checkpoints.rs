@@ -14,7 +14,7 @@ use crate::{
     checkpoint::{self, Metadata},
     machine::{Layout, Plan, ReplicatedMachine, Section},
     messages::Status,
-    pace::PACE_MIN,
+    pace::{HALT, PACE_MIN},
     replica::Replica,
     sessions::Scopes,
 };
@@ -25,6 +25,10 @@ const PACE_MAX: u64 = 64 << 20;
 const GROWTH_MAX: u64 = 256;
 /// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
 const COLD_LOGS_MAX: u64 = 4;
+/// A checkpoint that takes longer may never end, so its group stops waiting for it.
+const SLOW_AFTER: Duration = Duration::from_secs(120);
+/// The same holds once it has halted the writes for this long.
+const HALT_MAX: Duration = Duration::from_secs(30);
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
@@ -41,6 +45,8 @@ pub(crate) struct Checkpoints {
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
     started_at: Duration,
+    /// Node uptime since which that checkpoint has halted the writes.
+    halted_at: Option<Duration>,
     /// The part numbers and indexes of the images that it writes.
     fresh: Vec<(u32, u64)>,
     /// Whether the machine is dropping the values that `last` has saved.
@@ -84,6 +90,7 @@ impl Checkpoints {
             limit_bytes: 0,
             saving: None,
             started_at: Duration::ZERO,
+            halted_at: None,
             generation_bytes: 0,
             last: Position::default(),
             images: vec![],
@@ -123,6 +130,10 @@ impl Checkpoints {
         self.retention.set_fetched(is_fetched, now);
     }
 
+    pub(crate) fn keep_log_until(&mut self, until: Duration) {
+        self.retention.extend(until);
+    }
+
     /// The size of the last checkpoint.
     pub(crate) fn state_bytes(&self) -> u64 {
         self.written_bytes.max(self.images.iter().map(|image| image.bytes).sum())
@@ -151,9 +162,35 @@ impl Checkpoints {
         log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1) && !self.is_unloading
     }
 
+    /// Whether a whole log has been applied since the checkpoint in progress began.
+    pub(crate) fn is_outrun(&self, ports: &Ports) -> bool {
+        (self.saving.is_some() || self.is_unloading)
+            && self.unsaved_bytes() >= ports.log_bytes_max()
+    }
+
+    pub(crate) fn is_slow(&self, now: Duration) -> bool {
+        self.saving.is_some() && now >= self.started_at + SLOW_AFTER
+    }
+
+    /// Whether the replica has to pause, so that its group can go on.
+    pub(crate) fn is_stuck(&self, now: Duration) -> bool {
+        self.saving.is_some() && self.halted_at.is_some_and(|at| now >= at + HALT_MAX)
+    }
+
+    /// Tells the cold tier how much log waits for the checkpoint in progress, and halts the writes if that is too much.
+    pub(crate) fn weigh_log(&mut self, now: Duration, ports: &Ports) {
+        let Some(tier) = &ports.cold else { return };
+        let bytes = self.saving().map_or(0, |_| self.bytes_since + self.generation_bytes);
+        let is_full = tier.set_unsaved_log(&ports.config.checkpoints, bytes);
+        self.halted_at = (is_full && self.is_outrun(ports)).then(|| self.halted_at.unwrap_or(now));
+    }
+
     /// Values leave memory only by a checkpoint. So while they outgrow their allowance, writes get slower and slower.
-    pub(crate) fn pace(&self, ports: &Ports) -> Option<u64> {
-        let tier = ports.cold.as_ref().filter(|_| self.saving.is_some())?;
+    pub(crate) fn pace(&self, now: Duration, ports: &Ports) -> Option<u64> {
+        let tier = ports.cold.as_ref().filter(|_| self.saving.is_some() && !self.is_stuck(now))?;
+        if self.halted_at.is_some() {
+            return Some(HALT);
+        }
         let allowed = tier.log_bytes_max() / 2;
         (self.unsaved_bytes() > allowed).then(|| {
             let share = allowed as f64 / self.unsaved_bytes() as f64;
@@ -234,7 +271,7 @@ impl Checkpoints {
         // The next plan would forget the rest.
         while self.is_unloading && self.unload(replica, ports) {}
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
-        self.grown_bytes = 0;
+        (self.grown_bytes, self.halted_at) = (0, None);
         (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.last = position.clone();

@@ -56,6 +56,12 @@ pub(super) struct HeldEvents {
     first: u64,
 }
 
+impl HeldEvents {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+}
+
 impl<M: ReplicatedMachine> RsmActor<M> {
     fn request(&mut self, work: DiskWork<M::Reply>, answer: Fetched) {
         let (Fetched::Reads(number) | Fetched::Entries(number)) = answer;

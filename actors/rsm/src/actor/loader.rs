@@ -46,13 +46,22 @@ pub(crate) struct Loader<M: ReplicatedMachine> {
     behind: Option<(NodeId, Index)>,
     /// Received and total bytes of that checkpoint.
     fetch_progress: Option<(u64, u64)>,
+    /// Whether a peer's spool has the next entries, so that no checkpoint is needed.
+    is_spooled: bool,
     /// Number of checkpoints installed from other replicas.
     count: u64,
 }
 
 impl<M: ReplicatedMachine> Loader<M> {
     pub(crate) fn new(receiver: Sender<Restored<M>>) -> Self {
-        Loader { receiver, reading: Reading::Nothing, behind: None, fetch_progress: None, count: 0 }
+        Loader {
+            receiver,
+            reading: Reading::Nothing,
+            behind: None,
+            fetch_progress: None,
+            is_spooled: false,
+            count: 0,
+        }
     }
 
     /// Lists the checkpoints on disk. This is the first step at startup.
@@ -95,6 +104,38 @@ impl<M: ReplicatedMachine> Loader<M> {
         self.reading == Reading::File(index)
     }
 
+    /// The checkpoint that is being read.
+    pub(crate) fn reading(&self) -> Option<Index> {
+        if let Reading::File(index) = self.reading { Some(index) } else { None }
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.behind.is_some()
+    }
+
+    pub(crate) fn set_spooled(&mut self, is_spooled: bool, ports: &Ports) {
+        if std::mem::replace(&mut self.is_spooled, is_spooled) == is_spooled || !self.is_behind() {
+            return;
+        }
+        self.log_lag(ports);
+        if is_spooled {
+            self.fetch_progress = None;
+            ports.snapshots(ToSnapshots::Enough);
+        }
+    }
+
+    fn log_lag(&self, ports: &Ports) {
+        let (Some((from, index)), group) = (self.behind, ports.me.group) else { return };
+        match self.is_spooled {
+            true => {
+                tracing::info!(%group, %index, "the log is too far ahead: replaying a peer's spool")
+            }
+            false => {
+                tracing::info!(%group, %index, "the log is too far ahead: fetching a snapshot of {from}")
+            }
+        }
+    }
+
     pub(crate) fn end_reading(&mut self) {
         self.reading = Reading::Nothing;
     }
@@ -102,9 +143,9 @@ impl<M: ReplicatedMachine> Loader<M> {
     /// Fetches a checkpoint that covers `index`, once no other is being read.
     pub(crate) fn fetch(&mut self, from: NodeId, index: Index, ports: &Ports) {
         if self.behind.replace((from, index)).is_none() {
-            tracing::info!(group = %ports.me.group, %index, "the log is too far ahead: fetching a snapshot of {from}");
+            self.log_lag(ports);
         }
-        if self.reading == Reading::Nothing {
+        if self.reading == Reading::Nothing && !self.is_spooled {
             ports.snapshots(ToSnapshots::Fetch { from, index });
         }
     }
@@ -130,7 +171,7 @@ impl<M: ReplicatedMachine> Loader<M> {
     pub(super) fn loading(&self) -> Loading {
         match (self.reading, self.behind) {
             (Reading::Nothing, None) => Loading::No,
-            (Reading::Nothing, Some(_)) => {
+            (Reading::Nothing, Some(_)) if !self.is_spooled => {
                 Loading::Fetching(self.fetch_progress.map(|(done, _)| done))
             }
             _ => Loading::Reading,

@@ -1,6 +1,7 @@
 //! Tells the engine's [`Intake`] while the replica loads a checkpoint (RSM-5).
 //!
 //! Writing one is left to the pace. All replicas do that at the same time, so pausing them would cost their group its majority.
+//! Only a checkpoint that seems stuck counts as loading.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ pub(super) enum Loading {
     No,
     /// With the bytes that have arrived.
     Fetching(Option<u64>),
+    /// From its own disk, or from a spool.
     Reading,
 }
 

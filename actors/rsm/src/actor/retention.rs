@@ -37,6 +37,11 @@ impl Retention {
         }
     }
 
+    /// Notes that a replica has said that it still needs the log.
+    pub(super) fn extend(&mut self, until: Duration) {
+        self.loaded_by = self.loaded_by.max(until);
+    }
+
     fn is_awaited(&self, now: Duration) -> bool {
         self.is_fetched || now < self.loaded_by
     }

@@ -1,0 +1,124 @@
+//! Replicas with values on disk that fall behind their group.
+
+use std::time::Duration;
+
+use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_rsm::{Message as ToRsm, Status};
+use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+
+const LATE: NodeId = NodeId(1);
+const PEER: NodeId = NodeId(2);
+const KEYS: u64 = 400;
+const LOG_BYTES: u64 = 64 << 10;
+
+async fn status(world: &World, node: NodeId) -> Status {
+    world.status(node).await.expect("it runs")
+}
+
+/// Starts three servers, of which the `cold` ones keep values on disk, and fills them through the returned client.
+async fn filled(world: &World, cold: &[NodeId]) -> Client {
+    world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
+    cold.iter().for_each(|node| world.set_budget(*node, Some(1 << 19)));
+    world.start_all(false);
+    while status(world, LATE).await.feature_level < FeatureLevel::ONE_STORE {
+        world.sleep_ms(50).await;
+    }
+    let client = Client::new(world, vec![PEER]);
+    for key in 0..KEYS {
+        client.put(&format!("k{key}"), vec![7; 1000]).await;
+    }
+    client
+}
+
+/// Replaces a disk under steady writes, over links on which a checkpoint takes longer than the log lasts. Returns the number of
+/// checkpoints that the replica has installed, if it votes at the end.
+async fn replace_disk(world: World, cold: &[NodeId]) -> Option<u64> {
+    let client = filled(&world, cold).await;
+    world.kill(LATE);
+    world.wipe(LATE);
+    let delay = Duration::from_millis(10);
+    world.net.set_slow([PEER, NodeId(3)].map(|peer| ((peer, LATE), delay)).into());
+    world.start(LATE, false);
+    for round in 0..5 * KEYS {
+        client.put(&format!("k{}", round % KEYS), format!("{round:01000}")).await;
+        world.sleep_ms(10).await;
+    }
+    let (late, peer) = (status(&world, LATE).await, status(&world, PEER).await);
+    if late.applied + 10 < peer.applied {
+        return None;
+    }
+    world.kill(NodeId(3));
+    let client = Client::new(&world, vec![LATE]);
+    client.put("last", "write").await;
+    for key in 0..KEYS {
+        assert_eq!(client.get(&format!("k{key}")).await, format!("{:01000}", 4 * KEYS + key));
+    }
+    Some(late.installed)
+}
+
+fn options() -> Options {
+    Options { log_bytes_max: LOG_BYTES, part_bytes: 3000, ..Options::servers(3) }
+}
+
+#[test]
+fn replica_catches_up_with_one_checkpoint_under_steady_writes() {
+    for_each_seed("spool", 1, |seed| {
+        for engine in ENGINES {
+            for cold in [&[LATE, PEER, NodeId(3)][..], &[PEER, NodeId(3)]] {
+                let installed = run(seed, Options { engine, ..options() }, async |world| {
+                    replace_disk(world, cold).await
+                });
+                assert_eq!(installed, Some(1), "{engine:?}, {cold:?}");
+            }
+        }
+    });
+}
+
+#[cfg(debug_assertions)]
+#[test]
+fn replica_needs_further_checkpoints_if_the_log_is_not_spooled() {
+    use quorate_protocol::planted_bugs::{Bug, plant};
+    plant(Some(Bug::LogNotSpooled));
+    // A Paxos acceptor votes while it fetches, so it may need nothing from its peers.
+    let options = Options { engine: quorate_node::config::Engine::Raft, ..options() };
+    let installed =
+        run(1, options, async |world| replace_disk(world, &[LATE, PEER, NodeId(3)]).await);
+    plant(None);
+    assert_ne!(installed, Some(1));
+}
+
+#[test]
+fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
+    for_each_seed("cold halt", 1, |seed| {
+        for engine in ENGINES {
+            run(seed, Options { engine, step_bytes: 1, ..options() }, async |world| {
+                let client = filled(&world, &[LATE]).await;
+                world.sleep_ms(3000).await;
+                for key in 0..KEYS {
+                    client.append(&format!("k{key}"), "!").await;
+                }
+                let delay = Duration::from_millis(300);
+                world.disk(LATE).set_sync_delay(delay..=delay);
+                let rsm = world.node(LATE).replica().expect("it runs").group.rsm.clone();
+                rsm.send(rsm.name(), ToRsm::TakeCheckpoint);
+                let (mut most, mut longest) = (0, Duration::ZERO);
+                for round in 0..200 {
+                    let begin = world.elapsed();
+                    client.put("k0", format!("{round:032000}")).await;
+                    world.sleep_ms(100).await;
+                    longest = longest.max(world.elapsed() - begin);
+                    most = most.max(status(&world, LATE).await.log_bytes);
+                }
+                assert!(
+                    most < 32 * LOG_BYTES && (25..45).contains(&longest.as_secs()),
+                    "{engine:?}: {most} bytes, {longest:?}"
+                );
+                world.disk(LATE).set_sync_delay(Duration::ZERO..=Duration::ZERO);
+                assert_eq!(
+                    Client::new(&world, vec![LATE]).get("k0").await,
+                    format!("{:032000}", 199)
+                );
+            });
+        }
+    });
+}
