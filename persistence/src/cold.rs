@@ -66,6 +66,8 @@ const UNSPILLED_PART: u64 = 5;
 const UNSPILLED_BYTES_MIN: u64 = 2048;
 /// One request fetches at most this many bytes, or half of the cache. More would push each other out of it.
 const FETCHED_BYTES_MIN: u64 = 16 << 20;
+/// The states that are being replaced take at most this part of the budget.
+const COPY_PART: u64 = 8;
 /// The logs take at most this part of a memory limit.
 const LOG_PART: u64 = 2;
 /// A lower memory limit would leave no room to work.
@@ -239,6 +241,13 @@ impl ColdTier {
     /// Notes a replica's memory limit, or 0 for none. The highest one lowers the budget.
     pub fn set_limit(&self, dir: &Path, bytes: u64) {
         self.divide(dir, |replica| replica.limit_bytes = bytes);
+    }
+
+    /// Whether a replica may keep its state while it loads another of that size.
+    pub fn has_room_for_copy(&self, dir: &Path) -> bool {
+        let replicas = lock(&self.0.replicas);
+        let share = self.0.budget_bytes / COPY_PART / replicas.len().max(1) as u64;
+        replicas.get(dir).is_none_or(|replica| replica.resident_bytes <= share)
     }
 
     /// Keeps the cache small until the replica reports its memory again.

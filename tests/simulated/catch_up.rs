@@ -122,3 +122,32 @@ fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
         }
     });
 }
+
+#[test]
+fn large_state_is_dropped_before_a_fetched_one_is_loaded() {
+    for_each_seed("cold install", 1, |seed| {
+        for (engine, budget) in ENGINES.into_iter().flat_map(|it| [(it, 1 << 12), (it, 1 << 28)]) {
+            run(seed, Options { engine, step_bytes: 1, ..options() }, async |world| {
+                world.set_budget(LATE, Some(budget));
+                let client = filled(&world, &[]).await;
+                world.net.disconnect(LATE);
+                for key in 0..KEYS {
+                    client.put(&format!("k{key}"), format!("{key:01000}")).await;
+                }
+                let delay = Duration::from_millis(5);
+                world.disk(LATE).set_sync_delay(delay..=delay);
+                world.net.connect(LATE);
+                let (late, mut was_dropped) = (Client::new(&world, vec![LATE]), false);
+                let installing = async {
+                    while status(&world, LATE).await.installed == 0 {
+                        was_dropped |= !status(&world, LATE).await.ready;
+                        world.sleep_ms(5).await;
+                    }
+                };
+                tokio::join!(biased; late.append("k1", "once"), installing);
+                assert_eq!(was_dropped, budget < 1 << 20, "{engine:?}");
+                assert_eq!(late.get("k1").await, format!("{:01000}once", 1));
+            });
+        }
+    });
+}

@@ -7,6 +7,7 @@ mod checkpoints;
 mod checksums;
 pub(crate) mod config;
 mod fetching;
+mod file_events;
 mod idle;
 mod loader;
 mod log_bound;
@@ -20,14 +21,13 @@ pub(crate) mod stages;
 
 use std::{any::Any, time::Duration};
 
-use quorate_persistence::{ColdTier, FileEvent, FilesMessage, Image, Intake};
+use quorate_persistence::{ColdTier, Intake};
 use quorate_protocol::{
     Core, Name, NodeId, Out,
-    log::{Chosen, Event, Index, Request as ToEngine},
+    log::{Chosen, Event, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
 use quorate_runtime::{Actor, Context, Driver, Sender};
-use quorate_snapshots::Event as SnapshotsEvent;
 
 use self::{
     backlog::Backlog,
@@ -48,7 +48,6 @@ use crate::{
     core::{Inbound, RsmCore, Timer},
     machine::ReplicatedMachine,
     messages::Status,
-    replica::{Restored, check_level},
 };
 
 /// Retry delay for a checkpoint that did not fit. Each attempt briefly fills the disk.
@@ -60,6 +59,7 @@ type Rules<M> = RsmCore<M, Client<M>>;
 pub struct RsmActor<M: ReplicatedMachine> {
     driver: Driver<Rules<M>>,
     shell: Shell<M>,
+    empty: Empty<M>,
     loader: Loader<M>,
     idle: IdleWatch,
     /// Present until the replica has read its checkpoint.
@@ -93,6 +93,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 epochs,
                 ctx.uptime(),
             )),
+            empty,
             loader: Loader::new(mailbox.sender()),
             idle: IdleWatch::new(config.log_bytes_max),
             backlog: Some(Backlog::new(config.waiting_max)),
@@ -226,135 +227,6 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             (Some(former), None) => tracing::info!(%group, %former, "no leader: electing one"),
             _ => {}
         }
-    }
-
-    /// The other nodes have compacted the entries that the engine needs next.
-    fn on_behind(&mut self, holder: NodeId, index: Index, ctx: &Context<Self>) {
-        if index >= self.driver.core().next() {
-            self.loader.fetch(holder, index, &self.shell.ports);
-        } else if index > self.shell.checkpoints.last().index {
-            // The engine has lost an entry that is already applied. A checkpoint lets it resume
-            // past that entry.
-            self.save(ctx);
-        } else {
-            self.shell.checkpoints.announce(&self.shell.ports);
-        }
-    }
-
-    fn on_snapshots(&mut self, event: SnapshotsEvent, ctx: &Context<Self>) {
-        match event {
-            SnapshotsEvent::Carried { done, total, .. } => {
-                self.loader.set_progress(Some((done, total)))
-            }
-            SnapshotsEvent::Fetched { index } => {
-                self.loader.set_progress(None);
-                if index >= self.driver.core().next() && !self.loader.is_reading(index) {
-                    self.loader.read(index, &self.shell.ports);
-                }
-            }
-            SnapshotsEvent::Served(is_fetched) => self.on_served(is_fetched, ctx.uptime()),
-            // The snapshot transfer logs the error and retries.
-            SnapshotsEvent::Failed { .. } => self.loader.set_progress(None),
-        }
-    }
-
-    fn on_file(&mut self, event: FileEvent, ctx: &mut Context<Self>) {
-        let Shell { checkpoints, ports, .. } = &mut self.shell;
-        match event {
-            FileEvent::Listed(names) if self.loader.on_listed(&names, ports) => {
-                self.step(ctx, RsmCore::notify_watcher);
-                self.resume(ctx);
-            }
-            FileEvent::Read { id, found } if self.loader.is_reading(Index(id)) => {
-                self.loader.end_reading();
-                if !found && self.backlog.is_some() {
-                    self.loader.list(ports);
-                }
-            }
-            FileEvent::Refused { id, why } => {
-                let path = ports.path(Index(id));
-                ctx.fatal(format!(
-            "the checkpoint {} cannot be used: {why}. Its checksums are valid, so it was written \
-             by another version of quorate; start that version",
-            path.display()
-        ));
-            }
-            FileEvent::Checkpointed { id, images, bytes } => {
-                self.on_saved(Index(id), (images, bytes), ctx)
-            }
-            // Replies arrive in order, so a request that is neither running nor answered was lost.
-            FileEvent::Asked { id, under_way: false } if checkpoints.abandon(Index(id)) => {
-                self.save(ctx)
-            }
-            FileEvent::Asked { id, under_way: false } if self.loader.is_reading(Index(id)) => {
-                match self.backlog {
-                    Some(_) => self.loader.list(ports),
-                    None => self.loader.read(Index(id), ports),
-                }
-            }
-            FileEvent::Lacking { id, images } if checkpoints.abandon(Index(id)) => {
-                checkpoints.forget_images(&images.unwrap_or_default());
-                self.save(ctx)
-            }
-            // The disk is full. The log is kept until a retry succeeds.
-            FileEvent::Failed { id, .. } if checkpoints.abandon(Index(id)) => {
-                if let Some(values) = self.driver.core_mut().cold_values() {
-                    // The journal needs the space of the images that were written.
-                    values.abandon_unloading();
-                    ports.files(FilesMessage::Sweep { dir: ports.config.checkpoints.clone() });
-                }
-                ctx.set_timer(Timer::Save, SAVE_AGAIN)
-            }
-            _ => {}
-        }
-    }
-
-    fn on_saved(&mut self, index: Index, written: (Vec<Image>, u64), ctx: &mut Context<Self>) {
-        // The engine takes a checkpoint with replayed entries like a fetched one.
-        let skips_log = self.is_ahead_of_engine() && self.shell.checkpoints.saving() == Some(index);
-        let Shell { checkpoints, ports, .. } = &mut self.shell;
-        if skips_log {
-            checkpoints.discard_log(ports);
-        }
-        checkpoints.on_saved(index, written, ctx.uptime(), ports);
-        checkpoints.weigh_log(ctx.uptime(), ports);
-        if skips_log {
-            ports.log(ToEngine::Subscribe { from: index.next() });
-        }
-        self.trim_spool(ctx.uptime());
-        self.unload(ctx);
-        if self.shell.ports.cold.is_some() {
-            // The next step ends the pace.
-            ctx.request_flush();
-        }
-    }
-
-    fn on_restored(&mut self, state: Box<Restored<M>>, ctx: &mut Context<Self>) {
-        let Shell { checkpoints, ports, .. } = &mut self.shell;
-        let (position, images) = (state.position.clone(), state.images.clone());
-        let is_stale = match self.backlog {
-            // It was requested before this actor restarted, so it may not be the newest checkpoint.
-            Some(_) => !self.loader.is_reading(position.index),
-            // The replica has already caught up from the log.
-            None => position.index < self.driver.core().next(),
-        };
-        if is_stale {
-            return ports.files(FilesMessage::Drop(state));
-        }
-        if let Err(error) = check_level(state.level, ports.config.supports) {
-            return ctx.fatal(error.to_string());
-        }
-        if self.backlog.is_some() {
-            checkpoints.on_recovered(position, images, ports.log_bytes_max());
-            self.watch_idleness(ctx);
-        } else {
-            self.loader.on_installed(position.index, ports);
-            self.loader.on_progress(position.index.next(), ports);
-            checkpoints.on_installed(position, images);
-        }
-        self.deliver(Inbound::Install(state), ctx);
-        self.shell.checkpoints.adopt(self.driver.core_mut().state_mut().0, &self.shell.ports);
-        self.resume(ctx);
     }
 
     /// Resumes applying the log after a checkpoint was loaded.

@@ -60,6 +60,12 @@ impl HeldEvents {
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
+
+    /// Removes all events.
+    pub(super) fn release(&mut self) -> impl Iterator<Item = Event> {
+        self.first += self.queue.len() as u64;
+        self.queue.drain(..).map(|(event, _)| event)
+    }
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
