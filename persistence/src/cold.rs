@@ -66,6 +66,8 @@ const UNSPILLED_PART: u64 = 5;
 const UNSPILLED_BYTES_MIN: u64 = 2048;
 /// One request fetches at most this many bytes, or half of the cache. More would push each other out of it.
 const FETCHED_BYTES_MIN: u64 = 16 << 20;
+/// The logs of replicas that load take at most this part of the budget.
+const INTAKE_PART: u64 = 4;
 /// The states that are being replaced take at most this part of the budget.
 const COPY_PART: u64 = 8;
 /// The logs take at most this part of a memory limit.
@@ -169,7 +171,7 @@ impl ColdTier {
             opened: 0.into(),
             lent_bytes: 0.into(),
             intake_bytes: 0.into(),
-            intake_bytes_max: (budget_bytes.max(transit::BUDGET_BYTES_MIN) / 2).into(),
+            intake_bytes_max: (budget_bytes.max(transit::BUDGET_BYTES_MIN) / INTAKE_PART).into(),
             lent_until_ms: 0.into(),
             unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),
             limit_bytes: u64::MAX.into(),

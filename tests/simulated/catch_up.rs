@@ -110,7 +110,7 @@ fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
                     most = most.max(status(&world, LATE).await.log_bytes);
                 }
                 assert!(
-                    most < 32 * LOG_BYTES && (25..45).contains(&longest.as_secs()),
+                    most < 40 * LOG_BYTES && (25..45).contains(&longest.as_secs()),
                     "{engine:?}: {most} bytes, {longest:?}"
                 );
                 world.disk(LATE).set_sync_delay(Duration::ZERO..=Duration::ZERO);

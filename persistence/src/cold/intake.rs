@@ -11,7 +11,7 @@ use std::{
 use quorate_protocol::Name;
 use quorate_runtime::{DecodeError, Envelope, Inbox, Transport};
 
-use super::{ColdTier, Replicas, lock};
+use super::{ColdTier, INTAKE_PART, Replicas, lock};
 
 /// A message of this size has no entry.
 const HEADER_BYTES: usize = 64;
@@ -38,13 +38,13 @@ struct State {
 }
 
 impl ColdTier {
-    /// Replaces the bound of all [`Intake`]s together, which is half of the budget.
+    /// Replaces the bound of all [`Intake`]s together, which is a quarter of the budget.
     pub fn limit_intake(&self, bytes: u64) {
         self.0.intake_bytes_max.store(bytes, Relaxed);
     }
 
-    /// Notes the log that waits for a checkpoint in `dir`. Returns whether that log must stop growing: all are half above
-    /// the bound of the intakes, and this one is above its share.
+    /// Notes the log that waits for a checkpoint in `dir`. Returns whether that log must stop growing: it is above its
+    /// share, and all are above twice the bound of the intakes and a part of the budget that the states leave.
     pub fn set_unsaved_log(&self, dir: &Path, bytes: u64) -> bool {
         let (mut replicas, most) = (lock(&self.0.replicas), self.0.intake_bytes_max.load(Relaxed));
         let before = self.log_excess(&replicas);
@@ -54,13 +54,15 @@ impl ColdTier {
         if excess != before {
             self.share_out(&replicas);
         }
-        excess / COPIES > most && bytes > most / replicas.len() as u64
+        let free =
+            self.0.budget_bytes.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
+        excess / COPIES > most + free / INTAKE_PART && bytes > most / replicas.len() as u64
     }
 
     /// The memory that the cache gives up for such logs.
     pub(super) fn log_excess(&self, replicas: &Replicas) -> u64 {
         let all: u64 = replicas.values().map(|it| it.unsaved_log_bytes).sum();
-        COPIES * all.saturating_sub(self.0.intake_bytes_max.load(Relaxed) / 2)
+        COPIES * all.saturating_sub(self.0.intake_bytes_max.load(Relaxed))
     }
 }
 

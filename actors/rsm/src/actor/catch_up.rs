@@ -26,7 +26,7 @@ use super::{
     mailbox::Message,
     spool::{LEASE, Phase},
 };
-use crate::{core::Timer, machine::ReplicatedMachine};
+use crate::{core::Timer, machine::ReplicatedMachine, pace::PACE_MIN};
 
 /// A segment has this part of the usual log, and at most these bytes.
 const SEGMENT_PART: u64 = 4;
@@ -206,8 +206,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         if self.has_spool() {
             self.spool.lease(node, from, phase, now);
         }
-        // After a replay, the engine's log has to outlast that replica's checkpoint.
-        if !self.has_spool() || phase == Phase::Replaying {
+        // After a replay, the engine's log has to outlast that replica's checkpoint. Memory for that is the last resort.
+        if !self.has_spool() || phase == Phase::Replaying && self.spool.pace() == Some(PACE_MIN) {
             self.shell.checkpoints.keep_log_until(now + LEASE);
         }
     }
