@@ -5,6 +5,7 @@
 //! testable.
 
 mod archive;
+mod catch_up;
 mod certificates;
 mod cold;
 mod directory;
@@ -95,6 +96,9 @@ pub fn examine_remote(address: &str) -> Result<Section, RequestError> {
 /// `url` has the debug endpoints of any node that runs.
 fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Section {
     let mut findings = others::examine(own, nodes, &url.map(reports::gather).unwrap_or_default());
+    let behind = url.map(catch_up::examine).unwrap_or_default();
+    findings.retain(|finding| behind.is_empty() || finding.text != others::NO_LAG);
+    findings.extend(behind);
     findings.extend(url.into_iter().flat_map(links::examine));
     findings.extend(url.into_iter().flat_map(zones::examine));
     findings.extend(url.and_then(archive::examine));

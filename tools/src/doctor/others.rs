@@ -18,7 +18,8 @@ use crate::{clock, output};
 
 const NODES: &str = "nodes";
 const MAJORITY: &str = "majority";
-const LAG: &str = "lag";
+pub(super) const LAG: &str = "lag";
+pub(super) const NO_LAG: &str = "no replica is far behind";
 const CONTENT: &str = "content";
 const VERSIONS: &str = "versions";
 const CLOCKS: &str = "clocks";
@@ -302,7 +303,7 @@ fn judge_lag(groups: &[Group]) -> Vec<Finding> {
         }
     }
     if findings.is_empty() && !groups.is_empty() {
-        findings.push(Finding::well(LAG, "no replica is far behind"));
+        findings.push(Finding::well(LAG, NO_LAG));
     }
     findings
 }
