@@ -31,7 +31,7 @@ use quorate_protocol::{
     Name,
     cold::{Block, BlockFile, ColdImage, Hole, MissingBlock},
 };
-use quorate_runtime::{InjectedCrash, Mailbox, Node};
+use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender};
 use tokio::task::AbortHandle;
 
 pub use self::intake::Intake;
@@ -42,7 +42,9 @@ use self::{
 use crate::{
     disk::Disk,
     files::{self, FileError},
+    messages::FilesMessage,
     numbered::Numbered,
+    parts,
 };
 
 /// A smaller value takes hardly more memory than its stub, and less than its place in the cache.
@@ -99,6 +101,8 @@ struct Shared {
     disk: Arc<dyn Disk>,
     fetcher: Mailbox<Fetch>,
     scanner: OnceLock<Mailbox<Fetch>>,
+    /// The long reads that run or wait there.
+    scans: AtomicU64,
     budget_bytes: u64,
     log_bytes: u64,
     cache: Mutex<Blocks>,
@@ -163,6 +167,7 @@ impl ColdTier {
             disk,
             fetcher,
             scanner: OnceLock::new(),
+            scans: 0.into(),
             budget_bytes,
             log_bytes,
             cache,
@@ -196,7 +201,32 @@ impl ColdTier {
         done: impl FnOnce() + Send + 'static,
     ) {
         let scanner = self.0.scanner.get().unwrap_or(&self.0.fetcher);
+        let shared = self.0.clone();
+        shared.scans.fetch_add(1, Relaxed);
+        let done = move || {
+            shared.scans.fetch_sub(1, Relaxed);
+            done();
+        };
         scanner.send(from, Fetch::new(vec![], done).with_chore(read));
+    }
+
+    /// Runs a short read for another node, behind no long read and no checkpoint. A crash may lose it.
+    pub fn serve(&self, from: Name, read: impl FnOnce() + Send + 'static) {
+        let idle = self.0.scanner.get().filter(|_| self.0.scans.load(Relaxed) == 0);
+        idle.unwrap_or(&self.0.fetcher).send(from, Fetch::new(vec![], || ()).with_chore(read));
+    }
+
+    /// Wraps the address of the files actor, so that the parts of files are [served](ColdTier::serve) beside it.
+    pub fn serving_parts(self, files: Sender<FilesMessage>) -> Sender<FilesMessage> {
+        Sender::from_fn(move |from, message| match message {
+            FilesMessage::ReadPart { path, id, offset, bytes_max, reply } => {
+                let (disk, me) = (self.0.disk.clone(), Name::scanner(self.0.node.id()));
+                self.serve(from, move || {
+                    reply.send(me, parts::read(&*disk, &path, (offset, bytes_max), id, me))
+                });
+            }
+            other => files.send(from, other),
+        })
     }
 
     /// Returns the handle of an image in the checkpoint directory `dir`. The image need not exist yet.

@@ -7,7 +7,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use quorate_protocol::{
     Name,
     planted_bugs::{Bug, is_planted},
@@ -16,11 +15,12 @@ use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
     cold::ColdTier,
-    disk::{Disk, DiskError},
+    disk::Disk,
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
     layout::Numbered,
     messages::{FileEvent, FilesMessage, Writer},
+    parts,
     reading::{Progress, Reading},
     scrub::Scrub,
     subscribers::JournalSubscribers,
@@ -32,6 +32,9 @@ pub const STEP_BYTES: u64 = 1024 * 1024;
 /// The pause after each step of a Save. It limits a checkpoint to 64 MiB a second, so other work gets the disk and the
 /// processor first. [`FilesMessage::Hurry`] removes the pause.
 pub const SAVE_PAUSE: Duration = Duration::from_millis(16);
+/// A transfer has one part under way, so steps that read cold values would starve it. After each slow one, it gets as
+/// much time, up to this.
+const YIELD_MAX: Duration = Duration::from_secs(1);
 /// Multiplier for the checkpoint step size while the journal is idle and does not need the disk.
 const QUIET_STEPS: u64 = 8;
 /// Maximum number of concurrent long requests. Each requester has only a few, for its own files. A
@@ -74,6 +77,12 @@ enum Work {
     },
 }
 
+impl Job {
+    fn is_of_transfer(&self) -> bool {
+        matches!(self.work, Work::Resume { .. } | Work::Lacking { .. } | Work::Adopt { .. })
+    }
+}
+
 /// The result of a step.
 enum Step {
     /// There is more to do.
@@ -96,6 +105,9 @@ pub struct FilesActor {
     /// The journal on the same disk, and its sync count at the previous step.
     journal: Option<(JournalSubscribers, u64)>,
     cold: Option<ColdTier>,
+    /// Node uptime until which transfers may go first, and until which they do because a part has come.
+    owed_until: Duration,
+    yields_until: Duration,
 }
 
 /// The files actor's timers.
@@ -113,7 +125,20 @@ impl FilesActor {
     pub fn new(disk: Arc<dyn Disk>, step_bytes: u64, save_pause: Duration) -> Self {
         let (jobs, awaited, written) = (VecDeque::new(), BTreeSet::new(), BTreeSet::new());
         let (scrub, journal, cold) = (None, None, None);
-        FilesActor { disk, step_bytes, save_pause, jobs, awaited, written, scrub, journal, cold }
+        let (owed_until, yields_until) = (Duration::ZERO, Duration::ZERO);
+        FilesActor {
+            disk,
+            step_bytes,
+            save_pause,
+            jobs,
+            awaited,
+            written,
+            scrub,
+            journal,
+            cold,
+            owed_until,
+            yields_until,
+        }
     }
 
     /// Makes the actor write checkpoints faster while `journal` is idle.
@@ -147,6 +172,9 @@ impl FilesActor {
         }
         if let Step::More(job) = self.step(job, ctx.name())? {
             assert!(self.jobs.len() < JOBS_MAX, "{JOBS_MAX} long requests for files are under way");
+            if job.is_of_transfer() && ctx.uptime() < self.yields_until {
+                ctx.cancel_timer(&FilesTimer::Step);
+            }
             self.jobs.push_back(job);
             self.go_on(ctx);
         }
@@ -182,11 +210,24 @@ impl FilesActor {
 
     /// Runs the next step of one long request.
     fn go_a_step(&mut self, ctx: &mut Context<Self>) {
-        let Some(job) = self.jobs.pop_front() else { return };
+        let began = ctx.node().uptime();
+        let place =
+            self.jobs.iter().position(|job| began >= self.yields_until || job.is_of_transfer());
+        let Some(job) = place.and_then(|place| self.jobs.remove(place)) else {
+            if !self.jobs.is_empty() {
+                ctx.set_timer(FilesTimer::Step, self.yields_until - began);
+            }
+            return;
+        };
+        let is_of_transfer = job.is_of_transfer();
         match self.step(job, ctx.name()) {
             Ok(Step::More(job)) => self.jobs.push_back(job),
             Ok(Step::Done) => {}
             Err(error) => ctx.fatal(error.to_string()),
+        }
+        let took = ctx.node().uptime() - began;
+        if self.cold.is_some() && !is_of_transfer && took > SAVE_PAUSE {
+            self.owed_until = began + took + took.min(YIELD_MAX);
         }
         self.awaited.retain(|path| self.jobs.iter().any(|job| job.path == *path));
         self.go_on(ctx);
@@ -528,53 +569,6 @@ impl FilesActor {
         }
         Ok(dir.map_or(Ok(()), |dir| self.disk.sync_dir(dir))?)
     }
-
-    fn read_part(
-        &self,
-        path: &Path,
-        offset: u64,
-        bytes_max: usize,
-    ) -> Result<Option<(Bytes, Stamp)>, DiskError> {
-        let Some(stamp) = stamp(self.disk.as_ref(), path)? else { return Ok(None) };
-        let bytes = self.disk.read_at(path, offset, bytes_max)?;
-        Ok(Some((bytes.into(), stamp)))
-    }
-
-    fn write_part(
-        &self,
-        path: &Path,
-        offset: u64,
-        bytes: &[u8],
-        sync: bool,
-    ) -> Result<u64, DiskError> {
-        let mut file = match self.disk.open_existing(path) {
-            Err(error) if error.is_not_found() => {
-                let dir = path.parent().unwrap_or(path);
-                self.disk.create_dir_all(dir)?;
-                self.disk.create_temp(dir)?.persist(path)?
-            }
-            file => file?,
-        };
-        let end = offset + bytes.len() as u64;
-        // Leave no gap. The requester refetches any data lost in a crash.
-        let had = file.len()?;
-        if had < offset {
-            return Ok(had);
-        }
-        if had > end {
-            file.truncate(end)?;
-        }
-        file.write_at(offset, bytes)?;
-        if sync {
-            file.sync_data()?;
-            // Sync the directory too, because the file may be new.
-            self.disk.sync_dir(dir_of(path))?;
-        } else {
-            // Start writeback now. The file is synced once it is complete.
-            file.begin_sync(offset, bytes.len());
-        }
-        Ok(end)
-    }
 }
 
 impl Actor for FilesActor {
@@ -637,16 +631,13 @@ impl Actor for FilesActor {
                 Ok(())
             }
             FilesMessage::ReadPart { path, id, offset, bytes_max, reply } => {
-                let part = self.read_part(&path, offset, bytes_max).unwrap_or_else(|error| {
-                    // The requester can ask another node. This node reads the file when it needs it.
-                    tracing::warn!(actor = %me, "cannot read a part of a file: {error}");
-                    None
-                });
-                reply.send(me, FileEvent::Part { id, part });
+                self.yields_until = self.owed_until;
+                reply.send(me, parts::read(self.disk.as_ref(), &path, (offset, bytes_max), id, me));
                 Ok(())
             }
             FilesMessage::WritePart { path, id, offset, bytes, sync, reply } => {
-                let event = match self.write_part(&path, offset, &bytes, sync) {
+                self.yields_until = self.owed_until;
+                let event = match parts::write(self.disk.as_ref(), &path, offset, &bytes, sync) {
                     Ok(end) => {
                         if offset == 0 {
                             self.written.insert(path);

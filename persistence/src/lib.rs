@@ -46,6 +46,7 @@ pub mod journal;
 pub mod layout;
 mod messages;
 mod numbered;
+mod parts;
 pub mod pins;
 mod quarantine;
 mod reading;

@@ -136,7 +136,7 @@ fn replica<M: ReplicatedMachine>(
     };
     let snapshots_wiring = SnapshotsWiring {
         dir: config.rsm.checkpoints.clone(),
-        files: files.sender(),
+        files: cold.clone().map_or(files.sender(), |tier| tier.serving_parts(files.sender())),
         events: snapshots.sender(),
         peers: Peers::new(snapshots, transport.clone()),
         application: rsm.sender(),

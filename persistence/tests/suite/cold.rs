@@ -8,8 +8,8 @@ use std::{
 };
 
 use quorate_persistence::{
-    ColdTier, Disk, FilesActor, FilesMessage, Image, Numbered, Reader, SimDisk, files::CHUNK_BYTES,
-    stamp, write_atomic,
+    ColdTier, Disk, FileEvent, FilesActor, FilesMessage, Image, Numbered, Reader, SimDisk,
+    files::CHUNK_BYTES, stamp, write_atomic,
 };
 use quorate_protocol::{
     GroupId, Name, NodeId, Role,
@@ -250,5 +250,21 @@ fn image_is_read_without_its_values_unless_its_outline_is_damaged_or_stale() {
         harness.send(FilesMessage::Sweep { dir: dir().into() });
         harness.sleep().await;
         assert_eq!(disk.files(), [manifest]);
+    });
+}
+
+#[test]
+fn parts_of_files_are_served_without_the_files_actor() {
+    with_image(async |harness, disk, tier, _| {
+        let files = tier.serving_parts(Sender::from_fn(|_, _| panic!("the files actor is busy")));
+        let (id, reply) = (1, harness.reply());
+        files.send(
+            harness.files.name(),
+            FilesMessage::ReadPart { path: path(), id, offset: 9, bytes_max: 50, reply },
+        );
+        harness.moment().await;
+        let part =
+            Some(disk.read_at(&path(), 9, 50).unwrap().into()).zip(stamp(disk, &path()).unwrap());
+        assert_eq!(harness.answered(), [FileEvent::Part { id, part }]);
     });
 }
