@@ -8,6 +8,7 @@ mod checksums;
 pub(crate) mod config;
 mod fetching;
 mod file_events;
+mod held_events;
 mod idle;
 mod loader;
 mod log_bound;
@@ -34,7 +35,8 @@ use self::{
     checkpoints::Checkpoints,
     checksums::Checksums,
     config::{Config, Empty, Wiring},
-    fetching::{HeldEvents, Peek},
+    fetching::Peek,
+    held_events::HeldEvents,
     idle::IdleWatch,
     loader::Loader,
     log_bound::{Loading, LogBound},
@@ -269,11 +271,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     fn watch_files(&mut self, ctx: &mut Context<Self>) {
         self.replay(ctx);
-        let loading =
-            match self.replaying.has_more() || self.shell.checkpoints.is_stuck(ctx.uptime()) {
-                true => Loading::Reading,
-                false => self.loader.loading(),
-            };
+        let loading = match self.replaying.has_more()
+            || self.held.is_long()
+            || self.shell.checkpoints.is_stuck(ctx.uptime())
+        {
+            true => Loading::Reading,
+            false => self.loader.loading(),
+        };
         if let Some(bound) = &mut self.log_bound {
             bound.update(self.shell.checkpoints.last().index, loading, ctx.name(), ctx.uptime());
         }
@@ -292,6 +296,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Some(_) => Status { full: core.is_full(), ..Status::default() },
             None => {
                 let mut status = self.loader.report(self.shell.checkpoints.report(core.status()));
+                if self.is_ahead_of_engine() || self.replaying.has_more() {
+                    let bytes = self.shell.checkpoints.state_bytes();
+                    status.fetched.get_or_insert((bytes, bytes));
+                }
                 let Ports { cold, config, .. } = &self.shell.ports;
                 let figures = cold.iter().flat_map(|tier| tier.figures(&config.checkpoints));
                 status.figures.extend(figures.map(|(name, figure)| (name.into(), figure)));

@@ -123,7 +123,7 @@ pub struct Status {
     /// Checkpoints installed from other replicas since the start.
     #[serde(default)]
     pub installed: u64,
-    /// Received and total bytes of the checkpoint being fetched.
+    /// Received and total bytes of the checkpoint being fetched. They are equal while the log after it is replayed.
     #[serde(default)]
     pub fetched: Option<(u64, u64)>,
     /// Whether writes are refused, because a majority has no room on its disks.

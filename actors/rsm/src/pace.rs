@@ -139,7 +139,7 @@ impl CatchUpPace {
         let (gained, new) = (former_lag.saturating_sub(lag), written - before);
         if gained < new / 4 {
             let rate = new / (now - since).as_secs();
-            self.pace = Some((rate.min(self.pace.unwrap_or(rate)) / 2).max(PACE_MIN));
+            self.pace = Some((rate.min(self.pace.unwrap_or(rate)) / 2).max(PACE_MIN / 2));
         } else if gained > new {
             self.pace = self.pace.and_then(|pace| pace.checked_add(pace / 2));
         }

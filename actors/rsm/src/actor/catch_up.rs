@@ -28,9 +28,6 @@ use super::{
 };
 use crate::{core::Timer, machine::ReplicatedMachine, pace::PACE_MIN};
 
-/// A segment has this part of the usual log, and at most these bytes.
-const SEGMENT_PART: u64 = 4;
-const SEGMENT_BYTES_MAX: u64 = 1 << 20;
 /// The spool has at most this many times the state, or this many times the usual log.
 const STATES_MAX: u64 = 2;
 const LOGS_MAX: u64 = 16;
@@ -142,7 +139,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     pub(super) fn add_to_spool(&mut self, entries: &[Chosen]) {
         if let Some(tier) = self.shell.ports.cold.as_ref().filter(|_| self.has_spool()) {
-            let bytes = SEGMENT_BYTES_MAX.min(self.shell.ports.log_bytes_max() / SEGMENT_PART);
+            let bytes = self.shell.ports.slice_bytes();
             self.spool.record((entries, self.driver.core().position()), bytes, tier);
         }
     }
@@ -207,7 +204,9 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             self.spool.lease(node, from, phase, now);
         }
         // After a replay, the engine's log has to outlast that replica's checkpoint. Memory for that is the last resort.
-        if !self.has_spool() || phase == Phase::Replaying && self.spool.pace() == Some(PACE_MIN) {
+        if !self.has_spool()
+            || phase == Phase::Replaying && self.spool.pace().is_some_and(|pace| pace <= PACE_MIN)
+        {
             self.shell.checkpoints.keep_log_until(now + LEASE);
         }
     }
@@ -247,7 +246,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let (link, me) = (peers.link.clone(), self.shell.ports.me);
         let send =
             move || link.send(me, node, &PeerMessage::Segment { entries: content.read(), is_last });
-        tier.scan(me, send, || ());
+        tier.serve(me, send);
     }
 
     /// Asks for the next segment if the replica is behind and has memory for it. At the end, saves the state for the engine.

@@ -5,7 +5,7 @@
 
 use std::{
     any::Any,
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
 };
 
@@ -15,7 +15,7 @@ use quorate_protocol::{
 };
 use quorate_runtime::{AsideTo, Context, Sender};
 
-use super::{RsmActor, mailbox::Message};
+use super::{RsmActor, held_events::entries_of, mailbox::Message};
 use crate::{
     batch::Batch,
     cold_reads::DiskWork,
@@ -46,27 +46,6 @@ impl<M: ReplicatedMachine> AsideTo<Message<M>> for Peek<M> {}
 
 /// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
 pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
-
-/// The engine's events that wait for cold values, or behind one that does.
-#[derive(Default)]
-pub(super) struct HeldEvents {
-    /// Each event, and whether it is ready.
-    queue: VecDeque<(Event, bool)>,
-    /// The number of the first one.
-    first: u64,
-}
-
-impl HeldEvents {
-    pub(super) fn is_empty(&self) -> bool {
-        self.queue.is_empty()
-    }
-
-    /// Removes all events.
-    pub(super) fn release(&mut self) -> impl Iterator<Item = Event> {
-        self.first += self.queue.len() as u64;
-        self.queue.drain(..).map(|(event, _)| event)
-    }
-}
 
 impl<M: ReplicatedMachine> RsmActor<M> {
     fn request(&mut self, work: DiskWork<M::Reply>, answer: Fetched) {
@@ -112,19 +91,33 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     /// Returns an event of the engine, unless it has to wait.
     pub(super) fn hold(&mut self, event: Event) -> Option<Event> {
-        let blocks = match &event {
-            Event::Chosen { entries, .. } => self.missing_blocks(entries),
-            _ => vec![],
-        };
-        if blocks.is_empty() && self.held.queue.is_empty() {
+        if self.shell.ports.cold.is_none() {
             return Some(event);
         }
-        let number = self.held.first + self.held.queue.len() as u64;
-        self.held.queue.push_back((event, blocks.is_empty()));
+        let Some(event) = self.held.admit(event, self.shell.ports.slice_bytes()) else {
+            self.fetch_slice();
+            return None;
+        };
+        let blocks = self.missing_blocks(entries_of(&event));
+        if blocks.is_empty() && self.held.is_empty() {
+            return Some(event);
+        }
+        let number = self.held.push(event, blocks.is_empty());
         if !blocks.is_empty() {
             self.request(DiskWork::Fetch(blocks), Fetched::Entries(number));
         }
         None
+    }
+
+    fn fetch_slice(&mut self) {
+        let (mut blocks, mut first) = (vec![], None);
+        for event in self.held.next_slice(self.shell.ports.slice_bytes()) {
+            blocks.append(&mut self.missing_blocks(entries_of(&event)));
+            first = first.or(Some(self.held.push(event, first.is_some())));
+        }
+        if let Some(number) = first {
+            self.request(DiskWork::Fetch(blocks), Fetched::Entries(number));
+        }
     }
 
     fn missing_blocks(&mut self, entries: &[Chosen]) -> Vec<MissingBlock> {
@@ -167,18 +160,11 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 self.step(ctx, |core, out| core.on_fetched(number, reply, out));
             }
             Ok(Fetched::Entries(number)) => {
-                // An answer from before a restart may release an event early, which is only slower.
-                let place = number.checked_sub(self.held.first);
-                if let Some(held) = place.and_then(|place| self.held.queue.get_mut(place as usize))
-                {
-                    held.1 = true;
-                }
-                while self.held.queue.front().is_some_and(|(_, is_ready)| *is_ready)
-                    && let Some((event, _)) = self.held.queue.pop_front()
-                {
-                    self.held.first += 1;
+                self.held.set_ready(number);
+                while let Some(event) = self.held.pop_ready() {
                     self.on_engine(event, ctx);
                 }
+                self.fetch_slice();
             }
         }
         self.watch_files(ctx);

@@ -1,7 +1,7 @@
 //! Tells the engine's [`Intake`] while the replica loads a checkpoint (RSM-5).
 //!
 //! Writing one is left to the pace. All replicas do that at the same time, so pausing them would cost their group its majority.
-//! Only a checkpoint that seems stuck counts as loading.
+//! Only a checkpoint that seems stuck counts as loading, and so does a long queue of entries to apply.
 
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ impl LogBound {
             self.intake.admit_more();
         }
         if !std::mem::replace(&mut self.was_closed, is_closed) && is_closed {
-            tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until its snapshot is loaded");
+            tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until it has caught up");
         }
     }
 }

@@ -14,6 +14,9 @@ use quorate_snapshots::Message as ToSnapshots;
 use super::config::Config;
 use crate::machine::OpenImage;
 
+const SLICE_PART: u64 = 4;
+const SLICE_BYTES_MAX: u64 = 512 << 10;
+
 /// The settings and addresses that all parts of the actor use. They never change.
 pub(crate) struct Ports {
     pub(crate) me: Name,
@@ -35,6 +38,11 @@ impl Ports {
     /// The usual bytes of the log. The replicas of a node with values on disk share an allowance.
     pub(crate) fn log_bytes_max(&self) -> u64 {
         self.config.log_bytes_max.min(self.cold.as_ref().map_or(u64::MAX, ColdTier::log_bytes_max))
+    }
+
+    /// The bytes of entries that a node with values on disk applies or spools at a time.
+    pub(crate) fn slice_bytes(&self) -> u64 {
+        SLICE_BYTES_MAX.min(self.log_bytes_max() / SLICE_PART)
     }
 
     /// Returns the way to this replica's images, if values may stay in them.
