@@ -201,7 +201,7 @@ impl Restore {
             open.deadline,
         );
         let entry = cold::skipped(&head, open.collection.form(), self.file.as_ref(), hole);
-        self.store.restore(entry.filter(|_| is_whole).ok_or(DecodeError::Items)?);
+        self.insert(entry.filter(|_| is_whole).ok_or(DecodeError::Items)?);
         self.decoded += u64::from(hole.block.bytes);
         Ok(())
     }
@@ -402,6 +402,14 @@ impl Restore {
         Ok(wanted)
     }
 
+    fn slot_of(&self, key: &[u8]) -> HashSlot {
+        self.store.slot_in_file(key, self.slots.as_ref().unwrap_or(&(0..usize::MAX)))
+    }
+
+    fn insert(&mut self, entry: Entry) {
+        self.store.change(self.slot_of(entry.key()).index(), |slot| slot.insert(entry));
+    }
+
     fn check_slot(&self, slot: HashSlot) -> Result<(), DecodeError> {
         match self.slots.as_ref().is_none_or(|slots| slots.contains(&slot.index())) {
             true => Ok(()),
@@ -417,7 +425,7 @@ impl Restore {
         }
         let address = Address { database, key: &key };
         let entry = Entry::new(address, Content::Collection(&collection.into()), version, deadline);
-        self.store.restore(cold::restored(entry, self.file.as_ref(), offset));
+        self.insert(cold::restored(entry, self.file.as_ref(), offset));
         self.store.page_out();
         Ok(())
     }
@@ -431,7 +439,7 @@ impl Restore {
         if version == Version(0) {
             return Err(DecodeError::ZeroVersion);
         }
-        let slot = self.store.slot_of(address.key);
+        let slot = self.slot_of(address.key);
         self.check_slot(slot)?;
         let place = (slot, hash, address.database, address.key);
         let last = self.last.as_ref();

@@ -7,10 +7,16 @@ use quorate_kvserver::{
     Command, HashSlot, Need, Op, RedisCall, Reply, Value,
     backup::{Decoder, Heading, plan::Plan},
 };
-use quorate_protocol::families::{Families, Pattern, Rule};
+use quorate_protocol::{
+    FeatureLevel,
+    families::{Families, Pattern, Rule},
+};
 use quorate_rsm::{StateMachine, Verdict};
+use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand_chacha::ChaCha8Rng;
 
 use crate::{
+    deltas::{Saved, USUAL, fill},
     groups::{Groups, configuration},
     loans::op,
 };
@@ -46,6 +52,16 @@ impl Store {
 
     fn families(&mut self) -> Arc<Families> {
         self.groups.group(3).machine.store().families().clone()
+    }
+
+    /// Takes a checkpoint of group 1, checks that it restores the state, and returns the bytes that it wrote.
+    fn save(&mut self, saved: &mut Saved) -> usize {
+        let machine = &mut self.groups.group(1).machine;
+        std::mem::swap(machine, &mut saved.log.machine);
+        let bytes = saved.save();
+        saved.restored(1000);
+        std::mem::swap(machine, &mut saved.log.machine);
+        bytes
     }
 
     /// Has slot 0 gather the jobs of the hash slots below `end`, and no others.
@@ -172,4 +188,51 @@ fn change_does_not_wait_for_a_queue_of_operations() {
         replies.filter(|one| matches!(one, Reply::Error(why) if why.is_withdrawal())).count(),
         48
     );
+}
+
+#[test]
+fn checkpoint_after_a_change_rewrites_little_more_than_the_home() {
+    let (mut store, saved) = (Store::new(), &mut Saved::new(FeatureLevel::NEWEST, 4096));
+    let keys = (0..4000).map(|number| format!("other:{number}"));
+    for key in keys.filter(|key| HashSlot::of(key.as_bytes()).number() < BORDER) {
+        store.ask(&format!("set {key} {:01000}", 0));
+    }
+    let whole = store.save(saved);
+    for end in [BORDER, 0] {
+        assert!(store.gather(end));
+        let bytes = store.save(saved);
+        assert!(bytes < whole / 8, "{bytes} of {whole} bytes");
+    }
+}
+
+#[test]
+fn deltas_restore_the_state_across_random_changes() {
+    for seed in 0..3 {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut store = Store { groups: Groups::new(&[1]), serial: 0, keys: vec![] };
+        let saved = &mut Saved::new(FeatureLevel::NEWEST, 0);
+        for _ in 0..2000 {
+            store.ask(&fill(USUAL.choose(rng).unwrap(), 100, 300, rng));
+            if rng.random_ratio(1, 100) {
+                let rules = ["h", "k", "l", "z"].map(|prefix| {
+                    let (home, end) =
+                        (rng.random_range(0..4) * 4000, rng.random_range(0..3) * BORDER);
+                    Rule::new(Pattern::prefix(prefix.as_bytes()), home, |slot| slot < end)
+                });
+                let families = store
+                    .groups
+                    .group(1)
+                    .machine
+                    .store()
+                    .families()
+                    .next(rules.into_iter().flatten())
+                    .into();
+                assert_eq!(store.run(Command::Regroup { number: 1, families }), Reply::Count(1));
+            }
+            if rng.random_ratio(1, 60) {
+                store.save(saved);
+            }
+        }
+        assert!(saved.deltas() > 0);
+    }
 }

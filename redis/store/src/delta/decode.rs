@@ -200,8 +200,9 @@ impl DeltaRestore {
         let deadline = deadline.transpose().ok()?;
         let key = take_sized(&mut body).filter(|key| key.len() <= KEY_BYTES_MAX)?;
         let address = Address::new(Database(flags & DATABASE), key);
-        let (at, hash) =
-            self.place.filter(|place| *place == (store.slot_of(key).index(), hash(key)))?;
+        let (at, hash) = self
+            .place
+            .filter(|place| *place == (store.slot_in_file(key, &self.slots).index(), hash(key)))?;
         if kind == STRING {
             let value = Content::String(Some(body).filter(|body| body.len() <= VALUE_BYTES_MAX)?);
             // Nearly every place has one key, which is quicker to overwrite than to remove.
