@@ -120,6 +120,7 @@ struct Shared {
     /// The sum of all [`Intake`]s, and its bound.
     intake_bytes: AtomicU64,
     intake_bytes_max: AtomicU64,
+    pressure: Mutex<Option<intake::Pressure>>,
 }
 
 /// The replicas by their checkpoint directories.
@@ -176,6 +177,7 @@ impl ColdTier {
             opened: 0.into(),
             lent_bytes: 0.into(),
             intake_bytes: 0.into(),
+            pressure: Mutex::default(),
             intake_bytes_max: (budget_bytes.max(transit::BUDGET_BYTES_MIN) / INTAKE_PART).into(),
             lent_until_ms: 0.into(),
             unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),

@@ -388,6 +388,11 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
         match timer {
             Timer::Files => {
                 self.remind_peers(ctx);
+                if self.spool.is_needed()
+                    || self.driver.core().pace().is_critical_elsewhere(ctx.uptime())
+                {
+                    self.shell.checkpoints.prolong_halt(ctx.uptime());
+                }
                 self.shell.checkpoints.weigh_log(ctx.uptime(), &self.shell.ports);
                 self.loader.retry(self.backlog.is_some(), &self.shell.ports);
                 if let Some(index) = self.shell.checkpoints.saving() {

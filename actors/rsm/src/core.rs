@@ -164,6 +164,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.pace.set_own(bytes_per_s);
     }
 
+    /// The paces of the group's replicas.
+    pub(crate) fn pace(&self) -> &Pace {
+        &self.pace
+    }
+
     /// The pace to announce, if one is due and may enter the log.
     fn pace_news(&self, now: Duration) -> Option<u64> {
         let may_enter =

@@ -9,7 +9,7 @@ use quorate_protocol::NodeId;
 
 /// Below this pace, many writes miss their deadlines. A replica asks for less only if it is far behind.
 pub(crate) const PACE_MIN: u64 = 1 << 20;
-/// The pace of a replica whose memory is full. All commands wait, and are then refused.
+/// The pace of a replica whose memory is full. All commands are refused at once, so their outcome is known.
 pub(crate) const HALT: u64 = 0;
 /// The announcement that ends a pace.
 const UNLIMITED: u64 = u64::MAX;
@@ -83,16 +83,15 @@ impl Pace {
         match self.slowest(now) {
             None => Duration::ZERO,
             // The pace may end earlier.
-            Some(HALT) => now + REPEATED_AFTER,
             Some(_) if bytes > LARGE_BYTES => self.paid_at.min(now + REPEATED_AFTER),
             Some(_) => self.paused_until,
         }
     }
 
-    /// Whether a request of this size, which arrived at `since`, has waited too long for a halt, or for a large one before it.
+    /// Whether a request of this size, which arrived at `since`, meets a halt or has waited too long for a large one.
     pub(crate) fn refuses(&self, bytes: usize, since: Duration, now: Duration) -> bool {
-        now >= since + WAIT_MAX
-            && (bytes > LARGE_BYTES && self.is_in_debt(now) || self.slowest(now) == Some(HALT))
+        self.slowest(now) == Some(HALT)
+            || bytes > LARGE_BYTES && now >= since + WAIT_MAX && self.is_in_debt(now)
     }
 
     fn is_in_debt(&self, now: Duration) -> bool {
@@ -109,6 +108,11 @@ impl Pace {
     /// far behind.
     pub(crate) fn is_critical(&self, now: Duration) -> bool {
         self.is_in_debt(now) || self.slowest(now).is_some_and(|pace| pace < PACE_MIN)
+    }
+
+    /// Whether another replica is far behind with its checkpoint, or waits for a third that catches up.
+    pub(crate) fn is_critical_elsewhere(&self, now: Duration) -> bool {
+        self.learned.values().any(|(pace, lapses_at)| *pace < PACE_MIN && now < *lapses_at)
     }
 
     fn slowest(&self, now: Duration) -> Option<u64> {
@@ -183,14 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn halt_holds_back_and_then_refuses_even_a_small_command() {
+    fn halt_refuses_even_a_small_command_until_it_lapses() {
         let mut pace = Pace::default();
         pace.learn(NodeId(2), HALT, ms(0));
-        let fate = |now| (pace.paused_until(1, now) > now, pace.refuses(1, ms(0), now));
-        assert_eq!(
-            [ms(1), LAPSES_AFTER, HALT_LAPSES_AFTER].map(fate),
-            [(true, false), (true, true), (false, false)]
-        );
+        let refuses = |now| pace.refuses(1, now, now);
+        assert_eq!([ms(1), LAPSES_AFTER, HALT_LAPSES_AFTER].map(refuses), [true, true, false]);
     }
 
     #[test]

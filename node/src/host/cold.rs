@@ -7,12 +7,19 @@ use quorate_gateway::Totals;
 use quorate_persistence::{ColdTier, Scratch};
 use quorate_protocol::cold::Pager;
 
-use crate::{config::Extras, host::usage::site};
+use crate::{
+    config::Extras,
+    host::usage::{memory, site},
+};
 
 /// Keys and cached values get this part. The rest is for logs, clients, and the system's cache of the files.
 const DATA_PART: u64 = 2;
 /// The groups' logs get this part. With the values that await a checkpoint, they take up to about five times as much.
 const LOG_PART: u64 = 20;
+/// With less than this part free, writes wait for checkpoints.
+const FREE_PART_MIN: u64 = 8;
+/// A large machine needs no more than this.
+const FREE_BYTES_ENOUGH: u64 = 1 << 30;
 /// The memory of a system that does not tell.
 const ASSUMED_BYTES: u64 = 1 << 30;
 
@@ -28,6 +35,11 @@ pub fn scratch() -> Arc<dyn Pager> {
 /// Returns the memory for large operations. They share it with the gateway's unread replies.
 pub(crate) fn clerk_budget(tier: ColdTier, gateway: Arc<Totals>) -> MemoryBudget {
     MemoryBudget::new(tier.transit(), move |bytes| tier.reserve(bytes, gateway.unread_bytes()))
+}
+
+/// Whether the machine or a control group has little memory left.
+pub(crate) fn is_under_pressure() -> bool {
+    memory("self").iter().any(|room| room.left < FREE_BYTES_ENOUGH.min(room.all / FREE_PART_MIN))
 }
 
 fn memory_bytes(extras: &Extras) -> u64 {

@@ -26,7 +26,7 @@ use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
 use crate::{
     error::NodeError,
     host::{
-        cold::ColdBudget,
+        cold::{ColdBudget, is_under_pressure},
         resources::{Resources, random},
     },
 };
@@ -179,6 +179,7 @@ fn cold_tier(
     let (fetcher, tier) = on_thread(move || {
         ColdTier::spawn(&node, disk, &dir, budget.data_bytes(), budget.log_bytes()).0
     })?;
+    tier.watch_pressure(is_under_pressure);
     let own = tier.clone();
     let (scanner, _) = on_thread(move || own.spawn_scanner())?;
     Ok(([fetcher, scanner], tier))
@@ -192,7 +193,10 @@ fn files(
 ) -> Result<(Arbiter, Mailbox<FilesMessage>), NodeError> {
     let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
     on_thread(move || {
-        give_way();
+        // With values on disk, writes wait for checkpoints.
+        if cold.is_none() {
+            give_way();
+        }
         let pending = PendingActor::<FilesActor>::new(&node, Name::of_node(node.id(), Role::Files));
         let mailbox = pending.mailbox();
         let report = Sender::from_fn(move |from, damage: Damage| {

@@ -6,6 +6,7 @@
 use std::{
     path::Path,
     sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
 use quorate_protocol::Name;
@@ -19,6 +20,15 @@ const HEADER_BYTES: usize = 64;
 const COPIES: u64 = 2;
 /// The cache yields, and [`Intake::admit_more`] admits, in steps of this part of the bound.
 const STEPS: u64 = 8;
+/// The system is asked for its free memory at most this often.
+const PROBED_EVERY: Duration = Duration::from_millis(250);
+
+/// Whether the system is short of memory. A long checkpoint also copies keys, which no count includes.
+pub(super) struct Pressure {
+    probe: fn() -> bool,
+    is_high: bool,
+    known_until: Duration,
+}
 
 /// Counts the log of one replica, and cuts its engine off while all logs are too long. Clones share it.
 #[derive(Clone)]
@@ -43,9 +53,31 @@ impl ColdTier {
         self.0.intake_bytes_max.store(bytes, Relaxed);
     }
 
+    /// Makes logs stop growing earlier while `probe` says that the system is short of memory.
+    pub fn watch_pressure(&self, probe: fn() -> bool) {
+        *lock(&self.0.pressure) =
+            Some(Pressure { probe, is_high: false, known_until: Duration::ZERO });
+    }
+
+    fn is_under_pressure(&self) -> bool {
+        let (mut pressure, now) = (lock(&self.0.pressure), self.0.node.uptime());
+        let Some(pressure) = &mut *pressure else { return false };
+        if now >= pressure.known_until {
+            (pressure.is_high, pressure.known_until) = ((pressure.probe)(), now + PROBED_EVERY);
+        }
+        pressure.is_high
+    }
+
     /// Notes the log that waits for a checkpoint in `dir`. Returns whether that log must stop growing: it is above its
-    /// share, and all are above twice the bound of the intakes and a part of the budget that the states leave.
+    /// share, and all are above twice the bound of the intakes and a part of the budget that the states leave. Or the system
+    /// is short of memory.
     pub fn set_unsaved_log(&self, dir: &Path, bytes: u64) -> bool {
+        let is_pressed = bytes > self.log_bytes_max() && self.is_under_pressure();
+        // The cache goes first.
+        let is_exhausted = is_pressed && self.cache_bytes() <= self.0.budget_bytes / STEPS;
+        if is_pressed {
+            self.lend(self.0.budget_bytes);
+        }
         let (mut replicas, most) = (lock(&self.0.replicas), self.0.intake_bytes_max.load(Relaxed));
         let before = self.log_excess(&replicas);
         let Some(replica) = replicas.get_mut(dir) else { return false };
@@ -56,7 +88,8 @@ impl ColdTier {
         }
         let free =
             self.0.budget_bytes.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
-        excess / COPIES > most + free / INTAKE_PART && bytes > most / replicas.len() as u64
+        is_exhausted
+            || excess / COPIES > most + free / INTAKE_PART && bytes > most / replicas.len() as u64
     }
 
     /// The memory that the cache gives up for such logs.

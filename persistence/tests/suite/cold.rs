@@ -268,3 +268,14 @@ fn parts_of_files_are_served_without_the_files_actor() {
         assert_eq!(harness.answered(), [FileEvent::Part { id, part }]);
     });
 }
+
+#[test]
+fn log_above_its_allowance_halts_only_under_memory_pressure() {
+    with_image(async |_, _, tier, _| {
+        let halts =
+            || [BUDGET_BYTES, 2 * BUDGET_BYTES].map(|bytes| tier.set_unsaved_log(dir(), bytes));
+        assert_eq!(halts(), [false, false]);
+        tier.watch_pressure(|| true);
+        assert_eq!(halts(), [false, true]);
+    });
+}

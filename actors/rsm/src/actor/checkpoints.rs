@@ -177,6 +177,11 @@ impl Checkpoints {
         self.saving.is_some() && self.halted_at.is_some_and(|at| now >= at + HALT_MAX)
     }
 
+    /// Keeps a halt from becoming a pause, which would cost the group its reads too.
+    pub(crate) fn prolong_halt(&mut self, now: Duration) {
+        self.halted_at = self.halted_at.and(Some(now));
+    }
+
     /// Tells the cold tier how much log waits for the checkpoint in progress, and halts the writes if that is too much.
     pub(crate) fn weigh_log(&mut self, now: Duration, ports: &Ports) {
         let Some(tier) = &ports.cold else { return };

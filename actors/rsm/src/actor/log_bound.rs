@@ -70,7 +70,8 @@ impl LogBound {
             (self.loading.1, self.silence_max) = (now, 2 * self.silence_max);
             self.intake.admit_more();
         }
-        if !std::mem::replace(&mut self.was_closed, is_closed) && is_closed {
+        self.was_closed &= is_loading;
+        if is_closed && !std::mem::replace(&mut self.was_closed, true) {
             tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until it has caught up");
         }
     }
