@@ -89,7 +89,8 @@ impl ColdTier {
         let free =
             self.0.budget_bytes.saturating_sub(replicas.values().map(|it| it.resident_bytes).sum());
         is_exhausted
-            || excess / COPIES > most + free / INTAKE_PART && bytes > most / replicas.len() as u64
+            || excess / COPIES > most.saturating_add(free / INTAKE_PART)
+                && bytes > most / replicas.len() as u64
     }
 
     /// The memory that the cache gives up for such logs.
