@@ -340,6 +340,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Proposes queued commands, and requests a barrier for new reads.
     fn pump(&mut self, out: &mut Out<Self>) {
+        self.pace.watch_halt(out.now);
         while let Some(waiter) =
             self.own.withdraw_next(|bytes, since| self.pace.refuses(bytes, since, out.now))
         {

@@ -9,7 +9,7 @@ use quorate_protocol::NodeId;
 
 /// Below this pace, many writes miss their deadlines. A replica asks for less only if it is far behind.
 pub(crate) const PACE_MIN: u64 = 1 << 20;
-/// The pace of a replica whose memory is full. All commands are refused at once, so their outcome is known.
+/// The pace of a replica whose memory is full. All commands wait.
 pub(crate) const HALT: u64 = 0;
 /// The announcement that ends a pace.
 const UNLIMITED: u64 = u64::MAX;
@@ -18,6 +18,8 @@ const REPEATED_AFTER: Duration = Duration::from_millis(100);
 const LAPSES_AFTER: Duration = Duration::from_secs(2);
 /// A halt has to outlast an election.
 const HALT_LAPSES_AFTER: Duration = Duration::from_secs(5);
+/// A halt that lasts longer refuses commands, since they would pile up, and end with an unknown outcome.
+const HALT_REFUSES_AFTER: Duration = Duration::from_secs(8);
 /// A batch has the bytes of at most this time. One larger command causes no longer pause for small ones.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Larger commands would exceed the lowest pace with such pauses. So they wait for the whole time of those before them.
@@ -37,6 +39,8 @@ pub(crate) struct Pace {
     /// The pace of each node, and when it lapses.
     learned: BTreeMap<NodeId, (u64, Duration)>,
     paused_until: Duration,
+    /// When the present halt began.
+    halted_at: Option<Duration>,
     /// When the pace will have allowed all proposed bytes.
     paid_at: Duration,
 }
@@ -71,6 +75,7 @@ impl Pace {
 
     /// Notes the announcement in a batch that was applied.
     pub(crate) fn learn(&mut self, node: NodeId, pace: u64, now: Duration) {
+        self.watch_halt(now);
         match pace {
             UNLIMITED => self.learned.remove(&node),
             HALT => self.learned.insert(node, (pace, now + HALT_LAPSES_AFTER)),
@@ -78,20 +83,28 @@ impl Pace {
         };
     }
 
+    /// Notes whether a halt has begun or ended.
+    pub(crate) fn watch_halt(&mut self, now: Duration) {
+        self.halted_at = (self.slowest(now) == Some(HALT)).then(|| self.halted_at.unwrap_or(now));
+    }
+
     /// The time before which a request of this size is not proposed. Ask again then.
     pub(crate) fn paused_until(&self, bytes: usize, now: Duration) -> Duration {
         match self.slowest(now) {
             None => Duration::ZERO,
             // The pace may end earlier.
+            Some(HALT) => now + REPEATED_AFTER,
             Some(_) if bytes > LARGE_BYTES => self.paid_at.min(now + REPEATED_AFTER),
             Some(_) => self.paused_until,
         }
     }
 
-    /// Whether a request of this size, which arrived at `since`, meets a halt or has waited too long for a large one.
+    /// Whether a request of this size, which arrived at `since`, meets a long halt or has waited too long for a large one.
     pub(crate) fn refuses(&self, bytes: usize, since: Duration, now: Duration) -> bool {
-        self.slowest(now) == Some(HALT)
-            || bytes > LARGE_BYTES && now >= since + WAIT_MAX && self.is_in_debt(now)
+        self.halted_at.is_some_and(|at| now >= at + HALT_REFUSES_AFTER)
+            || bytes > LARGE_BYTES
+                && now >= since + WAIT_MAX
+                && (self.is_in_debt(now) || self.halted_at.is_some())
     }
 
     fn is_in_debt(&self, now: Duration) -> bool {
@@ -187,11 +200,21 @@ mod tests {
     }
 
     #[test]
-    fn halt_refuses_even_a_small_command_until_it_lapses() {
+    fn halt_holds_small_commands_back_and_refuses_them_only_if_it_lasts() {
         let mut pace = Pace::default();
-        pace.learn(NodeId(2), HALT, ms(0));
-        let refuses = |now| pace.refuses(1, now, now);
-        assert_eq!([ms(1), LAPSES_AFTER, HALT_LAPSES_AFTER].map(refuses), [true, true, false]);
+        let fates =
+            [(0, true), (4, true), (8, true), (13, false), (14, true)].map(|(second, is_told)| {
+                let now = Duration::from_secs(second);
+                if is_told {
+                    pace.learn(NodeId(2), HALT, now);
+                }
+                pace.watch_halt(now);
+                (pace.paused_until(1, now) > now, pace.refuses(1, ms(0), now))
+            });
+        assert_eq!(
+            fates,
+            [(true, false), (true, false), (true, true), (false, false), (true, false)]
+        );
     }
 
     #[test]
