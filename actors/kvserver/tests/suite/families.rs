@@ -17,7 +17,7 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::{
     deltas::{Saved, USUAL, fill},
-    groups::{Groups, configuration},
+    groups::{Group, Groups, configuration},
     loans::op,
 };
 
@@ -56,7 +56,9 @@ impl Store {
 
     /// Takes a checkpoint of group 1, checks that it restores the state, and returns the bytes that it wrote.
     fn save(&mut self, saved: &mut Saved) -> usize {
-        let machine = &mut self.groups.group(1).machine;
+        let Group { machine, at, .. } = self.groups.group(1);
+        // An image is named by the index of its last change.
+        at.index = at.index.next();
         std::mem::swap(machine, &mut saved.log.machine);
         let bytes = saved.save();
         saved.restored(1000);
