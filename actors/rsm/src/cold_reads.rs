@@ -3,7 +3,10 @@
 //! Most are put aside until their blocks are fetched, and execute then. A long one executes on a copy of the present state, on
 //! another thread. Other reads may overtake both kinds.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    time::Duration,
+};
 
 use quorate_protocol::cold::MissingBlock;
 
@@ -16,6 +19,8 @@ use crate::{
 const FETCH_BYTES: u64 = 1 << 20;
 /// Each long read keeps an old state in memory.
 const DETACHED_MAX: usize = 32;
+/// A long read that has failed so often may be the cause of the crashes.
+const ATTEMPTS_MAX: u8 = 4;
 /// After this time the disk may hang, so the client should try another replica.
 const PROGRESS_MAX: Duration = Duration::from_secs(60);
 
@@ -28,7 +33,8 @@ pub(crate) enum DiskWork<R> {
 /// An rsm's reads, by the number of the work that they wait for.
 pub(crate) struct ColdReads<M: ReplicatedMachine, A> {
     by_fetch: BTreeMap<u64, Vec<Read<M, A>>>,
-    detached: BTreeMap<u64, Read<M, A>>,
+    /// The long reads, each with the count of its attempts.
+    detached: BTreeMap<u64, (Read<M, A>, u8)>,
     last_number: u64,
     /// The work that is not requested yet.
     work: Vec<(u64, DiskWork<M::Reply>)>,
@@ -94,20 +100,41 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
     /// Returns the waiter if there is no room.
     fn detach(&mut self, read: Read<M, A>, run: DetachedRead<M::Reply>) -> Option<Waiter<A>> {
         // The client of a retry will get the answer to its first attempt.
-        if self.detached.values().any(|other| other.request.id() == read.request.id()) {
+        if self.detached.values().any(|(other, _)| other.request.id() == read.request.id()) {
             return None;
         }
         if self.detached.len() >= DETACHED_MAX {
             return Some(read.waiter);
         }
         let number = self.request(DiskWork::Scan(run));
-        self.detached.insert(number, read);
+        self.detached.insert(number, (read, 1));
         None
+    }
+
+    /// Runs the long read with this number again under a new one, unless it has failed too often. If it can no longer
+    /// be detached, it counts as fetched.
+    pub(crate) fn retry_scan(
+        &mut self,
+        number: u64,
+        detach: impl FnOnce(&M::Command) -> Option<DetachedRead<M::Reply>>,
+    ) {
+        if let Entry::Occupied(failed) = self.detached.entry(number)
+            && let (_, ..ATTEMPTS_MAX) = failed.get()
+        {
+            let (read, attempts) = failed.remove();
+            if let Some(run) = detach(&read.request.command) {
+                let number = self.request(DiskWork::Scan(run));
+                self.detached.insert(number, (read, attempts + 1));
+            } else {
+                self.by_fetch.insert(number, vec![read]);
+            }
+        }
     }
 
     /// The clients of long reads that should keep waiting.
     pub(crate) fn scanning(&self, now: Duration) -> impl Iterator<Item = &Waiter<A>> {
-        self.detached.values().map(|it| &it.waiter).filter(move |it| now < it.since + PROGRESS_MAX)
+        let waiters = self.detached.values().map(|(read, _)| &read.waiter);
+        waiters.filter(move |it| now < it.since + PROGRESS_MAX)
     }
 
     /// Takes the work to request, with its numbers.
@@ -122,10 +149,53 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
 
     /// Takes the client of a long read that has ended.
     pub(crate) fn take_scanned(&mut self, number: u64) -> Option<Waiter<A>> {
-        Some(self.detached.remove(&number)?.waiter)
+        self.detached.remove(&number).map(|(read, _)| read.waiter)
     }
 
     pub(crate) fn into_reads(self) -> impl Iterator<Item = Read<M, A>> {
-        self.by_fetch.into_values().flatten().chain(self.detached.into_values())
+        let detached = self.detached.into_values().map(|(read, _)| read);
+        self.by_fetch.into_values().flatten().chain(detached)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{messages::Request, text_machine::Text};
+
+    type Scan = DetachedRead<<Text as ReplicatedMachine>::Reply>;
+
+    fn crashing() -> Scan {
+        Box::new(|| panic!("the scanner crashes"))
+    }
+
+    fn with_long_read() -> ColdReads<Text, ()> {
+        let request =
+            Request { client_id: 7, serial: 1, acked_below: 0, after: 0, command: String::new() };
+        let waiter = Waiter { token: 1, reply: None, since: Duration::ZERO };
+        let mut reads = ColdReads::default();
+        assert!(reads.detach(Read { request, waiter }, crashing()).is_none());
+        reads
+    }
+
+    #[test]
+    fn long_read_ends_after_its_fourth_failure() {
+        let mut reads = with_long_read();
+        let has_ended = [(); 4].map(|()| {
+            let (number, _) = reads.take_work().pop().expect("the read is requested");
+            reads.retry_scan(number, |_| Some(crashing()));
+            reads.take_scanned(number).is_some()
+        });
+        assert_eq!(has_ended, [false, false, false, true]);
+        assert_eq!((reads.len(), reads.take_work().len()), (0, 0));
+    }
+
+    #[test]
+    fn failed_read_runs_as_usual_if_it_can_no_longer_be_detached() {
+        let mut reads = with_long_read();
+        let (number, _) = reads.take_work().pop().expect("the read is requested");
+        reads.retry_scan(number, |_| None);
+        assert!(reads.take_scanned(number).is_none());
+        assert_eq!(reads.take_fetched(number).len(), 1);
     }
 }

@@ -88,9 +88,13 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.reads.cold.take_work()
     }
 
-    /// Answers the reads that have waited for the work with this number. A long read without a reply has failed, and its
-    /// client tries again.
+    /// Answers the reads that have waited for the work with this number. A long read without a reply was lost in a
+    /// crash of the scanner, and runs again.
     pub(crate) fn on_fetched(&mut self, number: u64, reply: Option<M::Reply>, out: &mut Out<Self>) {
+        let at = self.at(out.now);
+        if let Some(values) = self.replica.cold_values().filter(|_| reply.is_none()) {
+            self.reads.cold.retry_scan(number, |command| values.detach(at, command));
+        }
         let outcome = reply.map_or(Outcome::Busy, Outcome::Done);
         Self::answer(self.reads.cold.take_scanned(number).into_iter().zip([outcome]), out);
         let reads = self.reads.cold.take_fetched(number);
