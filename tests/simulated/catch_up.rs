@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_node::config::Engine;
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
+use quorate_runtime::CrashMode;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 
 const LATE: NodeId = NodeId(1);
@@ -30,15 +32,19 @@ async fn filled(world: &World, cold: &[NodeId]) -> Client {
     client
 }
 
-/// Replaces a disk under steady writes, over links on which a checkpoint takes longer than the log lasts. Returns the number of
-/// checkpoints that the replica has installed, if it votes at the end.
-async fn replace_disk(world: World, cold: &[NodeId]) -> Option<u64> {
-    let client = filled(&world, cold).await;
+/// Replaces a disk, behind links on which a checkpoint takes longer than the log lasts.
+fn lose_disk(world: &World) {
     world.kill(LATE);
     world.wipe(LATE);
     let delay = Duration::from_millis(10);
     world.net.set_slow([PEER, NodeId(3)].map(|peer| ((peer, LATE), delay)).into());
     world.start(LATE, false);
+}
+
+/// Replaces a disk under steady writes. Returns the number of checkpoints that the replica has installed, if it votes at the end.
+async fn replace_disk(world: World, cold: &[NodeId]) -> Option<u64> {
+    let client = filled(&world, cold).await;
+    lose_disk(&world);
     for round in 0..5 * KEYS {
         client.put(&format!("k{}", round % KEYS), format!("{round:01000}")).await;
         world.sleep_ms(10).await;
@@ -74,13 +80,60 @@ fn replica_catches_up_with_one_checkpoint_under_steady_writes() {
     });
 }
 
+#[test]
+fn crash_during_a_replay_loses_and_repeats_no_write() {
+    for_each_seed("spool crash", 1, |seed| {
+        for (victim, is_killed) in [(LATE, true), (LATE, false), (PEER, true)] {
+            run(seed, Options { engine: Engine::Raft, ..options() }, async |world| {
+                let client = filled(&world, &world.servers()).await;
+                lose_disk(&world);
+                let (mut expected, mut crashed_at) = (String::new(), None);
+                for round in 0..5 * KEYS {
+                    let mark = format!("{round} ");
+                    client.put(&format!("k{}", round % KEYS), vec![8; 1000]).await;
+                    client.append("marks", &mark).await;
+                    expected += &mark;
+                    world.sleep_ms(10).await;
+                    match crashed_at {
+                        Some(at) if round > at + KEYS / 4 => break,
+                        None if world.status(LATE).await.as_ref().is_some_and(is_replaying) => {
+                            crash(&world, victim, is_killed);
+                            crashed_at = Some(round);
+                        }
+                        _ => {}
+                    }
+                }
+                assert!(crashed_at.is_some(), "no spool was replayed");
+                assert_eq!(Client::new(&world, vec![LATE]).get("marks").await, expected);
+            });
+        }
+    });
+}
+
+fn is_replaying(status: &Status) -> bool {
+    status.installed > 0
+        && status.applied > status.checkpointed
+        && status.fetched.is_some_and(|(received, total)| received == total)
+}
+
+/// Restarts a node, or only its rsm.
+fn crash(world: &World, node: NodeId, is_killed: bool) {
+    if is_killed {
+        world.kill(node);
+        world.start(node, false);
+    } else {
+        let rsm = world.node(node).replica().expect("it runs").group.rsm.name();
+        world.node(node).ctx.crash(rsm, CrashMode::Now).expect("it lives there");
+    }
+}
+
 #[cfg(debug_assertions)]
 #[test]
 fn replica_needs_further_checkpoints_if_the_log_is_not_spooled() {
     use quorate_protocol::planted_bugs::{Bug, plant};
     plant(Some(Bug::LogNotSpooled));
     // A Paxos acceptor votes while it fetches, so it may need nothing from its peers.
-    let options = Options { engine: quorate_node::config::Engine::Raft, ..options() };
+    let options = Options { engine: Engine::Raft, ..options() };
     let installed =
         run(1, options, async |world| replace_disk(world, &[LATE, PEER, NodeId(3)]).await);
     plant(None);

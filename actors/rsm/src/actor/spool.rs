@@ -190,3 +190,26 @@ impl Spool {
         self.pace.get()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_persistence::Scratch;
+
+    use super::*;
+
+    #[test]
+    fn lease_keeps_entries_only_within_its_time_and_the_size_bound() {
+        let (mut spool, pager) = (Spool::default(), Scratch::new(std::env::temp_dir(), 0));
+        let (entry, now, saved) = (entry_bytes(None), Duration::ZERO, Index(90));
+        spool.lease(NodeId(2), Index(25), Phase::Loading, now);
+        let entries: Vec<_> =
+            (1..=100).map(|at| Chosen { index: Index(at), proposal: None }).collect();
+        spool.record((&entries, &Position::default()), 10 * entry, &pager);
+        let firsts = [(100, now), (45, now), (45, LEASE)].map(|(entries_max, now)| {
+            assert!(spool.trim(saved, entries_max * entry, now), "no disk space was freed");
+            let (content, _) = spool.get(spool.indexes().start).expect("a segment is left");
+            quorate_protocol::decode::<Entries>(&content.read()).unwrap().first.0
+        });
+        assert_eq!(firsts, [21, 61, 91]);
+    }
+}
