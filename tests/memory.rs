@@ -1,15 +1,18 @@
-//! The lab tests that measure memory: PX-08 (2015 Lab 3A), KV-03 (Lab 3B) and
+//! The tests that measure memory. Those of the labs are PX-08 (2015 Lab 3A), KV-03 (Lab 3B) and
 //! TestMemPutManyClientsReliable (6.5840 2026, Lab 2).
 //!
 //! They run one at a time in a separate binary with a counting allocator. All servers share the
 //! process, as in the labs. The simulated disks also use its heap, so their size is subtracted.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use peak_alloc::PeakAlloc;
+use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value, commands};
 use quorate_learner::Fate;
-use quorate_protocol::NodeId;
+use quorate_persistence::Scratch;
+use quorate_protocol::{FeatureLevel, NodeId, log::Index};
+use quorate_rsm::{At, StateMachine, machine::ColdValues};
 use quorate_sim::{Client, ENGINES, Options, Peer, PutError, World, for_each_seed, run, wait_for};
 
 #[global_allocator]
@@ -167,4 +170,68 @@ fn test_mem_put_many_clients_reliable() {
             });
         }
     });
+}
+
+fn execute(machine: &mut Machine, line: &str) -> Value {
+    let args: Vec<Bytes> = line.split(' ').map(|word| word.to_string().into()).collect();
+    let is_read = commands::find(&args[0]).expect("a command").part(&args).is_read();
+    let command =
+        Op::Redis(RedisCall { args, is_read, unix_us: 1 << 50, ..RedisCall::default() }).into();
+    let at = At { index: Index(1), time_ms: 0 };
+    let reply = if is_read { machine.read(at, &command) } else { Some(machine.apply(at, command)) };
+    match reply {
+        Some(Reply::Redis(value)) if !matches!(value, Value::Error(_)) => value,
+        other => panic!("{line:.40}: {other:?}"),
+    }
+}
+
+#[test]
+fn command_keeps_no_cold_items_that_it_only_passes() {
+    const ITEMS: usize = 2000;
+    const BYTES: usize = 24_000_000;
+    let _alone = alone();
+    let mut machine = Machine::whole();
+    machine.on_feature_level(FeatureLevel::NEWEST);
+    machine.use_pager(Arc::new(Scratch::new(std::env::temp_dir(), 200_000)));
+    let mut run = |line: &str| execute(&mut machine, line);
+    let item = |n: usize| format!("{n}{}", ".".repeat(BYTES / ITEMS));
+    for n in 1..=ITEMS {
+        let longitude = n as f64 / 1000.0;
+        for head in [
+            format!("hset h {n}"),
+            "sadd s".into(),
+            format!("geoadd z {longitude} 0"),
+            format!("xadd x {n} f"),
+        ] {
+            run(&format!("{head} {}", item(n)));
+        }
+    }
+    (1..=40).for_each(|n| _ = run(&format!("hset long {n} {}", ".".repeat(BYTES / 40))));
+    run("xgroup create x g 0");
+    run("xreadgroup group g c streams x >");
+    let numbers: String = (1..=ITEMS).map(|n| format!(" {n}")).collect();
+    let nearest = "geosearch z fromlonlat 1.0004 0 byradius 999 km count 3";
+    for line in [
+        "hscan h 0 match none count 9999",
+        "hscan h 0 count 9999 novalues",
+        "sscan s 0 match none count 9999",
+        "zscan z 0 match none count 9999",
+        "hrandfield h 1900",
+        "hrandfield long 40",
+        nearest,
+        "geosearchstore copy z fromlonlat 1 0 byradius 999 km",
+        "xautoclaim x g d 0 0 count 9999 justid",
+        "xautoclaim x g d 99999 0 count 9999",
+        &format!("xclaim x g c 0{numbers} justid"),
+        "xtrim x maxlen 0 acked",
+        "xtrim x maxlen 0 delref",
+    ] {
+        let before = HEAP.current_usage();
+        HEAP.reset_peak_usage();
+        run(line);
+        let bytes = HEAP.peak_usage() - before;
+        assert!(bytes < BYTES / 2, "{line:.40} takes {bytes} bytes");
+    }
+    assert!(run(nearest) == Value::Array([1000, 1001, 999].map(|n| Value::bulk(item(n))).into()));
+    assert_eq!([run("zcard copy"), run("xlen x")], [ITEMS as i64, 0].map(Value::Integer));
 }

@@ -588,6 +588,19 @@ fn long_read_runs_on_a_copy_of_the_state_and_reads_nothing_before() {
 }
 
 #[test]
+fn read_of_many_random_members_is_long() {
+    let mut cold = Cold::with_pages(1000, 1, 0);
+    grow_all_types(&mut cold.saved, 0..1500);
+    for head in ["hrandfield h", "srandmember s", "zrandmember z"] {
+        let are_long = [5, 1400, -1400].map(|count| {
+            let command = cold.saved.log.call(&format!("{head} {count}")).into();
+            cold.saved.log.machine.find_missing(&command, &mut vec![])
+        });
+        assert_eq!(are_long, [false, true, true], "{head}");
+    }
+}
+
+#[test]
 fn script_spills_the_values_that_it_changes_and_can_still_be_undone() {
     let mut cold = Cold::with_pages(1000, 8192, 500_000);
     let calls = |byte: char| {

@@ -124,8 +124,9 @@ impl<'a> Scan<'a> {
     }
 
     /// A name and its value, as far as the client wants them.
-    pub(super) fn pair(&self, name: &[u8], value: Value) -> impl Iterator<Item = Value> + use<> {
-        [bulk(name)].into_iter().chain((!self.only_names).then_some(value))
+    pub(super) fn pair(&self, name: &[u8], value: impl FnOnce() -> Value) -> [Option<Value>; 2] {
+        let fits = self.fits(name);
+        [fits.then(|| bulk(name)), (fits && !self.only_names).then(value)]
     }
 
     /// Builds the reply from the next cursor and the matches.

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{
-    answers::{bulk, many},
+    answers::many,
     arguments::{integer, is},
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
@@ -16,8 +16,8 @@ use super::{
     sorted_sets::zadd,
 };
 use crate::{
-    Value,
-    store::{SortedSet, Typed},
+    ANSWER_BYTES_MAX, Value,
+    store::{Scores, SortedSet, Typed},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -180,11 +180,21 @@ struct Search<'a> {
     stored: Option<(&'a Bytes, bool)>,
 }
 
+/// A search with a count drops its worst matches once it has more than this many.
+const SORTED_MIN: usize = 1024;
+
 /// A search result.
-struct Match<'a> {
-    member: &'a [u8],
+struct Match {
+    member: Bytes,
     score: f64,
     meters: f64,
+}
+
+impl Match {
+    /// The least that it adds to a reply.
+    fn weight(&self) -> usize {
+        Value::HEAD_BYTES + self.member.len()
+    }
 }
 
 fn measure(arg: &Bytes, what: &str, float: ReadFloat) -> Result<f64, Value> {
@@ -354,36 +364,64 @@ impl<'a> Search<'a> {
         Ok(wanted)
     }
 
-    fn run<'s>(&self, set: &'s SortedSet) -> Vec<Match<'s>> {
+    /// The members in the area, unsorted. They come one by one, since the set need not fit in memory.
+    fn matches(&self, set: &SortedSet) -> impl Iterator<Item = Match> {
         use std::ops::Bound::Included;
-        let Some(center) = self.center else { return vec![] };
-        let ranges = self.polygon.as_ref().map(Polygon::scores);
-        let ranges = ranges.or(self.area.map(|area| area.scores(center)));
+        let ranges = self.center.and_then(|center| {
+            self.polygon.as_ref().map(Polygon::scores).or(self.area.map(|area| area.scores(center)))
+        });
         let members = ranges.into_iter().flatten().flat_map(|(from, to)| {
             let place = |score: u64| set.below(Included(score as f64));
-            set.range(place(from)..place(to))
+            set.members_at(place(from)..place(to))
         });
         let near = members.filter_map(|(member, score)| {
-            let point = Point::of_score(score);
+            let (center, point) = (self.center?, Point::of_score(score));
             let meters = match &self.polygon {
                 Some(polygon) => polygon.contains(point).then(|| center.distance(point))?,
                 None => self.area?.reaches(center, point)?,
             };
-            Some(Match { member, score, meters })
+            Some(Match { member: Bytes::copy_from_slice(&member), score, meters })
         });
         let enough = if self.any { self.count } else { None };
-        let mut found: Vec<Match<'_>> = near.take(enough.unwrap_or(usize::MAX)).collect();
+        near.take(enough.unwrap_or(usize::MAX))
+    }
+
+    /// The first matches in the wanted order. They are complete unless they exceed `bytes_max`.
+    fn run(&self, set: &SortedSet, bytes_max: usize) -> Vec<Match> {
+        let (mut found, mut new_bytes) = (vec![], 0);
+        let len_max =
+            self.count.map_or(usize::MAX, |count| count.saturating_mul(2).max(SORTED_MIN));
+        for next in self.matches(set) {
+            new_bytes += next.weight();
+            found.push(next);
+            if found.len() > len_max || new_bytes > bytes_max / 8 {
+                self.keep_first(&mut found, bytes_max);
+                new_bytes = 0;
+            }
+        }
+        self.keep_first(&mut found, bytes_max);
+        found
+    }
+
+    /// Sorts matches, and keeps those within the count, through the one that exceeds `bytes_max`.
+    fn keep_first(&self, found: &mut Vec<Match>, bytes_max: usize) {
         match self.order {
             Some(true) => found.sort_by(|one, other| one.meters.total_cmp(&other.meters)),
             Some(false) => found.sort_by(|one, other| other.meters.total_cmp(&one.meters)),
             None => {}
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
-        found
+        let mut bytes = 0;
+        let last = found.iter().position(|it| {
+            bytes += it.weight();
+            bytes > bytes_max
+        });
+        found.truncate(last.map_or(usize::MAX, |last| last + 1));
     }
 
     fn answer(&self, set: &SortedSet) -> Answer {
-        let found = self.run(set).into_iter().map(|Match { member, score, meters }| {
+        let found = self.run(set, ANSWER_BYTES_MAX);
+        let found = found.into_iter().map(|Match { member, score, meters }| {
             let more = [
                 self.with_distance.then(|| distance(meters, self.unit)),
                 self.with_hash.then_some(Value::Integer(score as i64)),
@@ -391,21 +429,24 @@ impl<'a> Search<'a> {
             ];
             let mut all: Vec<Value> = more.into_iter().flatten().collect();
             if all.is_empty() {
-                return bulk(member);
+                return Value::Bulk(member);
             }
-            all.insert(0, bulk(member));
+            all.insert(0, Value::Bulk(member));
             Value::Array(all)
         });
         many(found, Value::Array)
     }
 
-    fn store(&self, set: &SortedSet) -> SortedSet {
+    fn store(&self, set: &SortedSet, mut stored: Scores<'_>) -> SortedSet {
         let by_distance = self.stored.is_some_and(|(_, by_distance)| by_distance);
-        let mut stored = SortedSet::new();
-        for Match { member, score, meters } in self.run(set) {
-            stored.put(member, if by_distance { meters / self.unit } else { score });
+        let put = |Match { member, score, meters }| {
+            stored.put(&member, if by_distance { meters / self.unit } else { score });
+        };
+        match self.count {
+            Some(_) if !self.any => self.run(set, usize::MAX).into_iter().for_each(put),
+            _ => self.matches(set).for_each(put),
         }
-        stored
+        stored.finish()
     }
 }
 
@@ -424,7 +465,7 @@ fn search_or_store(writer: &mut Writer<'_>, args: &[Bytes], from: Center) -> Ans
     match wanted.stored {
         None => wanted.answer(set),
         Some((key, _)) => {
-            let found = wanted.store(set);
+            let found = wanted.store(set, Scores::new(writer.store.pager()));
             keep(writer, key, found)
         }
     }
@@ -435,7 +476,7 @@ fn geosearchstore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (around, stored) = ((Center::Option, &args[0]), (false, Some(&args[1])));
     let wanted =
         Search::read(set, &args[3..], around, stored, (writer.float(), writer.is_redis_8()))?;
-    let found = wanted.store(set.unwrap_or(SortedSet::none()));
+    let found = wanted.store(set.unwrap_or(SortedSet::none()), Scores::new(writer.store.pager()));
     keep(writer, &args[1], found)
 }
 

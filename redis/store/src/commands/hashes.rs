@@ -169,13 +169,12 @@ fn hrandfield(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     errors::check_count(count.unwrap_or(0), with_values)?;
     let hash: &Hash = reader.typed(&args[1])?;
     let places = chosen(count.unwrap_or(1), hash.fields().len(), reader.chance()).into_iter();
-    let mut fields = places.map(|place| hash.fields().at(place));
+    let name = |place| hash.fields().look_at(place, |(field, _)| bulk(field));
+    let pair = |place| hash.fields().look_at(place, |(field, value)| (bulk(field), bulk(value)));
     match (count, with_values) {
-        (None, _) => Ok(fields.next().map_or(Value::Null, |(field, _)| bulk(field))),
-        (Some(_), false) => many(fields.map(|(field, _)| bulk(field)), Value::Array),
-        (Some(_), true) => {
-            pairs(fields.map(|(field, value)| (bulk(field), bulk(value))), Value::Pairs)
-        }
+        (None, _) => Ok(places.map(name).next().unwrap_or(Value::Null)),
+        (Some(_), false) => many(places.map(name), Value::Array),
+        (Some(_), true) => pairs(places.map(pair), Value::Pairs),
     }
 }
 
@@ -184,9 +183,8 @@ fn hscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
-    let (next, found) = found.fields().scan(scan.cursor, scan.count);
-    let found = found.into_iter().filter(|(field, _)| scan.fits(field));
-    // Values that are left out may be large.
-    let found = found.map(|(field, value)| (field, if scan.only_names { &[][..] } else { value }));
-    Scan::answer(next, found.flat_map(|(field, value)| scan.pair(field, bulk(value))))
+    let (next, found) = found
+        .fields()
+        .scan(scan.cursor, scan.count, |(field, value)| scan.pair(field, || bulk(value)));
+    Scan::answer(next, found.flatten().flatten())
 }

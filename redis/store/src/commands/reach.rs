@@ -30,7 +30,7 @@ pub(crate) fn bytes(call: &RedisCall, collection: &Collection) -> u64 {
     // These commands tell how many items they take, but not which.
     let count = match reach.name {
         "hrandfield" | "spop" | "srandmember" | "zpopmax" | "zpopmin" | "zrandmember" => {
-            reach.number(2).map_or(1, |count| count.unsigned_abs() as usize)
+            reach.drawn()
         }
         "blmpop" | "bzmpop" | "lmpop" | "xreadgroup" | "zmpop" => reach.count().unwrap_or(1),
         "zrangebylex" | "zrevrangebylex"
@@ -76,6 +76,9 @@ impl<'a> Reach<'a> {
             }
             // Their lookups are scattered. The caller knows the other operands.
             _ if is_intersection(call) => reach.wanted.is_long = true,
+            ("hrandfield" | "srandmember" | "zrandmember", _) => {
+                reach.wanted.is_long = collection.items().are_many_lookups(reach.drawn());
+            }
             (_, Collection::Hash(hash)) if !call.is_script() => reach.fields(hash.fields()),
             (_, Collection::Set(Set(members))) if !call.is_script() => reach.fields(members),
             (_, Collection::Hash(_) | Collection::Set(_)) => {}
@@ -92,6 +95,11 @@ impl<'a> Reach<'a> {
 
     fn number(&self, at: usize) -> Option<i64> {
         canonical_i64(self.args.get(at)?)
+    }
+
+    /// The count that follows the key, whatever its sign.
+    fn drawn(&self) -> usize {
+        self.number(2).map_or(1, |count| count.unsigned_abs() as usize)
     }
 
     fn count_at(&self, at: usize) -> Option<usize> {

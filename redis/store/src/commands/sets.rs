@@ -186,9 +186,10 @@ fn sscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
-    let (next, found) = found.0.scan(scan.cursor, scan.count);
-    let found = found.into_iter().map(|(member, _)| member).filter(|member| scan.fits(member));
-    Scan::answer(next, found.map(bulk))
+    let (next, found) = found
+        .0
+        .scan(scan.cursor, scan.count, |(member, _)| scan.fits(member).then(|| bulk(member)));
+    Scan::answer(next, found.flatten())
 }
 
 fn sets<'a>(reader: &'a Reader<'_>, keys: &[Bytes]) -> Result<Vec<&'a Set>, Value> {

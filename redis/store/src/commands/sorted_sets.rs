@@ -699,14 +699,10 @@ fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
         return Scan::answer(0, std::iter::empty());
     };
-    let (next, found) = match reader.is_small(found) {
-        true => (0, found.iter().collect()),
-        false => found.scan(scan.cursor, scan.count),
-    };
-    let found = found.into_iter().filter(|(member, _)| scan.fits(member));
     // Scores are strings in both RESP2 and RESP3, as in Redis.
-    Scan::answer(
-        next,
-        found.flat_map(|(member, score)| scan.pair(member, Value::bulk(digits(score)))),
-    )
+    let pair = |(member, score): (&[u8], f64)| scan.pair(member, || Value::bulk(digits(score)));
+    match found.scan(scan.cursor, scan.count, pair).filter(|_| !reader.is_small(found)) {
+        Some((next, batch)) => Scan::answer(next, batch.flatten().flatten()),
+        None => Scan::answer(0, found.iter().flat_map(pair).flatten()),
+    }
 }

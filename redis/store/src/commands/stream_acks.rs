@@ -188,7 +188,7 @@ fn xnack(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let ids = ids(texts.ok_or_else(|| Value::error("ERR syntax error, expected IDS keyword"))?)?;
     let release = |stream: &mut Stream, id: Id| {
-        let forced = (is_forced && stream.entry(id).is_some()).then_some(0);
+        let forced = (is_forced && stream.has(id)).then_some(0);
         let former = stream.pending(group, id).map(|pending| pending.times).or(forced)?;
         stream.release(group, id, times.unwrap_or(recount(former)));
         Some(())

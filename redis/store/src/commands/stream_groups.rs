@@ -343,15 +343,15 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(if found.is_empty() { Value::NullArray } else { Value::Named(found) })
 }
 
-/// The pending entries that CLAIM may take, each with its packed fields.
+/// The pending entries that CLAIM may take.
 pub(super) fn claimable<'a>(
     stream: &'a Stream,
     wanted: &ReadOptions<'a>,
     now: u64,
-) -> impl Iterator<Item = (Id, Pending, &'a [u8])> + use<'a> {
+) -> impl Iterator<Item = (Id, Pending)> + use<'a> {
     wanted.group.zip(wanted.min_idle).into_iter().flat_map(move |((group, _), min_idle)| {
         let idle = stream.by_idleness(group).take_while(move |(_, it)| it.is_idle(now, min_idle));
-        idle.filter_map(move |(id, pending)| Some((id, pending, stream.entry(id)?)))
+        idle.filter(move |(id, _)| stream.has(*id))
     })
 }
 
@@ -376,8 +376,9 @@ fn fresh(
     if !claimed.is_empty() || entries.clone().next().is_some() {
         // A reply that grows too long ends the reading.
         let entries = entries.inspect(|(id, _)| new.push(*id));
-        let old = claimed.iter().map(|(id, pending, packed)| {
-            described((*id, *packed), [visit.now.saturating_sub(pending.owner().1), pending.times])
+        let old = claimed.iter().filter_map(|(id, pending)| {
+            let idle = visit.now.saturating_sub(pending.owner().1);
+            Some(described((*id, stream.entry(*id)?), [idle, pending.times]))
         });
         streams::add(found, key, old.chain(entries.map(|entry| described(entry, [0, 0]))))?;
     }
@@ -407,7 +408,7 @@ fn history(
 fn take(stream: &mut Stream, visit: Visit<'_>, given: &Delivery, no_ack: bool) {
     visit.note(stream, !given.new.is_empty() || !given.is_history && !given.again.is_empty());
     for id in &given.again {
-        if let Some(pending) = stream.entry(*id).and_then(|_| stream.pending(visit.group, *id)) {
+        if let Some(pending) = stream.pending(visit.group, *id).filter(|_| stream.has(*id)) {
             visit.give(stream, *id, visit.now, visit.once_more(pending.times));
         }
     }
@@ -495,7 +496,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     // A repeated id either fails the idle check the second time or is delivered again.
     for id in ids {
         let former = stream.pending(&args[2], id);
-        if stream.entry(id).is_none() {
+        if !stream.has(id) {
             lost.push(id);
             continue;
         }
@@ -509,10 +510,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         done.insert(id);
         claimed.push(id);
     }
-    let answers = claimed.iter().map(|id| match (claim.only_ids, stream.entry(*id)) {
-        (false, Some(packed)) => shown((*id, packed)),
-        _ => shown_id(*id),
-    });
+    let answers = claimed.iter().map(|id| shown_claimed(stream, *id, claim.only_ids));
     let answer = many(answers, Value::Array)?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         if claim.last > group.last {
@@ -525,6 +523,11 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         });
     })?;
     Ok(answer)
+}
+
+fn shown_claimed(stream: &Stream, id: Id, only_id: bool) -> Value {
+    let packed = if only_id { None } else { stream.entry(id) };
+    packed.map_or_else(|| shown_id(id), |packed| shown((id, packed)))
 }
 
 /// Assigns pending entries to a consumer. `given` maps the former delivery count to the new time and count.
@@ -571,18 +574,15 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             break;
         }
         let Some((id, former)) = pending.next() else { break };
-        match stream.entry(id) {
-            None => lost.push(id),
-            Some(_) if !former.is_idle(visit.now, min_idle) => {}
-            Some(_) => claimed.push(id),
+        if !stream.has(id) {
+            lost.push(id);
+        } else if former.is_idle(visit.now, min_idle) {
+            claimed.push(id);
         }
     }
     let next = pending.next().map_or(Id::MIN, |(id, _)| id);
     drop(pending);
-    let answers = claimed.iter().map(|id| match (only_ids, stream.entry(*id)) {
-        (false, Some(packed)) => shown((*id, packed)),
-        _ => shown_id(*id),
-    });
+    let answers = claimed.iter().map(|id| shown_claimed(stream, *id, only_ids));
     let answers = many(answers, Value::Array)?;
     let gone = many(lost.iter().copied().map(shown_id), Value::Array)?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {

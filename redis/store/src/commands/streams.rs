@@ -251,7 +251,7 @@ impl<'a> Options<'a> {
             let is_kept = matches!(self.trim, Some(Trim::Before(first)) if *id >= first);
             !(is_kept || respects && *id > groups.read_through)
         };
-        let ids = stream.all().map(|(id, _)| id).take_while(is_in_reach);
+        let ids = stream.ids().take_while(is_in_reach);
         ids.filter(|id| !(respects && groups.need(stream, *id))).take(self.count(stream)).collect()
     }
 
@@ -367,7 +367,7 @@ fn xdel(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return Ok(Value::Integer(0));
     }
     let ids = ids(&args[2..])?;
-    if !ids.iter().any(|id| stream.entry(*id).is_some()) {
+    if !ids.iter().any(|id| stream.has(*id)) {
         return Ok(Value::Integer(0));
     }
     let remove = |stream: &mut Stream| ids.iter().filter(|id| stream.remove(**id)).count();

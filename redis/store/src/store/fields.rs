@@ -233,6 +233,11 @@ impl Fields {
         parts(self.items.get(place).expect("STORE-4: there is no such field"))
     }
 
+    /// Like `at`; see [`Items::look_at`].
+    pub(crate) fn look_at<T>(&self, place: usize, take: impl FnOnce(Pair<'_>) -> T) -> T {
+        self.items.look_at(place, |item| take(parts(item)))
+    }
+
     /// Sets a field. Returns whether it is new.
     pub(crate) fn put(&mut self, field: &[u8], value: &[u8]) -> bool {
         let head = head(field);
@@ -277,26 +282,32 @@ impl Fields {
         self.items.iter().map(parts)
     }
 
-    /// Returns the next cursor (0 at the end) and at least `count` fields, if available. A small
+    /// Returns the next cursor (0 at the end), and what `take` makes of at least `count` fields, if available. A small
     /// map returns all its fields at once.
-    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<Pair<'_>>) {
+    pub(crate) fn scan<T>(
+        &self,
+        cursor: u64,
+        count: usize,
+        take: impl Fn(Pair<'_>) -> T,
+    ) -> (u64, impl Iterator<Item = T>) {
+        let (next, places) = self.batch(cursor, count);
+        (next, self.items.scan(places).map(move |item| take(parts(&item))))
+    }
+
+    fn batch(&self, cursor: u64, count: usize) -> (u64, Range<usize>) {
         if self.order != Order::Hashes {
-            return (0, self.iter().collect());
+            return (0, 0..self.len());
         }
         // A cursor above the hash range is past the end.
         let first =
             u32::try_from(cursor).map_or(self.len(), |c| self.items.search(&c.to_be_bytes()));
-        let mut items = self.items.range(first..);
-        let mut found: Vec<&[u8]> = items.by_ref().take(count.max(1)).collect();
-        let last = found.last().map_or(0, |item| hash_of(item));
-        for item in items {
-            // Fields with the same hash stay in one batch.
-            if hash_of(item) != last {
-                return (hash_of(item).into(), found.into_iter().map(parts).collect());
-            }
-            found.push(item);
+        let hash_at = |place| self.items.look_at(place, hash_of);
+        // Fields with the same hash stay in one batch.
+        let mut ends = first.saturating_add(count.max(1))..self.len();
+        match ends.find(|end| hash_at(*end) != hash_at(end - 1)) {
+            Some(end) => (hash_at(end).into(), first..end),
+            None => (0, first..self.len()),
         }
-        (0, found.into_iter().map(parts).collect())
     }
 
     /// Like [`Items::splice`], but also checks the items.
@@ -386,9 +397,10 @@ mod tests {
         (0..1000).for_each(|number| _ = fields.put(&name(number), b""));
         let (mut cursor, mut seen) = (0, vec![]);
         for round in 0.. {
-            let (next, found) = fields.scan(cursor, 7);
+            let (next, found) = fields.scan(cursor, 7, |(field, _)| field.to_vec());
+            let found = Vec::from_iter(found);
             assert!(found.len() >= 7 || next == 0);
-            seen.extend(found.into_iter().map(|(field, _)| field.to_vec()));
+            seen.extend(found);
             // Add and remove fields above 500 during the scan.
             fields.remove(&name(500 + round * 31 % 500));
             fields.put(&name(1000 + round), b"");

@@ -339,6 +339,12 @@ impl Items {
         self.pick(node, |_| Some(at - first))
     }
 
+    /// Like `get`, for a caller that keeps only what `take` makes of the item.
+    pub(crate) fn look_at<T>(&self, at: usize, take: impl FnOnce(&[u8]) -> T) -> T {
+        let (node, first) = self.root.bottom_at(at);
+        take(self.peek(node).get(at - first))
+    }
+
     /// Returns the number of items less than `bytes`. The items must be sorted.
     pub(crate) fn search(&self, bytes: &[u8]) -> usize {
         let (node, before) = self.descend(bytes, |node| node.cmp_first(Key::Whole(bytes)).is_lt());

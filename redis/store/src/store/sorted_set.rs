@@ -237,7 +237,12 @@ impl SortedSet {
 
     /// Like `iter`; see [`Items::scan`].
     pub(crate) fn members(&self) -> impl Iterator<Item = (Item<'_>, f64)> {
-        self.items.scan(..).map(|item| (item.clone().behind(SCORE_BYTES), parts(&item).1))
+        self.members_at(0..self.len())
+    }
+
+    /// Like `range`; see [`Items::scan`].
+    pub(crate) fn members_at(&self, places: Range<usize>) -> impl Iterator<Item = (Item<'_>, f64)> {
+        self.items.scan(places).map(|item| (item.clone().behind(SCORE_BYTES), parts(&item).1))
     }
 
     /// Calls `visit` for each member, in the order of the index. Lookups in another index then go through its pages once.
@@ -293,12 +298,19 @@ impl SortedSet {
         self.items.range(places).map(parts)
     }
 
-    /// Scans the members from a cursor; see [`Fields::scan`].
-    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (u64, Vec<(&[u8], f64)>) {
-        let Some(scores) = &self.scores else { return (0, self.iter().collect()) };
-        let (next, found) = scores.scan(cursor, count);
+    /// Scans the members from a cursor, if the set has an index; see [`Fields::scan`].
+    pub(crate) fn scan<T>(
+        &self,
+        cursor: u64,
+        count: usize,
+        take: impl Fn((&[u8], f64)) -> T,
+    ) -> Option<(u64, impl Iterator<Item = T>)> {
         let score = |key: &[u8]| key.first_chunk().map_or(0.0, |key| score_of(*key));
-        (next, found.into_iter().map(|(member, key)| (member, score(key))).collect())
+        Some(
+            self.scores
+                .as_ref()?
+                .scan(cursor, count, move |(member, key)| take((member, score(key)))),
+        )
     }
 
     /// Appends an item from another set's [`SortedSet::items`]. Returns `false` if it is invalid or

@@ -358,6 +358,16 @@ impl Stream {
         self.value(&key(ENTRY, &[], Some(id)))
     }
 
+    /// Whether an entry exists. Unlike `entry`, it does not keep it in memory.
+    pub(crate) fn has(&self, id: Id) -> bool {
+        self.0.look_up(Key::Beginning(&key(ENTRY, &[], Some(id))), |_| ()).is_some()
+    }
+
+    /// The ids of all entries; see [`Items::scan`].
+    pub(crate) fn ids(&self) -> impl Iterator<Item = Id> {
+        self.0.scan(self.places(Id::MIN, Id::MAX)).filter_map(|item| Some(entry(&item)?.0))
+    }
+
     /// Returns the first id, or the minimum id if the stream is empty.
     pub(crate) fn first(&self) -> Id {
         self.all().next().map_or(Id::MIN, |(id, _)| id)
@@ -469,7 +479,8 @@ impl Stream {
     }
 
     pub(crate) fn pending(&self, group: &[u8], id: Id) -> Option<Pending> {
-        self.value(&key(PENDING, &[group], Some(id))).and_then(Pending::read)
+        let key = key(PENDING, &[group], Some(id));
+        self.0.look_up(Key::Beginning(&key), |item| Pending::read(item.strip_prefix(&*key)?))?
     }
 
     /// Iterates over a group's pending entries, starting at `from`.
@@ -480,7 +491,7 @@ impl Stream {
     ) -> impl DoubleEndedIterator<Item = (Id, Pending)> + use<'a> {
         let behind = behind(key(PENDING, &[group], None));
         let from = self.0.search(&key(PENDING, &[group], Some(from)));
-        self.0.range(from..self.0.search(&behind)).filter_map(|item| {
+        self.0.scan(from..self.0.search(&behind)).filter_map(|item| {
             let mut rest = &item[1..];
             take_name(&mut rest)?;
             Some((take_id(&mut rest)?, Pending::read(rest)?))
@@ -496,7 +507,7 @@ impl Stream {
     ) -> impl Iterator<Item = Id> + use<'a> {
         let behind = behind(key(OWNED, &[group, consumer], None));
         let from = self.0.search(&key(OWNED, &[group, consumer], Some(from)));
-        self.0.range(from..self.0.search(&behind)).filter_map(|item| {
+        self.0.scan(from..self.0.search(&behind)).filter_map(|item| {
             let id = item.last_chunk()?;
             Some(Id(u128::from_be_bytes(*id)))
         })

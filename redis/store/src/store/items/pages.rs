@@ -22,6 +22,8 @@ const SHARED_BYTES_MAX: usize = 104;
 const STEP_PAGES: u64 = 32;
 /// Lookups pin this many pages. Further ones pin only the items that they find.
 const PINS_MAX: usize = 256;
+/// They pin fewer if the pages are larger than this, as those of long items are.
+const PINNED_PAGE_BYTES: usize = 8 << 10;
 /// What an item adds to each copy of a reply, on average.
 const REPLY_ITEM_BYTES: u64 = 16;
 /// An estimate takes the average for the items beyond this many leaves.
@@ -60,6 +62,10 @@ impl Page {
         let (ends, bytes) = page.split_at(self.len() * ITEM_BYTES as usize);
         let ends = ends.as_chunks().0.iter().map(|end| u32::from_le_bytes(*end));
         Leaf { ends: ends.collect(), bytes: bytes.to_vec() }
+    }
+
+    fn address(&self) -> usize {
+        ptr::from_ref(&*self.file).addr()
     }
 
     pub(super) fn read_ahead(&self) {
@@ -159,6 +165,10 @@ impl Paging {
         children.shrink_to_fit();
     }
 
+    fn may_pin(&self, page: &Page) -> bool {
+        self.pins.len() * (page.block.bytes as usize).div_ceil(PINNED_PAGE_BYTES) < PINS_MAX
+    }
+
     fn forget(&mut self, block: Block) {
         (self.pages, self.bytes) = (self.pages - 1, self.bytes - u64::from(block.bytes));
     }
@@ -228,8 +238,8 @@ impl Items {
     #[inline]
     pub(super) fn peek<'a>(&'a self, node: &'a Node) -> Cow<'a, Leaf> {
         match (node, &self.paging) {
-            (Node::Page(page), Some(paging)) if paging.pins.len() >= PINS_MAX => {
-                Cow::Owned(page.read())
+            (Node::Page(page), Some(paging)) if !paging.may_pin(page) => {
+                self.pinned(page).map_or_else(|| Cow::Owned(page.read()), Cow::Borrowed)
             }
             _ => Cow::Borrowed(self.leaf(node)),
         }
@@ -254,11 +264,15 @@ impl Items {
         })
     }
 
+    pub(super) fn pinned(&self, page: &Page) -> Option<&Leaf> {
+        self.paging.as_ref()?.pins.get(&(page.address(), None))
+    }
+
     fn pin(&self, node: &Node, item: Option<usize>, read: impl FnOnce(&Page) -> Leaf) -> &Leaf {
         let (Node::Page(page), Some(paging)) = (node, &self.paging) else {
             panic!("STORE-4: a branch has no items");
         };
-        let key = (ptr::from_ref(&*page.file).addr(), item);
+        let key = (page.address(), item);
         paging.pins.get(&key).unwrap_or_else(|| {
             let pins = paging.pins.len() + 1;
             if item.is_none() && pins.is_multiple_of(PINS_MAX) {
@@ -363,6 +377,11 @@ impl Items {
             rest.start = end;
         }
         bytes + rest.len() as u64 * (self.bytes / self.len as u64)
+    }
+
+    /// Whether this many lookups at random places would read too many pages for the cache.
+    pub(crate) fn are_many_lookups(&self, count: usize) -> bool {
+        self.paging.as_ref().is_some_and(|paging| count.min(paging.pages as usize) > WANTED_MAX)
     }
 
     /// Adds the pages of a range. Returns whether it can be read without the disk.

@@ -121,7 +121,8 @@ impl<'a> Scan<'a> {
                     next.for_each(|page| page.read_ahead());
                 }
                 self.pages += 1;
-                Source::Page(Rc::new(page.read()))
+                let read = || Source::Page(Rc::new(page.read()));
+                self.items.pinned(page).map_or_else(read, Source::Leaf)
             }
             leaf => Source::Leaf(self.items.leaf(leaf)),
         };

@@ -68,7 +68,7 @@ impl Stream {
         &self,
         places: Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Id)> {
-        self.0.range(places).filter_map(|item| {
+        self.0.scan(places).filter_map(|item| {
             let mut rest = &item[1..];
             take_name(&mut rest)?;
             Some((take_name(&mut rest)?.get(1..)?.to_vec(), take_id(&mut rest)?))
