@@ -112,7 +112,15 @@ fn restart_turns_values_on_disk_off_and_on() {
         cluster.settings = settings;
         cluster.start(0);
         check(cluster.resp(0));
-        assert_eq!(figure(cluster.debug(0), "cold_keys") > 0, !cluster.settings.is_empty());
+        // Peers may have answered while the node replaced its state by a snapshot.
+        let metrics = wait_until("the node's own state", || {
+            Some(scrape(cluster.debug(0)))
+                .filter(|it| metric(it, "quorate_group_bytes", "") > MEMORY_BYTES as f64)
+        });
+        assert_eq!(
+            metric(&metrics, "quorate_store_cold_keys", "") > 0.0,
+            !cluster.settings.is_empty()
+        );
         write(&cluster, (0..KEYS).step_by(10), 2);
     }
     check(cluster.resp(1));
