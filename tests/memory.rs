@@ -180,9 +180,24 @@ fn execute(machine: &mut Machine, line: &str) -> Value {
     let at = At { index: Index(1), time_ms: 0 };
     let reply = if is_read { machine.read(at, &command) } else { Some(machine.apply(at, command)) };
     match reply {
-        Some(Reply::Redis(value)) if !matches!(value, Value::Error(_)) => value,
+        Some(Reply::Redis(value)) => value,
         other => panic!("{line:.40}: {other:?}"),
     }
+}
+
+/// Returns a function that runs commands on a machine with little memory.
+fn paged_machine() -> impl FnMut(&str) -> Value {
+    let mut machine = Machine::whole();
+    machine.on_feature_level(FeatureLevel::NEWEST);
+    machine.use_pager(Arc::new(Scratch::new(std::env::temp_dir(), 200_000)));
+    move |line| execute(&mut machine, line)
+}
+
+/// Returns a reply, and the most bytes that it took to make.
+fn with_peak(run: impl FnOnce() -> Value) -> (Value, usize) {
+    let before = HEAP.current_usage();
+    HEAP.reset_peak_usage();
+    (run(), HEAP.peak_usage() - before)
 }
 
 #[test]
@@ -190,10 +205,7 @@ fn command_keeps_no_cold_items_that_it_only_passes() {
     const ITEMS: usize = 2000;
     const BYTES: usize = 24_000_000;
     let _alone = alone();
-    let mut machine = Machine::whole();
-    machine.on_feature_level(FeatureLevel::NEWEST);
-    machine.use_pager(Arc::new(Scratch::new(std::env::temp_dir(), 200_000)));
-    let mut run = |line: &str| execute(&mut machine, line);
+    let mut run = paged_machine();
     let item = |n: usize| format!("{n}{}", ".".repeat(BYTES / ITEMS));
     for n in 1..=ITEMS {
         let longitude = n as f64 / 1000.0;
@@ -220,18 +232,33 @@ fn command_keeps_no_cold_items_that_it_only_passes() {
         "hrandfield long 40",
         nearest,
         "geosearchstore copy z fromlonlat 1 0 byradius 999 km",
+        "geosearchstore most z fromlonlat 1 0 byradius 999 km count 1900",
         "xautoclaim x g d 0 0 count 9999 justid",
         "xautoclaim x g d 99999 0 count 9999",
         &format!("xclaim x g c 0{numbers} justid"),
         "xtrim x maxlen 0 acked",
         "xtrim x maxlen 0 delref",
     ] {
-        let before = HEAP.current_usage();
-        HEAP.reset_peak_usage();
-        run(line);
-        let bytes = HEAP.peak_usage() - before;
+        let (reply, bytes) = with_peak(|| run(line));
+        assert!(!matches!(reply, Value::Error(_)), "{line:.40}: {reply:?}");
         assert!(bytes < BYTES / 2, "{line:.40} takes {bytes} bytes");
     }
     assert!(run(nearest) == Value::Array([1000, 1001, 999].map(|n| Value::bulk(item(n))).into()));
-    assert_eq!([run("zcard copy"), run("xlen x")], [ITEMS as i64, 0].map(Value::Integer));
+    assert_eq!(
+        [run("zcard copy"), run("zcard most"), run("xlen x")],
+        [ITEMS as i64, 1900, 0].map(Value::Integer)
+    );
+}
+
+#[test]
+#[ignore = "long"]
+fn xinfo_refuses_a_long_pending_list_before_it_has_read_all() {
+    let _alone = alone();
+    let mut run = paged_machine();
+    (1..=1200).for_each(|n| _ = run(&format!("xadd x {n} f v")));
+    run("xgroup create x g 0");
+    run(&format!("xreadgroup group g {} streams x >", "c".repeat(100_000)));
+    let (reply, bytes) = with_peak(|| run("xinfo stream x full count 0"));
+    assert!(matches!(reply, Value::Error(text) if text.ends_with(b"ask for fewer")));
+    assert!(bytes < 90_000_000, "{bytes} bytes");
 }

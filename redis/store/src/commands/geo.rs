@@ -386,42 +386,39 @@ impl<'a> Search<'a> {
         near.take(enough.unwrap_or(usize::MAX))
     }
 
-    /// The first matches in the wanted order. They are complete unless they exceed `bytes_max`.
-    fn run(&self, set: &SortedSet, bytes_max: usize) -> Vec<Match> {
+    /// The first matches in the wanted order. They are complete unless they exceed one reply.
+    fn run(&self, set: &SortedSet) -> Vec<Match> {
         let (mut found, mut new_bytes) = (vec![], 0);
         let len_max =
             self.count.map_or(usize::MAX, |count| count.saturating_mul(2).max(SORTED_MIN));
         for next in self.matches(set) {
             new_bytes += next.weight();
             found.push(next);
-            if found.len() > len_max || new_bytes > bytes_max / 8 {
-                self.keep_first(&mut found, bytes_max);
+            if found.len() > len_max || new_bytes > ANSWER_BYTES_MAX / 8 {
+                self.keep_first(&mut found);
                 new_bytes = 0;
             }
         }
-        self.keep_first(&mut found, bytes_max);
+        self.keep_first(&mut found);
         found
     }
 
-    /// Sorts matches, and keeps those within the count, through the one that exceeds `bytes_max`.
-    fn keep_first(&self, found: &mut Vec<Match>, bytes_max: usize) {
-        match self.order {
-            Some(true) => found.sort_by(|one, other| one.meters.total_cmp(&other.meters)),
-            Some(false) => found.sort_by(|one, other| other.meters.total_cmp(&one.meters)),
-            None => {}
+    /// Sorts matches, and keeps those within the count, through the one that exceeds one reply.
+    fn keep_first(&self, found: &mut Vec<Match>) {
+        if self.order.is_some() {
+            found.sort_by(|one, other| self.sort_key(one).total_cmp(&self.sort_key(other)));
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
         let mut bytes = 0;
         let last = found.iter().position(|it| {
             bytes += it.weight();
-            bytes > bytes_max
+            bytes > ANSWER_BYTES_MAX
         });
         found.truncate(last.map_or(usize::MAX, |last| last + 1));
     }
 
     fn answer(&self, set: &SortedSet) -> Answer {
-        let found = self.run(set, ANSWER_BYTES_MAX);
-        let found = found.into_iter().map(|Match { member, score, meters }| {
+        let found = self.run(set).into_iter().map(|Match { member, score, meters }| {
             let more = [
                 self.with_distance.then(|| distance(meters, self.unit)),
                 self.with_hash.then_some(Value::Integer(score as i64)),
@@ -442,11 +439,33 @@ impl<'a> Search<'a> {
         let put = |Match { member, score, meters }| {
             stored.put(&member, if by_distance { meters / self.unit } else { score });
         };
-        match self.count {
-            Some(_) if !self.any => self.run(set, usize::MAX).into_iter().for_each(put),
-            _ => self.matches(set).for_each(put),
-        }
+        let mut cut = self.count.and_then(|count| self.cut(set, count));
+        let is_kept = |next: &Match| {
+            let Some((last, ties)) = &mut cut else { return true };
+            let order = self.sort_key(next).total_cmp(last);
+            let is_tie = order.is_eq() && *ties > 0;
+            *ties -= usize::from(is_tie);
+            order.is_lt() || is_tie
+        };
+        self.matches(set).filter(is_kept).for_each(put);
         stored.finish()
+    }
+
+    fn sort_key(&self, found: &Match) -> f64 {
+        if self.order == Some(false) { -found.meters } else { found.meters }
+    }
+
+    /// Returns the last sort key of the first `count` matches, and how many of those have it. Their members may not fit in memory.
+    fn cut(&self, set: &SortedSet, count: usize) -> Option<(f64, usize)> {
+        let (mut rest, mut first) =
+            (self.matches(set).map(|it| self.sort_key(&it)).peekable(), vec![]);
+        while rest.peek().is_some() {
+            first.extend(rest.by_ref().take(count.max(SORTED_MIN)));
+            first.sort_unstable_by(f64::total_cmp);
+            first.truncate(count);
+        }
+        let last = first.last()?;
+        Some((*last, first.iter().filter(|key| key.total_cmp(last).is_eq()).count()))
     }
 }
 

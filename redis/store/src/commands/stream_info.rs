@@ -1,5 +1,7 @@
 //! XINFO and XPENDING, which describe a stream and its groups.
 
+use std::cell::Cell;
+
 use bytes::Bytes;
 
 use super::{
@@ -13,7 +15,7 @@ use super::{
     streams::{interval_end, interval_start, read, reader_now, shown, shown_id},
 };
 use crate::{
-    Value,
+    ANSWER_BYTES_MAX, Value,
     store::{Id, Pending, Stream},
 };
 
@@ -210,6 +212,9 @@ fn in_full(
     most: usize,
     is_redis_8: bool,
 ) -> Result<[(&'static str, Value); 2], Value> {
+    // The lists end just beyond the size of one reply, which `many` then refuses.
+    let bytes = Cell::new(0);
+    let has_room = |next: &Value| bytes.replace(bytes.get() + next.weight()) <= ANSWER_BYTES_MAX;
     let groups = stream.groups().map(|(name, group)| {
         let pending = stream.pending_from(&name, Id::MIN).take(most);
         let pending = pending.map(|(id, pending)| {
@@ -224,7 +229,7 @@ fn in_full(
                 Some(Value::Array(vec![shown_id(id), given, times]))
             });
             let count = stream.pending_count(&name, Some(&consumer)) as u64;
-            let owned = Value::Array(owned.collect());
+            let owned = Value::Array(owned.take_while(has_room).collect());
             let active = known.active.map_or(Value::Integer(-1), Value::count);
             map([
                 ("name", Value::bulk(consumer)),
@@ -241,7 +246,7 @@ fn in_full(
             ("lag", lag(stream, group, is_redis_8)),
             ("pel-count", Value::count(stream.pending_count(&name, None) as u64)),
             ("nacked-count", Value::count(stream.released_count(&name) as u64)),
-            ("pending", Value::Array(pending.collect())),
+            ("pending", Value::Array(pending.take_while(has_room).collect())),
             ("consumers", Value::Array(consumers.collect())),
         ];
         map(fields.into_iter().filter(|(name, _)| is_redis_8 || *name != "nacked-count"))
