@@ -160,6 +160,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
         let pace = self.shell.checkpoints.pace(ctx.uptime(), &self.shell.ports);
         self.driver.core_mut().set_pace(pace.into_iter().chain(self.spool.pace()).min());
+        self.driver.core_mut().set_replaying(self.replaying.has_more());
         self.driver.step_plain(ctx, &mut self.shell, step);
         self.fetch_for_reads();
         if std::mem::take(&mut self.shell.has_notified) {

@@ -103,6 +103,8 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     /// listener gets no changes from earlier entries. The first read barrier supplies the index.
     live_from: Option<Index>,
     is_stopped: bool,
+    /// Whether further entries wait in the spool of a peer.
+    is_replaying: bool,
     /// Whether this node's journal is short of disk space.
     is_full: bool,
     /// Whether the node keeps values on disk.
@@ -134,6 +136,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             tracks_changes: false,
             live_from: None,
             is_stopped: false,
+            is_replaying: false,
             is_full: false,
             has_cold_tier: false,
         }
@@ -174,6 +177,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let may_enter =
             self.level() >= FeatureLevel::ONE_STORE && !self.is_full && !self.is_stopped;
         self.pace.news(now).filter(|_| may_enter)
+    }
+
+    pub(crate) fn set_replaying(&mut self, is_replaying: bool) {
+        self.is_replaying = is_replaying;
     }
 
     /// The state machine.
@@ -445,7 +452,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 self.answer_reads(false, out);
             }
             Event::ProposeAgain => {
-                self.propose_again(false, out);
+                // Each checkpoint of a replay causes this event, and the copies could outgrow the replay. The timer repeats
+                // what was really lost.
+                if !self.is_replaying {
+                    self.propose_again(false, out);
+                }
                 Self::answer_all(self.offers.abandon(), &Outcome::Displaced, out);
             }
             Event::Role { leader } => {
