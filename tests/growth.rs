@@ -47,15 +47,10 @@ fn check_events(subscriber: SocketAddr, writer: SocketAddr) {
     let (mut listening, mut writing) = (connect(subscriber).unwrap(), connect(writer).unwrap());
     let mut events = listening.as_pubsub();
     events.psubscribe("__keyspace@0__:event:*").unwrap();
-    // The subscriber's node has asked every other node to forward events. This read follows those
-    // requests on the same links, so it acts as a barrier.
-    redis::cmd("DBSIZE").exec(&mut connect(subscriber).unwrap()).unwrap();
     for key in (0..100).map(|number| format!("event:{number}")) {
         redis::cmd("SET").arg(&key).arg(1).exec(&mut writing).unwrap();
-        assert_eq!(
-            events.get_message().unwrap().get_channel_name(),
-            format!("__keyspace@0__:{key}")
-        );
+        let event = events.get_message().unwrap_or_else(|error| panic!("{key}: {error}"));
+        assert_eq!(event.get_channel_name(), format!("__keyspace@0__:{key}"));
     }
 }
 

@@ -426,6 +426,7 @@ impl Actor for Gateway {
                 if self.caches.feeds.on_report(from.node.machine(), feed, self.info.now_us) {
                     self.invalidate_all(ctx);
                 }
+                self.confirm_listeners(ctx);
             }
             Message::Relayed { publications, keys, has_more } => {
                 self.caches.feeds.on_relayed(from.node.machine());
@@ -501,6 +502,7 @@ impl Actor for Gateway {
                 if self.caches.feeds.expire(self.info.now_us) || self.info.replicas.hang() {
                     self.invalidate_all(ctx);
                 }
+                self.confirm_listeners(ctx);
             }
         }
     }

@@ -18,7 +18,7 @@ pub enum Kind {
 }
 
 /// The prefix of keyspace event channels.
-const KEY_EVENTS: &[u8] = b"__key";
+pub(crate) const KEY_EVENTS: &[u8] = b"__key";
 
 /// A subscription's kind and name.
 pub(crate) type Subject = (Kind, Bytes);

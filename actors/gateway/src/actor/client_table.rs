@@ -1,6 +1,7 @@
 //! Admits and disconnects clients, and bounds the memory that they hold together.
 
 use std::{
+    collections::BTreeMap,
     ops::{Deref, DerefMut},
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -40,6 +41,8 @@ pub(super) struct ClientTable {
     stalled: usize,
     /// Disconnected clients that the gateway has not taken yet.
     closed: Vec<ConnectionId>,
+    /// Clients whose output is held back, each with its deadline.
+    held: BTreeMap<ConnectionId, Instant>,
 }
 
 impl ClientTable {
@@ -54,6 +57,7 @@ impl ClientTable {
             unread: 0,
             stalled: 0,
             closed: vec![],
+            held: BTreeMap::new(),
         }
     }
 
@@ -125,6 +129,18 @@ impl ClientTable {
         self.throttle.resume(&mut self.clients);
     }
 
+    /// Holds back a client's output until it is released.
+    pub(super) fn hold(&mut self, id: ConnectionId, deadline: Instant) {
+        self.held.entry(id).or_insert(deadline);
+    }
+
+    /// Releases and returns the held clients whose deadlines match.
+    pub(super) fn release(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<ConnectionId> {
+        let due = self.held.iter().filter(|(_, at)| is_due(**at)).map(|(id, _)| *id).collect();
+        self.held.retain(|_, at| !is_due(*at));
+        due
+    }
+
     /// Writes a client's pending output, immediately if it fits into the socket. Then calls
     /// `report` with the client and whether it is still unauthenticated.
     pub(super) fn write(
@@ -135,7 +151,7 @@ impl ClientTable {
         report: impl FnOnce(&mut Client, bool, &mut NodeInfo),
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        if client.write(&self.config.counts.totals, ctx).is_err() {
+        if !self.held.contains_key(&id) && client.write(&self.config.counts.totals, ctx).is_err() {
             return self.close(id, node);
         }
         report(client, self.logins.has(id), node);

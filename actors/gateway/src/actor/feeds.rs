@@ -37,6 +37,11 @@ impl Feeds {
         is_broken
     }
 
+    /// Whether a node has confirmed that it relays changes to this one.
+    pub(super) fn has_node(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
     /// Whether some node relays all changes of a group.
     pub(super) fn has(&self, group: GroupId) -> bool {
         self.0.values().any(|(feed, _)| feed.groups.contains(&group))

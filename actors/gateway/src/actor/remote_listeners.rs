@@ -71,8 +71,6 @@ impl RemoteListeners {
 
 /// Whether this node relays the changes of a group to another node.
 fn relays(group: GroupId, to: NodeId, topology: &Topology, former: &Groups) -> bool {
-    topology.configuration().groups.get(&group).or(former.get(&group)).is_some_and(|nodes| {
-        let first = nodes.iter().find(|node| topology.is_alive(**node));
-        first == Some(&topology.own().node) && !nodes.contains(&to)
-    })
+    let nodes = topology.configuration().groups.get(&group).or(former.get(&group));
+    nodes.is_some_and(|nodes| topology.relay(nodes, to) == Some(topology.own().node))
 }

@@ -365,6 +365,16 @@ impl Topology {
         self.configuration.groups.keys().any(|group| self.is_elsewhere(*group))
     }
 
+    /// The node that relays the changes of a group on `nodes` to the node `to`, if that one has no replica.
+    pub(crate) fn relay(&self, nodes: &[NodeId], to: NodeId) -> Option<NodeId> {
+        nodes.iter().copied().find(|node| self.is_alive(*node)).filter(|_| !nodes.contains(&to))
+    }
+
+    /// The nodes that relay changes to this one.
+    pub(crate) fn relays(&self) -> impl Iterator<Item = NodeId> {
+        self.configuration.groups.values().filter_map(|nodes| self.relay(nodes, self.own.node))
+    }
+
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         node == self.own.node || self.peers.iter().any(|peer| peer.node == node && peer.alive)
     }

@@ -32,9 +32,14 @@ impl Gateway {
                 Value::OK
             }
             GatewayCall::Track(tracking) => {
+                let has_prefixes = tracking.as_ref().is_some_and(|it| it.prefixes.is_some());
                 match self.caches.track(id, tracking, &mut self.clients) {
                     Some(()) => {
                         self.listen_to_changes(ctx);
+                        // In other modes, a key that nobody relays yet is invalidated after each read.
+                        if has_prefixes {
+                            self.await_relays(id, ctx);
+                        }
                         Value::OK
                     }
                     None => Value::error("ERR The client ID you want redirect to does not exist"),

@@ -1,12 +1,14 @@
 //! Reports changes of keys to subscribers, caching clients and other nodes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_kvserver::{Changes, KeyEvent};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_runtime::Context;
 
 use crate::{
-    Message, Publication,
+    ConnectionId, Message, Publication,
     actor::{
         Gateway,
         caches::{Invalidation, publications},
@@ -15,6 +17,9 @@ use crate::{
 
 /// The maximum number of events in one message to another node.
 const RELAYED_EVENTS_MAX: usize = 128;
+
+/// A new listener stops waiting for a silent node at the first poll after this time.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateway {
     /// Enables the replicas' change reports if any client needs them. Call it periodically, because
@@ -29,6 +34,29 @@ impl Gateway {
         if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
             self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
         }
+    }
+
+    /// Holds back the reply to a new listener until other nodes relay their changes. Otherwise it could miss a change
+    /// that follows the reply.
+    pub(in crate::actor) fn await_relays(&mut self, id: ConnectionId, ctx: &Context<Self>) {
+        if !self.has_relays() {
+            self.clients.hold(id, ctx.now() + RELAY_TIMEOUT);
+        }
+    }
+
+    /// Replies to the new listeners that need not wait any longer.
+    pub(in crate::actor) fn confirm_listeners(&mut self, ctx: &mut Context<Self>) {
+        let (has_relays, now) = (self.has_relays(), ctx.now());
+        for id in self.clients.release(|deadline| has_relays || deadline <= now) {
+            self.advance(id, ctx);
+        }
+    }
+
+    /// Whether all expected confirmations have arrived. Nodes of older versions send none.
+    fn has_relays(&self) -> bool {
+        self.info.redirects()
+            || self.info.replicas.may_lack_one_store()
+            || self.info.topology.relays().all(|node| self.caches.feeds.has_node(node))
     }
 
     pub(in crate::actor) fn on_listening(&mut self, node: NodeId, ctx: &Context<Self>) {

@@ -5,6 +5,7 @@ use quorate_runtime::Context;
 use crate::{
     ConnectionId, Message, Publication,
     actor::{Gateway, pushes::BACKLOG_BYTES_MAX},
+    channels::KEY_EVENTS,
 };
 
 impl Gateway {
@@ -21,6 +22,9 @@ impl Gateway {
         }
         client.connection.take_masters().into_iter().for_each(|name| self.masters.add(name));
         let has_changed = !changes.is_empty();
+        if changes.iter().any(|((_, name), listens)| *listens && name.starts_with(KEY_EVENTS)) {
+            self.await_relays(id, ctx);
+        }
         for (subject, listens) in changes {
             self.info.channels.set(id.0, &subject, listens);
         }
