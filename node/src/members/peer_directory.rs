@@ -79,6 +79,13 @@ pub fn saved_address(config: &NodeConfig) -> Option<Address> {
     from_bytes(&bytes).ok()?.lives.remove(&NodeId(config.node))?.address
 }
 
+/// Whether a group had the `reported` members before the `known` ones. An engine that restarts reports those of its checkpoint
+/// until it hears from a leader, and the placement would take the missing nodes for gone.
+pub(crate) fn precedes(reported: &Configuration, known: &Configuration) -> bool {
+    // A promotion does not count as a change.
+    reported.changes() < known.changes() || !reported.learners.is_disjoint(&known.voters)
+}
+
 /// The machines of the cluster, as far as this node knows.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerDirectory {
@@ -120,7 +127,7 @@ impl PeerDirectory {
     pub(crate) fn learn(&mut self, configuration: &Configuration) -> bool {
         let (known, incoming) = (self.newest.changes(), configuration.changes());
         let is_under_way = configuration.is_joint() && !self.newest.is_joint();
-        let is_news = (incoming > known || incoming == known && !is_under_way)
+        let is_news = (incoming > known || !precedes(configuration, &self.newest) && !is_under_way)
             && !configuration.voters.is_empty()
             && *configuration != self.newest;
         if is_news {
@@ -329,6 +336,32 @@ mod tests {
         let removed = peer_directory.peers().into_iter().filter(|peer| peer.removed);
         assert_eq!(removed.map(|peer| peer.node).collect::<Vec<_>>(), [NodeId(4)]);
         assert_eq!(peer_directory.machines(), [1, 2, 3].map(NodeId));
+    }
+
+    #[test]
+    fn each_stage_of_a_replacement_precedes_only_the_later_ones() {
+        let formed = Configuration::of([1, 2, 3].map(NodeId));
+        let successor = OfGroup { node: NodeId(3), incarnation: Incarnation(7) };
+        let replaced = formed.after(&Change::Replace(successor)).unwrap();
+        let learners = [NodeId(3).in_generation(1)].into();
+        let learning = Configuration { learners, lives: replaced.lives.clone(), ..formed.clone() };
+        let stages = [formed, learning, replaced];
+        for (one, reported) in stages.iter().enumerate() {
+            for (other, known) in stages.iter().enumerate() {
+                assert_eq!(precedes(reported, known), one < other, "{reported} and {known}");
+            }
+        }
+    }
+
+    #[test]
+    fn lagging_peer_does_not_turn_a_voter_back_into_a_learner() {
+        let formed = Configuration::of([1, 2, 3].map(NodeId));
+        let voting = taken_in(&joined(&formed, 9, 40), 4);
+        let learners = &voting.voters - &formed.voters;
+        let learning = Configuration { learners, voters: formed.voters, ..voting.clone() };
+        let mut known = PeerDirectory::new(&config(4, &[1, 2, 3, 4]), None);
+        assert_eq!([&learning, &voting, &learning].map(|it| known.learn(it)), [true, true, false]);
+        assert_eq!(known.servers(), [1, 2, 3, 4].map(NodeId));
     }
 
     #[test]

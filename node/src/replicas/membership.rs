@@ -20,7 +20,10 @@ use tokio::{
 use crate::{
     error::StateFileError,
     group::{actors::Services, config::GroupConfig},
-    members::reachable::{self, Reachable},
+    members::{
+        peer_directory::precedes,
+        reachable::{self, Reachable},
+    },
     published::{Published, Publisher},
 };
 
@@ -71,13 +74,6 @@ impl MembershipView {
         let ((me, now), up) = (self.members(), self.reachable.get());
         now.has_quorum(|node| Some(node) == me || up.contains(&node.machine()))
     }
-}
-
-/// Whether a group had the `reported` members before the `known` ones. An engine that restarts reports those of its checkpoint
-/// until it hears from a leader, and the placement would take the missing nodes for gone.
-fn precedes(reported: &Configuration, known: &Configuration) -> bool {
-    // A promotion does not count as a change.
-    reported.changes() < known.changes() || !reported.learners.is_disjoint(&known.voters)
 }
 
 /// A group's replica on this node, which may still be waiting for admission.
@@ -288,28 +284,6 @@ pub async fn start_on_admission<E: Display>(
         let Some(replica) = awaited.remove(&group) else { continue };
         if let Err(why) = replica.admitted(node, configuration).begin(&mut start) {
             tracing::error!(%group, "cannot start the replica: {why}");
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_protocol::{Change, Incarnation};
-
-    use super::*;
-
-    #[test]
-    fn each_stage_of_a_replacement_precedes_only_the_later_ones() {
-        let formed = Configuration::of([1, 2, 3].map(NodeId));
-        let successor = Member { node: NodeId(3), incarnation: Incarnation(7) };
-        let replaced = formed.after(&Change::Replace(successor)).unwrap();
-        let learners = [NodeId(3).in_generation(1)].into();
-        let learning = Configuration { learners, lives: replaced.lives.clone(), ..formed.clone() };
-        let stages = [formed, learning, replaced];
-        for (one, reported) in stages.iter().enumerate() {
-            for (other, known) in stages.iter().enumerate() {
-                assert_eq!(precedes(reported, known), one < other, "{reported} and {known}");
-            }
         }
     }
 }
