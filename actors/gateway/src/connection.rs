@@ -186,7 +186,7 @@ impl Connection {
             }
         }
         // Joined reads of several groups would lock their keys.
-        if !node.is_sharded() {
+        if !node.is_sharded() && self.replies.long_replies.may_join() {
             self.replies.join_reads(&mut submissions);
         }
         self.replies.flush();

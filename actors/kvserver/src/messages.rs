@@ -89,6 +89,16 @@ impl Reply {
         }
     }
 
+    /// See [`Value::elements`].
+    pub(crate) fn elements(&self) -> usize {
+        match self {
+            Reply::Values(values) => values.len(),
+            Reply::Redis(value) => value.elements(),
+            Reply::Each(replies) => replies.iter().map(Reply::elements).sum(),
+            _ => 1,
+        }
+    }
+
     /// Bytes of the values in it.
     pub fn weight(&self) -> usize {
         let of = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);

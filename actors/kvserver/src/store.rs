@@ -12,9 +12,14 @@ use quorate_protocol::{
 use quorate_redis::{Address, Borrowed, Copier, Store as Redis};
 
 use crate::{
-    Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot, Value, Version,
-    Versioned, commands, encoding,
+    ANSWER_BYTES_MAX, Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot,
+    Value, Version, Versioned, commands, encoding,
 };
+
+/// With values on disk, the replies of a transaction may together be as long as that of one command, with its head.
+const REPLY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 1024;
+/// They may have this many elements. A short one takes many times its size in memory.
+const REPLY_ELEMENTS_MAX: usize = 1 << 20;
 
 /// The result of an operation that was executed tentatively.
 pub(crate) type Attempt = quorate_redis::Attempt<Reply>;
@@ -161,10 +166,37 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
                     let ops = &ops[..ops.len().saturating_sub(1)];
                     Reply::Each(ops.iter().map(|op| apply(store, op)).collect())
                 }
+                true if store.is_on_disk() => {
+                    apply_bounded(store, ops).map_or_else(|| too_long(op), Reply::Each)
+                }
                 true => Reply::Each(ops.iter().map(|op| apply_at_once(store, op)).collect()),
                 false => Reply::NotStored { old: None },
             }
         }
+    }
+}
+
+/// Applies a transaction, unless its replies are too long. They could exhaust the memory of every replica, and again at
+/// each restart.
+fn apply_bounded(store: &mut Redis, ops: &[Op]) -> Option<Vec<Reply>> {
+    let (mut bytes, mut elements) = (0, 0);
+    let mut fits = |reply: &Reply| {
+        (bytes, elements) = (bytes + reply.weight(), elements + reply.elements());
+        bytes <= REPLY_BYTES_MAX && elements <= REPLY_ELEMENTS_MAX
+    };
+    store.all_or_nothing(|store| {
+        ops.iter().map(|op| Some(apply_at_once(store, op)).filter(&mut fits)).collect()
+    })
+}
+
+fn too_long(transaction: &Op) -> Reply {
+    match transaction.bundled() {
+        // The clerk then sends the commands one by one.
+        Some(_) => Reply::Error(KvError::TooMuchToBorrow),
+        None => Reply::Redis(Value::error(format!(
+            "ERR not executed, because the replies exceed {REPLY_BYTES_MAX} bytes or {REPLY_ELEMENTS_MAX} elements \
+             together: read less in one transaction or pipeline"
+        ))),
     }
 }
 

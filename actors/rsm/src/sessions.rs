@@ -177,6 +177,36 @@ impl<R: Clone> Scopes<R> {
         }
     }
 
+    /// Replaces replies by `stub` until at most `bytes_max` remain, beginning with the least recently used session. It
+    /// ignores the reply to `spared`, and those for which `bytes` returns `None`.
+    pub fn drop_oldest(
+        &mut self,
+        spared: Caller,
+        bytes_max: usize,
+        bytes: fn(&R) -> Option<usize>,
+        stub: &R,
+    ) {
+        let mut kept = vec![];
+        for (&scope, sessions) in &self.0 {
+            for (&client_id, session) in &sessions.clients {
+                for (&serial, reply) in &session.replies {
+                    if (client_id, serial) != (spared.client_id, spared.serial) {
+                        let caller = Caller { scope, client_id, serial, after: 0 };
+                        kept.extend(bytes(reply).map(|bytes| (session.last_ms, caller, bytes)));
+                    }
+                }
+            }
+        }
+        kept.sort_by_key(|(last_ms, ..)| *last_ms);
+        let mut sum = 0;
+        for (_, caller, bytes) in kept.into_iter().rev() {
+            sum += bytes;
+            if sum > bytes_max {
+                self.complete(caller, stub);
+            }
+        }
+    }
+
     /// Runs `change`, which splits or copies scopes. A reply with a noted key goes only to that key's new scope. Other copies of its
     /// session get `stub`, so the command counts as applied there too.
     pub fn redistribute(

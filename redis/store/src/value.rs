@@ -83,6 +83,20 @@ impl Value {
         }
     }
 
+    /// Counts this value and all that it contains.
+    pub fn elements(&self) -> usize {
+        1 + match self {
+            Value::Array(values) | Value::Set(values) | Value::Push(values) => {
+                values.iter().map(Value::elements).sum()
+            }
+            Value::Map(pairs) | Value::Pairs(pairs) | Value::Named(pairs) => {
+                pairs.iter().map(|(key, value)| key.elements() + value.elements()).sum()
+            }
+            Value::Telling(answer, publications) => answer.elements() + publications.len(),
+            _ => 0,
+        }
+    }
+
     /// Returns the size of the contents, plus a fixed overhead per value.
     pub fn weight(&self) -> usize {
         let items = |items: &[Value]| items.iter().map(Value::weight).sum::<usize>();

@@ -8,6 +8,9 @@ use crate::{client_memory::ClientMemory, resp::Value};
 /// A new connection may have this many such requests in flight.
 const FIRST_REQUESTS: usize = 32;
 
+/// With values on disk, reads with longer replies than this do not share an operation.
+const JOINED_BYTES_MAX: usize = 64 * 1024;
+
 /// A connection's requests in flight that may have long replies.
 #[derive(Debug)]
 pub(super) struct LongReplies {
@@ -35,6 +38,13 @@ impl LongReplies {
     pub(super) fn has_room(&self) -> bool {
         let in_flight = self.in_flight + if self.memory.is_on_disk { self.lookups } else { 0 };
         in_flight.saturating_mul(self.bytes) < self.memory.replies
+    }
+
+    /// Whether reads may share an operation. With values on disk, they would also share the limit on its reply.
+    pub(super) fn may_join(&self) -> bool {
+        !self.memory.is_on_disk
+            || self.in_flight + self.lookups == 0
+            || self.bytes <= JOINED_BYTES_MAX
     }
 
     pub(super) fn begin(&mut self, command: &str) {
@@ -125,5 +135,17 @@ mod tests {
             (0..1000).map_while(|_| replies.has_room().then(|| replies.begin("get"))).count()
         };
         assert_eq!([true, false].map(window), [16, 1000]);
+    }
+
+    #[test]
+    fn reads_from_disk_are_joined_only_after_short_replies() {
+        let memory = ClientMemory { is_on_disk: true, ..ClientMemory::USUAL };
+        let mut replies = LongReplies { memory, ..LongReplies::new() };
+        (0..32).for_each(|_| replies.begin("lrange"));
+        assert!(!replies.may_join());
+        (0..30).for_each(|_| replies.end("lrange", &Value::bulk("short")));
+        assert!(replies.may_join());
+        replies.end("lrange", &Value::bulk(vec![0; 1 << 20]));
+        assert!(!replies.may_join());
     }
 }

@@ -511,7 +511,7 @@ impl Coordinator {
             && turn.sharing.is_enabled
             && turn.table.serves(ShardId(caller.scope)).is_ok()
         {
-            long_replies::note(turn.scopes, caller, op, &reply);
+            long_replies::note(turn.scopes, caller, op, &reply, turn.store);
         }
         turn.outputs.completed.push((caller, reply));
     }

@@ -57,7 +57,7 @@ impl Machine {
                     if self.loans.is_one_store()
                         || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
                     {
-                        long_replies::note(scopes, caller, &op, &reply);
+                        long_replies::note(scopes, caller, &op, &reply, &self.store);
                     }
                     return reply;
                 }

@@ -119,10 +119,9 @@ fn cross_group_operation_does_not_copy_its_largest_value() {
     assert_eq!(store.ask("exists b:queue c:queue"), Value::Integer(0));
 }
 
-#[test]
-fn small_node_limits_each_loan_and_their_sum() {
-    let mut store = Store::new();
-    let (node, loan_bytes_max) = (quorate_protocol::NodeId(1), Some(3 << 20));
+/// Returns a store whose groups count their values as being on disk.
+pub(crate) fn on_disk(loan_bytes_max: Option<u64>) -> Store {
+    let (mut store, node) = (Store::new(), quorate_protocol::NodeId(1));
     for group in OWNERS {
         let news = Command::Storage {
             node,
@@ -133,6 +132,12 @@ fn small_node_limits_each_loan_and_their_sum() {
         };
         store.groups.apply(group, (9, 1, 0), news);
     }
+    store
+}
+
+#[test]
+fn small_node_limits_each_loan_and_their_sum() {
+    let mut store = on_disk(Some(3 << 20));
     for (name, mebibytes) in [("large", 4), ("one", 2), ("two", 2)] {
         for group in ["a", "b"] {
             store.ask(&format!("sadd {group}:{name} {}", group.repeat(mebibytes << 20)));

@@ -15,6 +15,7 @@ mod limit;
 mod loans;
 mod loans_model;
 mod log;
+mod long_replies;
 mod neighbours;
 mod once;
 mod parts;

@@ -441,6 +441,20 @@ fn edits_beyond_the_memory_of_a_small_node_are_dropped_alike_on_all_replicas() {
 }
 
 #[test]
+fn pop_that_is_refused_for_its_reply_takes_nothing_from_a_moving_list() {
+    let mut scene = Move::new(2000);
+    let (node, gone, loan_bytes_max) = (quorate_protocol::NodeId(1), vec![], None);
+    let news =
+        Command::Storage { node, is_on_disk: true, gone, is_unanimous: true, loan_bytes_max };
+    scene.groups.run(OLD, OWN, news);
+    (0..22).for_each(|_| _ = scene.ask(OLD, &format!("rpush #list{}", " x".repeat(100_000))));
+    scene.round(1_000_000);
+    scene.ask(OLD, "lpop #list 2100000");
+    scene.finish();
+    assert_eq!(scene.ask(NEW, "llen #list"), Reply::Redis(Value::Integer(2_200_000)));
+}
+
+#[test]
 fn large_hot_collections_move_once_and_then_only_their_edits() {
     let mut scene = Move::new(2000);
     let items = |item: fn(u32) -> String| (0..5000).map(item).collect::<String>();

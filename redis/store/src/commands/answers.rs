@@ -7,30 +7,55 @@ use super::{
     context::Answer,
     errors, glob,
 };
-use crate::{ANSWER_BYTES_MAX, Value, number::mix};
+use crate::{ANSWER_BYTES_MAX, Store, Value, number::mix};
+
+/// With values on disk, one reply may have this many elements. A short one takes many times its size in memory.
+const ELEMENTS_MAX: usize = 1 << 21;
 
 pub(super) fn bulk(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
 }
 
-/// Collects values with a constructor such as [`Value::Array`]. Fails if they do not fit one
-/// message.
-pub(super) fn many(
-    values: impl Iterator<Item = Value>,
-    together: fn(Vec<Value>) -> Value,
-) -> Answer {
-    let mut bytes = 0;
-    let mut fits = |value: &Value| {
-        bytes += value.weight();
-        bytes <= ANSWER_BYTES_MAX
-    };
-    let mut found = Vec::with_capacity(values.size_hint().0.min(1024));
-    for value in values {
-        if !fits(&value) {
+/// The size of a reply that is being built.
+pub(super) struct ReplySize {
+    bytes: usize,
+    /// They are counted only if values are on disk.
+    elements: Option<usize>,
+}
+
+impl ReplySize {
+    pub(super) fn new(store: &Store) -> ReplySize {
+        ReplySize { bytes: 0, elements: store.is_on_disk().then_some(0) }
+    }
+
+    /// Counts a value. Fails if the reply no longer fits one message, or has too many elements.
+    #[inline]
+    pub(super) fn add(&mut self, value: &Value) -> Result<(), Value> {
+        self.bytes += value.weight();
+        if self.bytes > ANSWER_BYTES_MAX {
             return Err(Value::error(format!(
                 "ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"
             )));
         }
+        self.elements = self.elements.map(|elements| elements + value.elements());
+        if self.elements > Some(ELEMENTS_MAX) { Err(too_many_elements()) } else { Ok(()) }
+    }
+}
+
+pub(crate) fn too_many_elements() -> Value {
+    Value::error(format!("ERR the reply exceeds {ELEMENTS_MAX} elements: ask for fewer"))
+}
+
+/// Collects values with a constructor such as [`Value::Array`], within the limits of [`ReplySize`].
+pub(super) fn many(
+    store: &Store,
+    values: impl Iterator<Item = Value>,
+    together: fn(Vec<Value>) -> Value,
+) -> Answer {
+    let mut size = ReplySize::new(store);
+    let mut found = Vec::with_capacity(values.size_hint().0.min(1024));
+    for value in values {
+        size.add(&value)?;
         found.push(value);
     }
     Ok(together(found))
@@ -45,14 +70,15 @@ pub(super) fn too_large_to_load() -> Value {
 
 /// Like `many`, for pairs.
 pub(super) fn pairs(
+    store: &Store,
     values: impl Iterator<Item = (Value, Value)>,
     together: fn(Vec<(Value, Value)>) -> Value,
 ) -> Answer {
-    let values = many(values.flat_map(|(one, two)| [one, two]), Value::Array)?;
-    let Value::Array(values) = values else { return Ok(values) };
-    let mut values = values.into_iter();
-    let mut found = Vec::with_capacity(values.len() / 2);
-    while let (Some(one), Some(two)) = (values.next(), values.next()) {
+    let mut size = ReplySize::new(store);
+    let mut found = Vec::with_capacity(values.size_hint().0.min(1024));
+    for (one, two) in values {
+        size.add(&one)?;
+        size.add(&two)?;
         found.push((one, two));
     }
     Ok(together(found))
@@ -130,8 +156,8 @@ impl<'a> Scan<'a> {
     }
 
     /// Builds the reply from the next cursor and the matches.
-    pub(super) fn answer(next: u64, found: impl Iterator<Item = Value>) -> Answer {
-        let found = many(found, Value::Array)?;
+    pub(super) fn answer(store: &Store, next: u64, found: impl Iterator<Item = Value>) -> Answer {
+        let found = many(store, found, Value::Array)?;
         Ok(Value::Array(vec![Value::bulk(next.to_string()), found]))
     }
 }

@@ -204,8 +204,8 @@ pub(super) fn combined(reader: &Reader<'_>, args: &[Bytes], of: SetOperation) ->
     )?;
     let found = wanted.run(of, reader.store);
     match wanted.with_scores {
-        true => pairs(found.iter().map(with_score), Value::Pairs),
-        false => many(found.iter().map(|(member, _)| bulk(member)), Value::Array),
+        true => pairs(reader.store, found.iter().map(with_score), Value::Pairs),
+        false => many(reader.store, found.iter().map(|(member, _)| bulk(member)), Value::Array),
     }
 }
 

@@ -112,7 +112,7 @@ fn get(writer: &mut Writer<'_>, key: &[u8], fields: &[Bytes], expiry: Expiry) ->
         let value = hash.fields().get(field);
         value.filter(|_| expiry != Expiry::Past || removed.insert(field)).map_or(Value::Null, bulk)
     });
-    let values = many(values, Value::Array)?;
+    let values = many(writer.store, values, Value::Array)?;
     let is_affected = |field: &&Bytes| match expiry {
         Expiry::Keep => false,
         Expiry::Persist => hash.deadline(field).is_some(),

@@ -174,7 +174,7 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     // A no-op must not change the version.
     let refusals: Vec<Option<i64>> = fields.iter().map(|field| refusal(hash, field)).collect();
     if let Some(refusals) = refusals.into_iter().collect::<Option<Vec<i64>>>() {
-        return many(refusals.into_iter().map(Value::Integer), Value::Array);
+        return many(writer.store, refusals.into_iter().map(Value::Integer), Value::Array);
     }
     if deadline.is_none() {
         writer.name_changes("hdel", "del");
@@ -192,7 +192,7 @@ fn expire(writer: &mut Writer<'_>, args: &[Bytes], time: Time) -> Answer {
     };
     let set_all = |hash: &mut Hash| fields.iter().map(|field| set(hash, field)).collect();
     let answers: Vec<i64> = writer.change(&args[1], set_all)?;
-    many(answers.into_iter().map(Value::Integer), Value::Array)
+    many(writer.store, answers.into_iter().map(Value::Integer), Value::Array)
 }
 
 fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -213,7 +213,7 @@ fn persist(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             |hash: &mut Hash| fields.iter().map(|field| persist(hash, field)).collect();
         answers = writer.change(&args[1], persist_all)?;
     }
-    many(answers.into_iter().map(Value::Integer), Value::Array)
+    many(writer.store, answers.into_iter().map(Value::Integer), Value::Array)
 }
 
 /// Replies with `of(expiry time, remaining time)` for each field.
@@ -227,5 +227,5 @@ fn expiry_reply(reader: &Reader<'_>, args: &[Bytes], of: fn(i64, i64) -> i64) ->
         None if hash.fields().has(field) => FOREVER,
         None => ABSENT,
     });
-    many(answers.map(Value::Integer), Value::Array)
+    many(reader.store, answers.map(Value::Integer), Value::Array)
 }

@@ -16,7 +16,7 @@ use super::{
     sorted_sets::zadd,
 };
 use crate::{
-    ANSWER_BYTES_MAX, Value,
+    ANSWER_BYTES_MAX, Store, Value,
     store::{Scores, SortedSet, Typed},
 };
 
@@ -148,7 +148,7 @@ fn geodist(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 fn each(reader: &Reader<'_>, args: &[Bytes], say: impl Fn(Option<Point>) -> Value) -> Answer {
     let set: &SortedSet = reader.typed(&args[1])?;
     let points = args[2..].iter().map(|member| set.score(member).map(Point::of_score));
-    many(points.map(say), Value::Array)
+    many(reader.store, points.map(say), Value::Array)
 }
 
 /// How a command specifies the center of its search.
@@ -417,7 +417,7 @@ impl<'a> Search<'a> {
         found.truncate(last.map_or(usize::MAX, |last| last + 1));
     }
 
-    fn answer(&self, set: &SortedSet) -> Answer {
+    fn answer(&self, store: &Store, set: &SortedSet) -> Answer {
         let found = self.run(set).into_iter().map(|Match { member, score, meters }| {
             let more = [
                 self.with_distance.then(|| distance(meters, self.unit)),
@@ -431,7 +431,7 @@ impl<'a> Search<'a> {
             all.insert(0, Value::Bulk(member));
             Value::Array(all)
         });
-        many(found, Value::Array)
+        many(store, found, Value::Array)
     }
 
     fn store(&self, set: &SortedSet, mut stored: Scores<'_>) -> SortedSet {
@@ -473,7 +473,7 @@ fn search(reader: &Reader<'_>, args: &[Bytes], from: Center) -> Answer {
     let set = reader.present::<SortedSet>(&args[1])?;
     let rules = (reader.float(), reader.is_redis_8());
     let wanted = Search::read(set, &args[2..], (from, &args[0]), (false, None), rules)?;
-    wanted.answer(set.unwrap_or(SortedSet::none()))
+    wanted.answer(reader.store, set.unwrap_or(SortedSet::none()))
 }
 
 fn search_or_store(writer: &mut Writer<'_>, args: &[Bytes], from: Center) -> Answer {
@@ -482,7 +482,7 @@ fn search_or_store(writer: &mut Writer<'_>, args: &[Bytes], from: Center) -> Ans
     let wanted = Search::read(set, &args[2..], (from, &args[0]), (true, None), rules)?;
     let set = set.unwrap_or(SortedSet::none());
     match wanted.stored {
-        None => wanted.answer(set),
+        None => wanted.answer(writer.store, set),
         Some((key, _)) => {
             let found = wanted.store(set, Scores::new(writer.store.pager()));
             keep(writer, key, found)

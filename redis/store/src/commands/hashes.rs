@@ -27,7 +27,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key field", "Returns the value of a field"),
     read("hgetall", 2, |r, args| {
         let fields = r.typed::<Hash>(&args[1])?.fields();
-        pairs(fields.each(|(field, value)| (bulk(field), bulk(value))), Value::Map)
+        pairs(r.store, fields.each(|(field, value)| (bulk(field), bulk(value))), Value::Map)
     })
     .says("key", "Returns all fields of a hash with their values"),
     write("hincrby", 4, hincrby)
@@ -40,7 +40,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.6.0")
         .says("key field increment", "Adds to the decimal number in a field"),
     read("hkeys", 2, |r, args| {
-        many(r.typed::<Hash>(&args[1])?.fields().each(|(field, _)| bulk(field)), Value::Array)
+        many(
+            r.store,
+            r.typed::<Hash>(&args[1])?.fields().each(|(field, _)| bulk(field)),
+            Value::Array,
+        )
     })
     .says("key", "Returns all fields of a hash"),
     read("hlen", 2, |r, args| Ok(Value::count(r.typed::<Hash>(&args[1])?.fields().len() as u64)))
@@ -49,7 +53,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key", "Counts the fields of a hash"),
     read("hmget", -3, |r, args| {
         let hash: &Hash = r.typed(&args[1])?;
-        many(args[2..].iter().map(|field| value(hash, field)), Value::Array)
+        many(r.store, args[2..].iter().map(|field| value(hash, field)), Value::Array)
     })
     .flags("readonly fast")
     .says("key field...", "Returns the values of several fields"),
@@ -79,7 +83,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .since("3.2.0")
     .says("key field", "Returns the length of the value of a field"),
     read("hvals", 2, |r, args| {
-        many(r.typed::<Hash>(&args[1])?.fields().each(|(_, value)| bulk(value)), Value::Array)
+        many(
+            r.store,
+            r.typed::<Hash>(&args[1])?.fields().each(|(_, value)| bulk(value)),
+            Value::Array,
+        )
     })
     .says("key", "Returns all values of a hash"),
 ];
@@ -173,18 +181,18 @@ fn hrandfield(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let pair = |place| hash.fields().look_at(place, |(field, value)| (bulk(field), bulk(value)));
     match (count, with_values) {
         (None, _) => Ok(places.map(name).next().unwrap_or(Value::Null)),
-        (Some(_), false) => many(places.map(name), Value::Array),
-        (Some(_), true) => pairs(places.map(pair), Value::Pairs),
+        (Some(_), false) => many(reader.store, places.map(name), Value::Array),
+        (Some(_), true) => pairs(reader.store, places.map(pair), Value::Pairs),
     }
 }
 
 fn hscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<Hash>(&args[1]);
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
-        return Scan::answer(0, std::iter::empty());
+        return Scan::answer(reader.store, 0, std::iter::empty());
     };
     let (next, found) = found
         .fields()
         .scan(scan.cursor, scan.count, |(field, value)| scan.pair(field, || bulk(value)));
-    Scan::answer(next, found.flatten().flatten())
+    Scan::answer(reader.store, next, found.flatten().flatten())
 }

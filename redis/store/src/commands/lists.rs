@@ -11,7 +11,7 @@ use super::{
     key_positions::Keys,
 };
 use crate::{
-    Value,
+    Store, Value,
     store::{Item, Items, List},
 };
 
@@ -64,7 +64,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("lrange", 4, |r, args| {
         let (start, end) = (integer(args, 2)?, integer(args, 3)?);
         let items = &r.typed::<List>(&args[1])?.0;
-        many(items.scan(places(start, end, items.len())).map(|item| bulk(&item)), Value::Array)
+        many(
+            r.store,
+            items.scan(places(start, end, items.len())).map(|item| bulk(&item)),
+            Value::Array,
+        )
     })
     .says("key start stop", "Returns the elements in an index range"),
     write("lrem", 4, lrem)
@@ -144,10 +148,10 @@ impl End {
     }
 
     /// The first elements from this end.
-    fn first(self, items: &Items, count: usize) -> Answer {
+    fn first(self, store: &Store, items: &Items, count: usize) -> Answer {
         match self {
-            End::Left => many(items.iter().take(count).map(bulk), Value::Array),
-            End::Right => many(items.iter().rev().take(count).map(bulk), Value::Array),
+            End::Left => many(store, items.iter().take(count).map(bulk), Value::Array),
+            End::Right => many(store, items.iter().rev().take(count).map(bulk), Value::Array),
         }
     }
 }
@@ -186,7 +190,7 @@ fn pop(writer: &mut Writer<'_>, args: &[Bytes], end: End, command: &str) -> Answ
     if items.is_empty() {
         return Ok(Value::NullArray);
     }
-    let found = end.first(items, count)?;
+    let found = end.first(writer.store, items, count)?;
     if count > 0 {
         take(writer, &args[1], end, count)?;
     }
@@ -219,7 +223,7 @@ pub(super) fn lmpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     for key in keys {
         let items = &writer.typed::<List>(key)?.0;
         if !items.is_empty() {
-            let found = end.first(items, count)?;
+            let found = end.first(writer.store, items, count)?;
             writer.name_changes(end.events().1, "del");
             take(writer, key, end, count)?;
             return Ok(Value::Array(vec![Value::Bulk(key.clone()), found]));
@@ -238,7 +242,9 @@ pub(super) fn rpoplpush(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn move_between(writer: &mut Writer<'_>, args: &[Bytes], from: End, to: End) -> Answer {
     let items = &writer.typed::<List>(&args[1])?.0;
-    let Value::Array(mut found) = from.first(items, 1)? else { return Ok(Value::Null) };
+    let Value::Array(mut found) = from.first(writer.store, items, 1)? else {
+        return Ok(Value::Null);
+    };
     let Some(Value::Bulk(element)) = found.pop() else { return Ok(Value::Null) };
     writer.typed::<List>(&args[2])?;
     writer.name_changes(to.events().0, "del");

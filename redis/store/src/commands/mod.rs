@@ -4,7 +4,7 @@
 //! the same reply, so they use no randomness and no clock except log time.
 
 mod access;
-mod answers;
+pub(crate) mod answers;
 mod arguments;
 mod bits;
 mod blocking;

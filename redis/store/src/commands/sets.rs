@@ -11,7 +11,7 @@ use super::{
     key_positions::Keys,
 };
 use crate::{
-    Value,
+    Store, Value,
     number::mix,
     store::{Item, Set, Typed},
 };
@@ -25,14 +25,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RO"])
         .flags("readonly fast")
         .says("key", "Counts the members of a set"),
-    read("sdiff", -2, |r, args| answer(&sets(r, &args[1..])?, difference))
+    read("sdiff", -2, |r, args| answer(r.store, &sets(r, &args[1..])?, difference))
         .keys(1, -1, 1)
         .says("key...", "Returns the members found only in the first set"),
     write("sdiffstore", -3, |w, args| store(w, args, difference))
         .uses(&["OW update", "RO access"])
         .keys(1, -1, 1)
         .says("destination key...", "Stores the members found only in the first set"),
-    read("sinter", -2, |r, args| answer(&sets(r, &args[1..])?, intersection))
+    read("sinter", -2, |r, args| answer(r.store, &sets(r, &args[1..])?, intersection))
         .keys(1, -1, 1)
         .says("key...", "Returns the members common to all sets"),
     read("sintercard", -3, sintercard)
@@ -49,7 +49,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("readonly fast")
         .says("key member", "Checks whether a set has a member"),
     read("smembers", 2, |r, args| {
-        many(r.typed::<Set>(&args[1])?.0.iter().map(|(member, _)| bulk(member)), Value::Set)
+        many(
+            r.store,
+            r.typed::<Set>(&args[1])?.0.iter().map(|(member, _)| bulk(member)),
+            Value::Set,
+        )
     })
     .says("key", "Returns all members of a set"),
     read("smismember", -3, |r, args| {
@@ -77,7 +81,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "key cursor [MATCH pattern] [COUNT count]",
         "Returns the members of a set, in batches",
     ),
-    read("sunion", -2, |r, args| answer(&sets(r, &args[1..])?, union))
+    read("sunion", -2, |r, args| answer(r.store, &sets(r, &args[1..])?, union))
         .keys(1, -1, 1)
         .says("key...", "Returns the members found in any of the sets"),
     write("sunionstore", -3, |w, args| store(w, args, union))
@@ -154,7 +158,8 @@ fn spop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let chance = mix(writer.unix_us ^ set.0.len() as u64);
     let wanted = i64::try_from(count.unwrap_or(1)).unwrap_or(i64::MAX);
     let places = chosen(wanted, set.0.len(), chance);
-    let found = many(places.iter().map(|place| bulk(set.0.at(*place).0)), Value::Set)?;
+    let found =
+        many(writer.store, places.iter().map(|place| bulk(set.0.at(*place).0)), Value::Set)?;
     if !places.is_empty() {
         writer.change(&args[1], |set: &mut Set| {
             places.iter().rev().for_each(|place| drop(set.0.remove_at(*place)));
@@ -177,19 +182,19 @@ fn srandmember(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let mut found = places.map(|place| bulk(set.0.at(place).0));
     match count {
         None => Ok(found.next().unwrap_or(Value::Null)),
-        Some(_) => many(found, Value::Array),
+        Some(_) => many(reader.store, found, Value::Array),
     }
 }
 
 fn sscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<Set>(&args[1]);
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
-        return Scan::answer(0, std::iter::empty());
+        return Scan::answer(reader.store, 0, std::iter::empty());
     };
     let (next, found) = found
         .0
         .scan(scan.cursor, scan.count, |(member, _)| scan.fits(member).then(|| bulk(member)));
-    Scan::answer(next, found.flatten())
+    Scan::answer(reader.store, next, found.flatten())
 }
 
 fn sets<'a>(reader: &'a Reader<'_>, keys: &[Bytes]) -> Result<Vec<&'a Set>, Value> {
@@ -246,8 +251,8 @@ fn without<'a>(set: &'a Set, others: Vec<&'a Set>) -> impl Iterator<Item = Item<
     set.0.members().filter(move |member| !others.iter_mut().any(|find| find(member).is_some()))
 }
 
-fn answer(sets: &[&Set], of: SetOperation) -> Answer {
-    many(of(sets).map(|member| bulk(&member)), Value::Set)
+fn answer(store: &Store, sets: &[&Set], of: SetOperation) -> Answer {
+    many(store, of(sets).map(|member| bulk(&member)), Value::Set)
 }
 
 fn store(writer: &mut Writer<'_>, args: &[Bytes], of: SetOperation) -> Answer {

@@ -169,7 +169,7 @@ fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         writer.float(),
         writer.store.loaded_bytes_max(),
     )?;
-    let Some(destination) = sort.destination else { return answer(found) };
+    let Some(destination) = sort.destination else { return answer(writer.store, found) };
     let (mut items, count) = (Items::new(), found.len());
     for value in found {
         items.push(&[value.unwrap_or_default()]);
@@ -181,12 +181,15 @@ fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, false, reader.has_all_keys())?;
-    answer(sort.run(
-        &args[1],
-        &|key| reader.view(key),
-        reader.float(),
-        reader.store.loaded_bytes_max(),
-    )?)
+    answer(
+        reader.store,
+        sort.run(
+            &args[1],
+            &|key| reader.view(key),
+            reader.float(),
+            reader.store.loaded_bytes_max(),
+        )?,
+    )
 }
 
 /// Returns the keys that a call would look up, given the store's current values.
@@ -203,6 +206,6 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     keys.into_inner()
 }
 
-fn answer(found: Vec<Option<&[u8]>>) -> Answer {
-    many(found.into_iter().map(|value| value.map_or(Value::Null, bulk)), Value::Array)
+fn answer(store: &Store, found: Vec<Option<&[u8]>>) -> Answer {
+    many(store, found.into_iter().map(|value| value.map_or(Value::Null, bulk)), Value::Array)
 }

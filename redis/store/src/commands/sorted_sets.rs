@@ -15,7 +15,7 @@ use super::{
     key_positions::Keys,
 };
 use crate::{
-    Value,
+    Store, Value,
     store::{SortedSet, Typed},
 };
 
@@ -348,10 +348,15 @@ fn remove(
 }
 
 /// The members with the lowest scores, or with the highest ones.
-fn first(set: &SortedSet, count: usize, highest: bool) -> Result<Vec<(Value, Value)>, Value> {
+fn first(
+    store: &Store,
+    set: &SortedSet,
+    count: usize,
+    highest: bool,
+) -> Result<Vec<(Value, Value)>, Value> {
     let found = match highest {
-        true => pairs(set.iter().rev().take(count).map(with_score), Value::Pairs)?,
-        false => pairs(set.iter().take(count).map(with_score), Value::Pairs)?,
+        true => pairs(store, set.iter().rev().take(count).map(with_score), Value::Pairs)?,
+        false => pairs(store, set.iter().take(count).map(with_score), Value::Pairs)?,
     };
     match found {
         Value::Pairs(found) => Ok(found),
@@ -374,7 +379,7 @@ fn pop(writer: &mut Writer<'_>, args: &[Bytes], highest: bool, command: &str) ->
         2 => None,
         _ => Some(super::answers::how_many(args, 2)?),
     };
-    let found = first(writer.typed(&args[1])?, count.unwrap_or(1), highest)?;
+    let found = first(writer.store, writer.typed(&args[1])?, count.unwrap_or(1), highest)?;
     take(writer, &args[1], found.len(), highest)?;
     Ok(match count {
         Some(_) => Value::Pairs(found),
@@ -412,7 +417,7 @@ pub(super) fn read_zmpop(args: &[Bytes]) -> Result<(&[Bytes], bool, usize), Valu
 pub(super) fn zmpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (keys, highest, count) = read_zmpop(args)?;
     for key in keys {
-        let found = first(writer.typed(key)?, count, highest)?;
+        let found = first(writer.store, writer.typed(key)?, count, highest)?;
         if !found.is_empty() {
             writer.name_changes(if highest { "zpopmax" } else { "zpopmin" }, "del");
             take(writer, key, found.len(), highest)?;
@@ -659,10 +664,10 @@ fn range(reader: &Reader<'_>, args: &[Bytes], by: By) -> Answer {
     let found = set.range(places);
     let name = |(member, _): (&[u8], f64)| bulk(member);
     match (from_end, with_scores) {
-        (false, false) => many(found.map(name), Value::Array),
-        (true, false) => many(found.rev().map(name), Value::Array),
-        (false, true) => pairs(found.map(with_score), Value::Pairs),
-        (true, true) => pairs(found.rev().map(with_score), Value::Pairs),
+        (false, false) => many(reader.store, found.map(name), Value::Array),
+        (true, false) => many(reader.store, found.rev().map(name), Value::Array),
+        (false, true) => pairs(reader.store, found.map(with_score), Value::Pairs),
+        (true, true) => pairs(reader.store, found.rev().map(with_score), Value::Pairs),
     }
 }
 
@@ -689,20 +694,20 @@ fn zrandmember(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let mut found = places.map(|place| set.at(place));
     match (count, with_scores) {
         (None, _) => Ok(found.next().map_or(Value::Null, |(member, _)| bulk(member))),
-        (Some(_), false) => many(found.map(|(member, _)| bulk(member)), Value::Array),
-        (Some(_), true) => pairs(found.map(with_score), Value::Pairs),
+        (Some(_), false) => many(reader.store, found.map(|(member, _)| bulk(member)), Value::Array),
+        (Some(_), true) => pairs(reader.store, found.map(with_score), Value::Pairs),
     }
 }
 
 fn zscan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let found = || reader.present::<SortedSet>(&args[1]);
     let Some((scan, found)) = Scan::read(args, reader.is_redis_8(), found)? else {
-        return Scan::answer(0, std::iter::empty());
+        return Scan::answer(reader.store, 0, std::iter::empty());
     };
     // Scores are strings in both RESP2 and RESP3, as in Redis.
     let pair = |(member, score): (&[u8], f64)| scan.pair(member, || Value::bulk(digits(score)));
     match found.scan(scan.cursor, scan.count, pair).filter(|_| !reader.is_small(found)) {
-        Some((next, batch)) => Scan::answer(next, batch.flatten().flatten()),
-        None => Scan::answer(0, found.iter().flat_map(pair).flatten()),
+        Some((next, batch)) => Scan::answer(reader.store, next, batch.flatten().flatten()),
+        None => Scan::answer(reader.store, 0, found.iter().flat_map(pair).flatten()),
     }
 }

@@ -125,7 +125,7 @@ fn remove(writer: &mut Writer<'_>, key: &[u8], group: Option<&Bytes>, args: &[By
     let (stream, (references, texts)) = (writer.present::<Stream>(key)?, options(args)?);
     let has_group = |stream: &&Stream| group.is_none_or(|group| stream.group(group).is_some());
     let Some(stream) = stream.filter(has_group) else {
-        return many(texts.iter().map(|_| Value::Integer(ABSENT)), Value::Array);
+        return many(writer.store, texts.iter().map(|_| Value::Integer(ABSENT)), Value::Array);
     };
     let (ids, groups, before) = (ids(texts)?, Groups::of(stream), stream.len());
     let remove = |stream: &mut Stream, id: Id| {
@@ -148,7 +148,7 @@ fn remove(writer: &mut Writer<'_>, key: &[u8], group: Option<&Bytes>, args: &[By
         writer.name_changes("xdel", "del");
         writer.change(key, |_: &mut Stream| ())?;
     }
-    many(codes.into_iter().map(Value::Integer), Value::Array)
+    many(writer.store, codes.into_iter().map(Value::Integer), Value::Array)
 }
 
 fn xdelex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {

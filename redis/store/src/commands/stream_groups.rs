@@ -15,7 +15,7 @@ use super::{
     streams::{shown, shown_id, write},
 };
 use crate::{
-    Value,
+    Store, Value,
     store::{Consumer, Group, Head, Id, Pending, Stream},
 };
 
@@ -325,8 +325,10 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         }
         let stream = writer.typed(key)?;
         let given = match behind_id {
-            None => fresh(stream, key, &wanted, visit, &mut found),
-            Some(last) => history(stream, (key, last), wanted.count, visit, &mut found),
+            None => fresh(writer.store, stream, key, &wanted, visit, &mut found),
+            Some(last) => {
+                history(writer.store, stream, (key, last), wanted.count, visit, &mut found)
+            }
         };
         let given = match given {
             Ok(given) => given,
@@ -357,6 +359,7 @@ pub(super) fn claimable<'a>(
 
 /// Selects the entries to claim, and new ones.
 fn fresh(
+    store: &Store,
     stream: &Stream,
     key: &Bytes,
     wanted: &ReadOptions<'_>,
@@ -380,13 +383,14 @@ fn fresh(
             let idle = visit.now.saturating_sub(pending.owner().1);
             Some(described((*id, stream.entry(*id)?), [idle, pending.times]))
         });
-        streams::add(found, key, old.chain(entries.map(|entry| described(entry, [0, 0]))))?;
+        streams::add(store, found, key, old.chain(entries.map(|entry| described(entry, [0, 0]))))?;
     }
     Ok(Delivery { again: claimed.iter().map(|(id, ..)| *id).collect(), new, is_history: false })
 }
 
 /// Selects the consumer's own pending entries after `last`.
 fn history(
+    store: &Store,
     stream: &Stream,
     (key, last): (&Bytes, Id),
     count: usize,
@@ -400,7 +404,7 @@ fn history(
         Some(packed) => shown((*id, packed)),
         None => Value::Array(vec![shown_id(*id), Value::NullArray]),
     });
-    streams::add(found, key, entries)?;
+    streams::add(store, found, key, entries)?;
     Ok(Delivery { again, new: vec![], is_history: true })
 }
 
@@ -511,7 +515,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         claimed.push(id);
     }
     let answers = claimed.iter().map(|id| shown_claimed(stream, *id, claim.only_ids));
-    let answer = many(answers, Value::Array)?;
+    let answer = many(writer.store, answers, Value::Array)?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         if claim.last > group.last {
             stream.set_group(visit.group, Group { last: claim.last, ..group });
@@ -583,8 +587,8 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let next = pending.next().map_or(Id::MIN, |(id, _)| id);
     drop(pending);
     let answers = claimed.iter().map(|id| shown_claimed(stream, *id, only_ids));
-    let answers = many(answers, Value::Array)?;
-    let gone = many(lost.iter().copied().map(shown_id), Value::Array)?;
+    let answers = many(writer.store, answers, Value::Array)?;
+    let gone = many(writer.store, lost.iter().copied().map(shown_id), Value::Array)?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         lost.iter().for_each(|id| _ = stream.settle(visit.group, *id));
         take_over(stream, visit, &claimed, |times| {

@@ -1,11 +1,11 @@
 //! XINFO and XPENDING, which describe a stream and its groups.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 
 use super::{
-    answers::{bulk, many},
+    answers::{ReplySize, bulk, many},
     arguments::{integer, is},
     command::StoreCommand,
     context::{Answer, Reader},
@@ -15,7 +15,7 @@ use super::{
     streams::{interval_end, interval_start, read, reader_now, shown, shown_id},
 };
 use crate::{
-    ANSWER_BYTES_MAX, Value,
+    Store, Value,
     store::{Id, Pending, Stream},
 };
 
@@ -48,7 +48,7 @@ fn xpending(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         return Err(Value::error(errors::SYNTAX));
     }
     if args.len() == 3 {
-        return pending_summary(reader.typed(&args[1])?, args);
+        return pending_summary(reader.store, reader.typed(&args[1])?, args);
     }
     let (mut at, mut min_idle) = (3, 0);
     if is(&args[3], "IDLE") {
@@ -76,18 +76,18 @@ fn xpending(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     match args.get(at + 3) {
         None => {
             let pending = stream.pending_from(&args[2], start).take_while(|(id, _)| *id <= end);
-            many(pending.filter_map(shown).take(count), Value::Array)
+            many(reader.store, pending.filter_map(shown).take(count), Value::Array)
         }
         Some(consumer) => {
             let ids = stream.owned(&args[2], consumer, start).take_while(|id| *id <= end);
             let pending = ids.filter_map(|id| Some((id, stream.pending(&args[2], id)?)));
-            many(pending.filter_map(shown).take(count), Value::Array)
+            many(reader.store, pending.filter_map(shown).take(count), Value::Array)
         }
     }
 }
 
 /// A group's pending entries: their count, their first and last id, and their consumers.
-fn pending_summary(stream: &Stream, args: &[Bytes]) -> Answer {
+fn pending_summary(store: &Store, stream: &Stream, args: &[Bytes]) -> Answer {
     group_of(stream, args)?;
     let group = &args[2];
     let count = stream.pending_count(group, None);
@@ -105,7 +105,7 @@ fn pending_summary(stream: &Stream, args: &[Bytes]) -> Answer {
         let count = stream.pending_count(group, Some(&name));
         (count > 0).then(|| Value::Array(vec![Value::bulk(name), Value::bulk(count.to_string())]))
     });
-    let with_whom = many(with_whom, Value::Array)?;
+    let with_whom = many(store, with_whom, Value::Array)?;
     Ok(Value::Array(vec![Value::count(count as u64), shown_id(first), shown_id(last), with_whom]))
 }
 
@@ -134,7 +134,7 @@ fn consumers(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             ("inactive", inactive.unwrap_or(Value::Integer(-1))),
         ])
     });
-    many(consumers, Value::Array)
+    many(reader.store, consumers, Value::Array)
 }
 
 fn groups(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
@@ -149,7 +149,7 @@ fn groups(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             ("lag", lag(stream, group, reader.is_redis_8())),
         ])
     });
-    many(groups, Value::Array)
+    many(reader.store, groups, Value::Array)
 }
 
 /// Entries per tree node in Redis. Clients expect node counts in XINFO.
@@ -192,10 +192,13 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
                 ("last-entry", last.map_or(Value::Null, shown)),
             ]);
         }
-        [full] if is(full, "FULL") => info_fields.extend(in_full(stream, 10, is_redis_8)?),
+        [full] if is(full, "FULL") => {
+            info_fields.extend(in_full(reader.store, stream, 10, is_redis_8)?)
+        }
         [full, word, _] if is(full, "FULL") && is(word, "COUNT") => {
             let count = usize::try_from(integer(args, 5)?).unwrap_or(10);
             info_fields.extend(in_full(
+                reader.store,
                 stream,
                 if count == 0 { usize::MAX } else { count },
                 is_redis_8,
@@ -208,13 +211,14 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 
 /// Returns the extra fields of XINFO STREAM FULL, with at most `most` items per list.
 fn in_full(
+    store: &Store,
     stream: &Stream,
     most: usize,
     is_redis_8: bool,
 ) -> Result<[(&'static str, Value); 2], Value> {
     // The lists end just beyond the size of one reply, which `many` then refuses.
-    let bytes = Cell::new(0);
-    let has_room = |next: &Value| bytes.replace(bytes.get() + next.weight()) <= ANSWER_BYTES_MAX;
+    let (size, fits) = (RefCell::new(ReplySize::new(store)), Cell::new(true));
+    let has_room = |next: &Value| fits.replace(size.borrow_mut().add(next).is_ok());
     let groups = stream.groups().map(|(name, group)| {
         let pending = stream.pending_from(&name, Id::MIN).take(most);
         let pending = pending.map(|(id, pending)| {
@@ -251,6 +255,6 @@ fn in_full(
         ];
         map(fields.into_iter().filter(|(name, _)| is_redis_8 || *name != "nacked-count"))
     });
-    let entries = many(stream.all().take(most).map(shown), Value::Array)?;
-    Ok([("entries", entries), ("groups", many(groups, Value::Array)?)])
+    let entries = many(store, stream.all().take(most).map(shown), Value::Array)?;
+    Ok([("entries", entries), ("groups", many(store, groups, Value::Array)?)])
 }

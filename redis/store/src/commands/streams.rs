@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 
 use super::{
-    answers::many,
+    answers::{ReplySize, many},
     arguments::{integer, is},
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
@@ -16,7 +16,7 @@ use super::{
     stream_producers::{check_names, message_name},
 };
 use crate::{
-    ANSWER_BYTES_MAX, Value,
+    ANSWER_BYTES_MAX, Store, Value,
     store::{Head, Id, Idempotence, Message, Stream, fields},
 };
 
@@ -392,8 +392,8 @@ fn range(reader: &Reader<'_>, args: &[Bytes], is_reversed: bool) -> Answer {
     }
     let entries = stream.entries(start, end);
     match is_reversed {
-        true => many(entries.rev().take(count).map(shown), Value::Array),
-        false => many(entries.take(count).map(shown), Value::Array),
+        true => many(reader.store, entries.rev().take(count).map(shown), Value::Array),
+        false => many(reader.store, entries.take(count).map(shown), Value::Array),
     }
 }
 
@@ -579,16 +579,22 @@ pub(super) fn behind(stream: &Stream, id: Id) -> impl Iterator<Item = (Id, &[u8]
 
 /// Adds one stream's entries to the reply. Fails if the reply does not fit one message.
 pub(super) fn add(
+    store: &Store,
     found: &mut Vec<(Value, Value)>,
     key: &Bytes,
     entries: impl Iterator<Item = Value>,
 ) -> Result<(), Value> {
-    let entries = many(entries, Value::Array)?;
+    let entries = many(store, entries, Value::Array)?;
     let bytes = found.iter().map(|(_, entries)| entries.weight()).sum::<usize>();
     if bytes + entries.weight() > ANSWER_BYTES_MAX {
         return Err(Value::error(format!(
             "ERR the entries exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"
         )));
+    }
+    if store.is_on_disk() {
+        let mut size = ReplySize::new(store);
+        found.iter().try_for_each(|(_, entries)| size.add(entries))?;
+        size.add(&entries)?;
     }
     found.push((Value::Bulk(key.clone()), entries));
     Ok(())
@@ -600,7 +606,7 @@ fn xread(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     for (key, id) in wanted.keys.iter().zip(&ids) {
         let mut entries = behind(reader.typed(key)?, *id).peekable();
         if entries.peek().is_some() {
-            add(&mut found, key, entries.take(wanted.count).map(shown))?;
+            add(reader.store, &mut found, key, entries.take(wanted.count).map(shown))?;
         }
     }
     match found.is_empty() {

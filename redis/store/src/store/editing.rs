@@ -9,7 +9,7 @@ use super::{
     Address, Deadline, DirtySlot, Earliest, EditList, Entry, Kind, Store, Unix, edit_list::Edit,
     hash, remote::RemoteCall,
 };
-use crate::{Key, RedisCall, Version, commands};
+use crate::{Key, RedisCall, Value, Version, commands};
 
 /// A smaller collection is cheaper to copy again.
 const COLLECTION_BYTES_MIN: u64 = 1024;
@@ -67,12 +67,12 @@ impl Store {
     }
 
     /// Runs a write that accesses only `key`, and adds it to that key's edit list if it can.
-    pub(crate) fn edit<T>(
+    pub(crate) fn edit(
         &mut self,
         call: &RedisCall,
         key: &Key,
-        write: impl FnOnce(&mut Store) -> T,
-    ) -> T {
+        write: impl FnOnce(&mut Store) -> Value,
+    ) -> Value {
         let address = Address::new(call.database, key);
         let Some(edit) = self.begin_edit(call, address) else { return write(self) };
         self.is_editing = true;
@@ -81,9 +81,12 @@ impl Store {
         let place = self.place_of(key);
         let after = self.entry(address).filter(|entry| items(entry).is_some());
         let after = after.map(|entry| (entry.version(), entry.deadline(), entry.weight()));
+        // Edits are repeated without this limit, so the refused write would take effect there.
+        let is_refused =
+            matches!(answer, Value::Error(_)) && answer == commands::answers::too_many_elements();
         match (self.edit_list_mut(place), after) {
             (Some(edit_list), Some((version, deadline, bytes)))
-                if (edit_list.cost as u64) < bytes =>
+                if (edit_list.cost as u64) < bytes && !is_refused =>
             {
                 let cost = edit.cost();
                 edit_list.cost += cost;

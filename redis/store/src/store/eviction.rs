@@ -65,6 +65,11 @@ impl Store {
         if self.is_on_disk { ANSWER_BYTES_MAX as u64 } else { u64::MAX }
     }
 
+    /// Whether the group counts its values as being on disk. All its replicas agree on that.
+    pub fn is_on_disk(&self) -> bool {
+        self.is_on_disk
+    }
+
     /// Sets whether the group counts its values as being on disk.
     pub fn set_on_disk(&mut self, is_on_disk: bool) {
         self.is_on_disk = is_on_disk;

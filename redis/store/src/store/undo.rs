@@ -1,10 +1,22 @@
-//! Rolls back a script that exceeds its limits, or an attempt that missed a key.
+//! Rolls back a script or transaction that exceeds its limits, or an attempt that missed a key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{Store, Undo};
 
 impl Store {
+    /// Runs commands, and rolls back all their effects if `run` returns `None`.
+    pub fn all_or_nothing<R>(&mut self, run: impl FnOnce(&mut Store) -> Option<R>) -> Option<R> {
+        let before = (self.unix, self.limit, self.functions.clone(), self.users.clone());
+        self.keep_undo();
+        let result = run(self);
+        self.end_undo(result.is_none());
+        if result.is_none() {
+            (self.unix, self.limit, self.functions, self.users) = before;
+        }
+        result
+    }
+
     /// Starts recording changes for rollback.
     pub(crate) fn keep_undo(&mut self) {
         self.undo.push(Undo { slots: BTreeMap::new(), events: self.events(), edits: vec![] });
