@@ -443,7 +443,8 @@ impl Coordinator {
         if is_full && operation.job.op().is_some_and(|op| op.may_grow_at(turn.store.level())) {
             return Some(Reply::Error(KvError::OutOfMemory));
         }
-        let Some(order) = operation.order(turn.table.group).map(Arc::new) else {
+        let bytes_max = turn.sharing.storage.loan_bytes_max();
+        let Some(order) = operation.order(turn.table.group, bytes_max).map(Arc::new) else {
             return Some(Reply::Error(KvError::TooMuchToBorrow));
         };
         operation.attempts += 1;

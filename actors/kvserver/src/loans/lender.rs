@@ -290,7 +290,12 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     }
     copier.add_replies(&claim.calls, frozen);
     let rests = claim.pinned.is_none_or(|number| table.rests_at(number));
-    let copies = copier.finish().filter(|_| fits && rests).map(Arc::new);
+    // The coordinator cannot foresee the small values or the replies, and they enter its log.
+    let bytes_max = turn.sharing.storage.loan_bytes_max();
+    let is_allowed = |copies: &Copies| {
+        is_listed || bytes_max == OPERATION_BYTES_MAX || copies.weight() <= bytes_max
+    };
+    let copies = copier.finish().filter(|it| fits && rests && is_allowed(it)).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {
         copies,

@@ -14,7 +14,7 @@ use super::{
     claim::{Claim, Job, Span},
     messages::{Grant, Needs, Order, Peer},
 };
-use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
+use crate::{Copies, Key, Need, shards::table::Table};
 
 /// After this many attempts, an operation makes no more remote calls, and has its values copied.
 const REMOTE_ATTEMPTS_MAX: u32 = 64;
@@ -253,8 +253,8 @@ impl Operation {
         shards.map(|(shard, _)| shard.slots(table.shards()).into_inner()).collect()
     }
 
-    /// The execution request for the executor. `None` if it exceeds one message, or is too heavy for a bundle.
-    pub(super) fn order(&self, coordinator: GroupId) -> Option<Order> {
+    /// The execution request for the executor. `None` if it exceeds `bytes_max` in a message, or is too heavy for a bundle.
+    pub(super) fn order(&self, coordinator: GroupId, bytes_max: usize) -> Option<Order> {
         let sizes = self.loans.values().filter_map(Loan::copies).flat_map(|copies| copies.sizes());
         if self
             .job
@@ -270,7 +270,7 @@ impl Operation {
         let copies = lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
         let order =
             Order { job: self.job.clone(), copies, is_listed: self.claim.span == Span::Listed };
-        (self.executor == coordinator || order.weight() <= OPERATION_BYTES_MAX).then_some(order)
+        (self.executor == coordinator || order.weight() <= bytes_max).then_some(order)
     }
 
     /// Extends the claim after an incomplete attempt, and chooses the executor so that the largest values stay where they are.

@@ -91,3 +91,20 @@ fn command_with_too_many_elements_is_refused_only_with_values_on_disk() {
     let cases = [(on_disk(None), most), (on_disk(None), most + 1), (Store::new(), most + 1)];
     assert_eq!(cases.map(is_refused), [false, true, false]);
 }
+
+#[test]
+fn small_node_lends_no_replies_or_small_values_beyond_its_limit() {
+    for (count, bytes) in [(4, 1 << 20), (400, 10_000)] {
+        let mut store = on_disk(Some(3 << 20));
+        let mut lines = vec!["incr a:count".to_string()];
+        for key in (0..count).flat_map(|n| [format!("b:{n}"), format!("c:{n}")]) {
+            store.ask(&format!("setrange {key} {bytes} x"));
+            lines.push(format!("get {key}"));
+        }
+        let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
+        assert!(store.run(atomic(&lines)) == Reply::Error(KvError::TooMuchToBorrow));
+        assert!(store.groups.bytes < 1 << 20, "{} bytes have moved", store.groups.bytes);
+        assert!(store.run(atomic(&lines[..3])).weight() > 2 * bytes);
+        assert_eq!(store.ask("get a:count"), Value::bulk("1"));
+    }
+}
