@@ -20,7 +20,7 @@ fn apart(engine: Engine) -> Cluster {
 
 /// Starts a cluster of three shards. The returned function maps a name to one key per group, in
 /// group order.
-fn start(cluster: &mut Cluster) -> impl Fn(&str) -> [String; 3] + use<> {
+pub(crate) fn start(cluster: &mut Cluster) -> impl Fn(&str) -> [String; 3] + use<> {
     cluster.start_all();
     let _: Option<String> = ask(cluster, 0, &["GET", "formed"]);
     for (shard, group) in [("s0", "g1"), ("s1", "g2"), ("s2", "g3")] {

@@ -333,3 +333,42 @@ fn pipeline_goes_on_after_a_large_reply_that_fits_the_socket() {
         assert!(replies.unwrap() == vec![value.clone(); 20]);
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
+    const MEMORY_BYTES: u64 = 512 << 20;
+    const CLIENTS: usize = 40;
+    let mut cluster = Cluster::of(Engine::Raft, 1).sharded(3, 3).with_values_on_disk(MEMORY_BYTES);
+    let keys = crate::any_keys::start(&mut cluster);
+    crate::growth::await_level(cluster.debug(0));
+    let keys = Vec::from_iter((0..CLIENTS).map(|n| keys(&n.to_string())));
+    let connect = || {
+        let connection = cluster.connect(0);
+        // The node bounds the wait for a turn.
+        connection.set_read_timeout(None).unwrap();
+        connection
+    };
+    for [_, text, _] in &keys {
+        redis::Cmd::set(text, ".".repeat(4 << 20)).exec(&mut connect()).unwrap();
+    }
+    std::thread::scope(|scope| {
+        for (mut connection, [count, text, _]) in keys.iter().map(|keys| (connect(), keys)) {
+            scope.spawn(move || {
+                let mut pipe = redis::pipe();
+                pipe.atomic().incr(count, 1).get(text);
+                let (count, found): (u64, String) = pipe.query(&mut connection).unwrap();
+                assert_eq!((count, found.len()), (1, 4 << 20));
+                let refusal = pipe.mget(&[text; 4]).exec(&mut connection);
+                assert!(format!("{refusal:?}").contains("would move more"), "{refusal:?}");
+            });
+        }
+    });
+    assert!(peak_memory(&cluster) < MEMORY_BYTES);
+    cluster.kill(0);
+    cluster.start(0);
+    cluster.wait_ready();
+    let counts = redis::Cmd::mget(Vec::from_iter(keys.iter().map(|[count, ..]| count)));
+    let counts: Vec<u64> = wait_until("the counts", || counts.query(&mut cluster.connect(0)).ok());
+    assert_eq!(counts, [1; CLIENTS]);
+}

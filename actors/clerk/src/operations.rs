@@ -382,7 +382,11 @@ impl<U: Clone + PartialEq> Operations<U> {
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             let (op, age) = (&pending.op, now - pending.header.since);
             let may_detach = || matches!(op, Op::Redis(_)) && op.is_read();
-            if matches!(&answer, Answer::Done(reply) if *reply == Reply::SCANNING) && may_detach() {
+            if matches!(&answer, Answer::Done(reply) if *reply == Reply::SCANNING) {
+                if !may_detach() {
+                    self.on_progress(serial, now);
+                    continue;
+                }
                 pending.limit = pending.limit.max(age + limit).min(AGE_MAX);
                 pending.retry_at = now + 2 * AWAITED_FOR;
                 continue;

@@ -64,7 +64,8 @@ pub enum Reply {
 const _: () = assert!(size_of::<Reply>() <= 64, "box the large variant");
 
 impl Reply {
-    /// Says that a long read is still running. Its reply follows, as the only element of a [`Reply::Each`]. Requires feature level 5.
+    /// Says that a long read, or a large operation on several groups, is still under way. The long read's reply follows as the
+    /// only element of a [`Reply::Each`]. Requires feature level 5.
     pub const SCANNING: Reply = Reply::Count(u64::MAX);
 
     /// Tells a client that has set [`ASKS_SIZE`] the bytes that its operation would copy. The operation had no effect.

@@ -486,6 +486,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     fn on_chosen(&mut self, entries: Vec<Chosen>, position: Position, out: &mut Out<Self>) {
+        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
+            values.set_leading(self.leader == Some(self.node));
+        }
         let (mut bytes, mut has_missed) = (0, false);
         let effects = &mut Effects::default();
         for Chosen { index, proposal } in entries {
@@ -595,6 +598,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out,
         );
         Self::answer(self.deferred.complete(result.completed), out);
+        // No timer sends these notices, so a replica that is cut off does not keep its clients.
+        if let Some(values) = self.replica.cold_values() {
+            let notified = self.deferred.take_notified(out.now, || values.long_requests());
+            Self::answer_all(notified, &Outcome::Done(values.progress_notice()), out);
+        }
     }
 
     /// Proposes the machine's own commands, one at a time: its announcement, and any other if this node is the leader.

@@ -1,6 +1,6 @@
 //! Tracks this replica's clients that wait for deferred commands.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     batch::{RequestId, Waiter},
@@ -8,19 +8,25 @@ use crate::{
     messages::Outcome,
 };
 
+/// The least time between two notices of progress.
+const NOTICE_PAUSE: Duration = Duration::from_millis(100);
+
 /// The waiting clients, by request. The machine bounds their number. A retry replaces the earlier
 /// request.
-pub(crate) struct Deferred<A>(BTreeMap<RequestId, Waiter<A>>);
+pub(crate) struct Deferred<A> {
+    waiters: BTreeMap<RequestId, Waiter<A>>,
+    next_notice: Duration,
+}
 
 impl<A> Default for Deferred<A> {
     fn default() -> Self {
-        Deferred(BTreeMap::new())
+        Deferred { waiters: BTreeMap::new(), next_notice: Duration::ZERO }
     }
 }
 
 impl<A> Deferred<A> {
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.waiters.len()
     }
 
     /// Holds back the outcomes of a batch that are deferred, and passes on the others.
@@ -34,7 +40,7 @@ impl<A> Deferred<A> {
         let mut requests = requests.into_iter();
         answers.filter_map(move |(waiter, outcome)| match (requests.next(), outcome) {
             (Some(request), Outcome::Done(reply)) if M::Policy::is_deferred(&reply) => {
-                self.0.insert(request, waiter);
+                self.waiters.insert(request, waiter);
                 None
             }
             (None, Outcome::Done(reply)) if M::Policy::is_deferred(&reply) => {
@@ -50,12 +56,32 @@ impl<A> Deferred<A> {
         completed: Vec<(Caller, R)>,
     ) -> impl Iterator<Item = (Waiter<A>, Outcome<R>)> {
         completed.into_iter().filter_map(|(caller, reply)| {
-            Some((self.0.remove(&(caller.client_id, caller.serial))?, Outcome::Done(reply)))
+            Some((self.waiters.remove(&(caller.client_id, caller.serial))?, Outcome::Done(reply)))
         })
+    }
+
+    /// Returns the clients of the `long` requests, if it is time to tell them to keep waiting.
+    pub(crate) fn take_notified(
+        &mut self,
+        now: Duration,
+        long: impl FnOnce() -> Vec<Caller>,
+    ) -> Vec<Waiter<A>>
+    where
+        A: Clone,
+    {
+        if self.waiters.is_empty() || now < self.next_notice {
+            return vec![];
+        }
+        let waiter = |it: Caller| self.waiters.get(&(it.client_id, it.serial)).cloned();
+        let notified = Vec::from_iter(long().into_iter().filter_map(waiter));
+        if !notified.is_empty() {
+            self.next_notice = now + NOTICE_PAUSE;
+        }
+        notified
     }
 
     /// Removes all waiters.
     pub(crate) fn release(&mut self) -> impl Iterator<Item = Waiter<A>> + use<A> {
-        std::mem::take(&mut self.0).into_values()
+        std::mem::take(&mut self.waiters).into_values()
     }
 }

@@ -104,7 +104,13 @@ pub trait ColdValues<C, R> {
     /// `None` if the read has to run as usual.
     fn detach(&self, at: At, read: &C) -> Option<DetachedRead<R>>;
 
-    /// What the client of such a read gets now and then, so that it keeps waiting.
+    /// Tells whether the next outbox is a leader's. Other replicas need not read values for it.
+    fn set_leading(&mut self, is_leader: bool);
+
+    /// The deferred commands that may outlast the usual deadline.
+    fn long_requests(&self) -> Vec<Caller>;
+
+    /// What the client of such a read or command gets now and then, so that it keeps waiting.
     fn progress_notice(&self) -> R;
 
     /// Returns a reply that only tells the expected size, if the command is large; see [`ASKS_SIZE`](crate::ASKS_SIZE).

@@ -18,6 +18,8 @@ use crate::{
 
 /// The time for which waiting does not count towards a deadline.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A large operation that is under way is retried after this much silence, and has twice as long beyond its deadline.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Beyond this many pending operations, replies of a medium size add up.
 const CROWD: usize = 128;
 /// The number of scripts that are remembered.
@@ -192,6 +194,14 @@ impl<U: Clone + PartialEq> Operations<U> {
         pending.attempts.on_refusal(PAUSE);
         self.prolong([serial], now);
         true
+    }
+
+    /// Keeps waiting for an operation that takes a turn at its coordinator.
+    pub(super) fn on_progress(&mut self, serial: u64, now: Duration) {
+        if let Some(pending) = self.pending.get_mut(&serial) {
+            pending.retry_at = pending.retry_at.max(now + SILENCE_MAX);
+            self.prolong([serial], now + 2 * SILENCE_MAX);
+        }
     }
 
     /// Restarts the time limits of these operations, and of the writes that may wait behind them.

@@ -164,6 +164,23 @@ fn long_read_outlasts_its_deadline_only_while_its_server_reports_progress() {
 }
 
 #[test]
+fn write_outlasts_its_deadline_while_it_takes_a_turn_but_not_for_ever() {
+    scene(Some(Duration::from_secs(1)), async |scene| {
+        scene.submit(vec![(7, Op::command(["incr", "count"]))]);
+        scene.after(1).await;
+        let sent = scene.sent();
+        for outcomes in [vec![], vec![(7, Outcome::Unknown)]] {
+            for _ in 0..35 {
+                scene.answer(&sent[0], Answer::Done(Reply::SCANNING));
+                scene.after(1000).await;
+            }
+            assert!(scene.sent().is_empty());
+            assert_eq!(scene.reported(), outcomes);
+        }
+    });
+}
+
+#[test]
 fn read_at_a_stopping_server_goes_to_the_next_one() {
     scene(None, async |scene| {
         scene.submit(vec![(7, get())]);

@@ -111,7 +111,7 @@ impl Shape {
             }
             KvError::TooMuchToBorrow => Value::error(format!(
                 "ERR the command would move more than {OPERATION_BYTES_MAX} bytes between groups (with values_on_disk, \
-                 1/30 of a node's memory), or list more than {LISTED_KEYS_MAX} keys of one, and was not executed: give large \
+                 1/30 of a node's memory if that is less), or list more than {LISTED_KEYS_MAX} keys of one, and was not executed: give large \
                  keys that are used together one {{hash tag}}"
             )),
             KvError::FeatureLevel { needed } => Value::error(format!(

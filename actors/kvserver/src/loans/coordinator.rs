@@ -1,7 +1,12 @@
 //! The coordinator role of a group: it borrows an operation's keys, has the operation executed, and
 //! returns the keys.
 
-use std::{collections::BTreeMap, sync::Arc};
+mod admission;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
@@ -17,14 +22,12 @@ use super::{
     operation::{Loan, LoanState, Operation, Phase},
     turn::Turn,
 };
-use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, long_replies, once, shards::table::Table};
+use crate::{KvError, Op, Reply, long_replies, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
 /// The maximum total size of deferred operations.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Copies up to this size are never refused because of others.
-const SMALL_COPY_BYTES: usize = 256 * 1024;
 /// The maximum number of `Return` messages that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
 
@@ -49,7 +52,10 @@ pub(super) struct Coordinator {
     by_session: BTreeMap<(u16, u64), u64>,
     /// By lender and number.
     loans: BTreeMap<GroupId, BTreeMap<u64, Unsettled>>,
-    /// Operations whose predecessors have just ended. It is empty between entries.
+    /// The operations that have reserved bytes. Requires feature level 5.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    large: BTreeSet<u64>,
+    /// Operations whose predecessors have just ended, or whose turn has come. It is empty between entries.
     #[serde(skip)]
     startable: Vec<u64>,
 }
@@ -229,36 +235,14 @@ impl Coordinator {
                     Some(reply.clone())
                 }
                 Execution::Incomplete(needs) => {
-                    let bytes =
-                        operation.learn(needs, turn.table.group, turn.store.small_bytes_max());
-                    let refusal = bytes.map_or(Some(KvError::TooMuchToBorrow), |bytes| {
-                        coordinator.reserve(operation, bytes, turn).err()
-                    });
-                    refusal
-                        .map(Reply::Error)
-                        .or_else(|| coordinator.advance(number, operation, turn))
+                    match coordinator.reserve((number, operation), needs, turn) {
+                        Ok(()) => coordinator.advance(number, operation, turn),
+                        Err(refusal) => Some(Reply::Error(refusal)),
+                    }
                 }
                 Execution::TooLarge => Some(Reply::Error(KvError::TooMuchToBorrow)),
             }
         });
-    }
-
-    /// Lets an operation copy this many bytes. On small nodes, the large copies share the limit.
-    fn reserve(
-        &self,
-        operation: &mut Operation,
-        bytes: usize,
-        turn: &Turn<'_>,
-    ) -> Result<(), KvError> {
-        let bytes_max = turn.sharing.storage.loan_bytes_max();
-        let rest = bytes_max.checked_sub(bytes).ok_or(KvError::TooMuchToBorrow)?;
-        if bytes_max < OPERATION_BYTES_MAX && bytes > SMALL_COPY_BYTES {
-            if self.operations.values().filter_map(|it| it.reserved_bytes).sum::<usize>() > rest {
-                return Err(KvError::Unavailable);
-            }
-            operation.reserved_bytes = Some(bytes);
-        }
-        Ok(())
     }
 
     pub(super) fn on_returned(&mut self, lender: GroupId, loan: u64) {
@@ -282,7 +266,7 @@ impl Coordinator {
         self.with(number, turn, |_, operation, _| {
             operation.is_overdue = true;
             let is_safe = match operation.phase {
-                Phase::Borrowing | Phase::Paused => true,
+                Phase::Borrowing | Phase::Paused | Phase::AwaitingTurn => true,
                 Phase::Executing(_) => is_planted(Bug::AbortedWhileExecuting),
                 Phase::Behind(_) => false,
             };
@@ -315,8 +299,10 @@ impl Coordinator {
     pub(super) fn unsettled(&self, own: &Peer) -> Vec<Envelope> {
         let mut all = vec![];
         for (number, operation) in &self.operations {
-            let bytes = operation.weight();
-            let mut add = |to: &Peer, step| all.push(Envelope { bytes, ..Envelope::new(to, step) });
+            let (bytes, awaits_turn) = (operation.weight(), operation.awaits_turn());
+            let mut add = |to: &Peer, step| {
+                all.push(Envelope { bytes, awaits_turn, ..Envelope::new(to, step) })
+            };
             if !operation.is_overdue {
                 add(own, Step::Abort { operation: *number });
             }
@@ -357,9 +343,14 @@ impl Coordinator {
         step: impl FnOnce(&mut Coordinator, &mut Operation, &mut Turn<'_>) -> Option<Reply>,
     ) {
         let Some(mut operation) = self.operations.remove(&number) else { return };
-        match step(self, &mut operation, turn) {
+        let reply = step(self, &mut operation, turn);
+        let is_large = operation.reserved_bytes.is_some();
+        match reply {
             Some(reply) => self.finish(number, operation, reply, turn),
             None => _ = self.operations.insert(number, operation),
+        }
+        if is_large {
+            self.grant_turns(turn);
         }
     }
 
@@ -492,6 +483,7 @@ impl Coordinator {
         self.give_back_if(&mut operation, |_| true, turn);
         let Operation { caller, job, successors, .. } = operation;
         self.bytes -= job.weight();
+        self.large.remove(&number);
         self.by_request.remove(&(caller.scope, caller.client_id, caller.serial));
         let session = session_of(&job).map(|(client_id, _)| (caller.scope, client_id));
         if let Some(session) =
@@ -512,7 +504,13 @@ impl Coordinator {
             && turn.sharing.is_enabled
             && turn.table.serves(ShardId(caller.scope)).is_ok()
         {
-            long_replies::note(turn.scopes, caller, op, &reply, turn.store);
+            long_replies::note(
+                turn.scopes,
+                caller,
+                op,
+                &reply,
+                (&turn.sharing.storage, Some(turn.table)),
+            );
         }
         turn.outputs.completed.push((caller, reply));
     }

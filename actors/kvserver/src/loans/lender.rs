@@ -205,10 +205,23 @@ impl Lender {
     fn report(&self, id: LoanId, is_repeated: bool, turn: &mut Turn<'_>) {
         let Loan { coordinator, round, claim, state, frozen, .. } = &self.loans[&id];
         let (loan, round) = (id.1, *round);
+        let (is_remote, bytes_max) =
+            (id.0 != turn.table.group, turn.sharing.storage.loan_bytes_max());
         let step = match state {
             State::Queued(_) => Step::Queued { loan, round },
+            // A replay may have many short requests for large copies. The coordinator asks again if it still needs one.
+            State::Held(..)
+                if is_remote
+                    && (turn.outputs.is_muted || turn.outputs.lent_bytes > 2 * bytes_max) =>
+            {
+                return;
+            }
             State::Held(_, since) => {
-                Step::Lent { loan, round, grant: grant(claim, (*since, frozen), turn) }
+                let grant = grant(claim, (*since, frozen), turn);
+                let counted =
+                    grant.copies.as_ref().filter(|_| is_remote && bytes_max < OPERATION_BYTES_MAX);
+                turn.outputs.lent_bytes += counted.map_or(0, |copies| copies.weight());
+                Step::Lent { loan, round, grant }
             }
             State::Committed => return,
         };
@@ -275,6 +288,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     let fits =
         !is_listed || slots().map(|slots| store.load(slots).0).sum::<u64>() <= LISTED_KEYS_MAX;
     if !is_listed {
+        copier.limit(turn.sharing.storage.loan_bytes_max());
         store.prefetch(claim.keys.keys());
         let served = claim.keys.iter().filter(|(key, _)| table.serves_key(key));
         served.for_each(|(key, need)| copier.add(key, None, *need));
@@ -290,12 +304,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     }
     copier.add_replies(&claim.calls, frozen);
     let rests = claim.pinned.is_none_or(|number| table.rests_at(number));
-    // The coordinator cannot foresee the small values or the replies, and they enter its log.
-    let bytes_max = turn.sharing.storage.loan_bytes_max();
-    let is_allowed = |copies: &Copies| {
-        is_listed || bytes_max == OPERATION_BYTES_MAX || copies.weight() <= bytes_max
-    };
-    let copies = copier.finish().filter(|it| fits && rests && is_allowed(it)).map(Arc::new);
+    let copies = copier.finish().filter(|_| fits && rests).map(Arc::new);
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {
         copies,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use quorate_protocol::{FeatureLevel, GroupId, NodeId};
+use quorate_protocol::{FeatureLevel, GroupId, NodeId, cold::MissingBlock};
 use quorate_redis::RemoteCalls;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use super::{
     claim::{Claim, Job},
     shared::SharedState,
 };
-use crate::{Copies, Key, Need, Op, Reply};
+use crate::{Copies, Key, Need, Op, Reply, Store};
 
 /// A group and its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -197,6 +197,29 @@ impl LoanMessage {
         }
     }
 
+    /// Adds the cold blocks that its receiver will read. A muted one makes no copies.
+    pub(crate) fn find_missing(
+        &self,
+        store: &mut Store,
+        is_muted: bool,
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        match &self.0 {
+            Step::Lend { claim, .. } if !is_muted => {
+                claim
+                    .keys
+                    .iter()
+                    .for_each(|(key, need)| store.find_missing_for_loan(key, *need, blocks));
+                claim.calls.commands().for_each(|call| _ = store.find_missing(&call, blocks));
+            }
+            Step::Execute { order, .. } => {
+                let calls = order.job.op().into_iter().flat_map(Op::calls);
+                calls.for_each(|call| _ = store.find_missing(call, blocks));
+            }
+            _ => {}
+        }
+    }
+
     /// The feature level that its receiver must have.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         let is_new = match &self.0 {
@@ -250,10 +273,18 @@ pub struct Envelope {
     pub(super) is_repeated: bool,
     /// The bytes that its operation moves. Large operations get more time.
     pub(super) bytes: usize,
+    /// Whether that operation waits for its turn.
+    pub(super) awaits_turn: bool,
 }
 
 impl Envelope {
     pub(super) fn new(to: &Peer, step: Step) -> Envelope {
-        Envelope { to: to.clone(), message: LoanMessage(step), is_repeated: false, bytes: 0 }
+        Envelope {
+            to: to.clone(),
+            message: LoanMessage(step),
+            is_repeated: false,
+            bytes: 0,
+            awaits_turn: false,
+        }
     }
 }

@@ -32,6 +32,7 @@
 //! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is
 //! locked by a change to them.
 //! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
+//! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn.
 
 mod claim;
 mod consistent_snapshots;
@@ -223,6 +224,11 @@ impl Loans {
     /// The groups that borrow from this group, or lend to it.
     pub(crate) fn counterparts(&self) -> impl Iterator<Item = GroupId> {
         self.coordinator.partners().chain(self.lender.coordinators())
+    }
+
+    /// The deferred requests that take turns, because they move much between groups.
+    pub(crate) fn large_requests(&self) -> Vec<Caller> {
+        self.coordinator.large_requests()
     }
 
     /// Whether a loan holds this key.

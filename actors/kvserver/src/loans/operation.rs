@@ -6,6 +6,7 @@ use std::{
 };
 
 use quorate_protocol::GroupId;
+use quorate_redis::Forecast;
 use quorate_rsm::Caller;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -14,10 +15,14 @@ use super::{
     claim::{Claim, Job, Span},
     messages::{Grant, Needs, Order, Peer},
 };
-use crate::{Copies, Key, Need, shards::table::Table};
+use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, Op, RedisCall, shards::table::Table};
 
 /// After this many attempts, an operation makes no more remote calls, and has its values copied.
 const REMOTE_ATTEMPTS_MAX: u32 = 64;
+/// Each attempt may copy this many times as much in advance as the one before.
+const AHEAD_GROWTH: u64 = 8;
+/// An operation with a turn shares the logs with those of other coordinators, so it gets the time for this much more.
+const OTHERS_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Operation {
@@ -40,7 +45,7 @@ pub(super) struct Operation {
     routes: BTreeMap<ShardId, Peer>,
     /// Groups that may serve shards although the configuration gives them none.
     others: BTreeMap<GroupId, Peer>,
-    /// Its share of what a group of small nodes may copy at a time. Requires feature level 5.
+    /// The bytes that it is expected to move, if it needs a turn. Requires feature level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reserved_bytes: Option<usize>,
 }
@@ -54,6 +59,8 @@ pub(super) enum Phase {
     Paused,
     /// The executor may have committed the operation, so it cannot be aborted.
     Executing(Arc<Order>),
+    /// Other operations move too much at the moment. This one holds no keys. Requires feature level 5.
+    AwaitingTurn,
 }
 
 /// A loan as its coordinator sees it.
@@ -138,11 +145,49 @@ impl Operation {
         }
     }
 
-    /// The bytes that the operation and its wanted values take.
+    /// The bytes that the operation and its wanted values or replies take.
     pub(super) fn weight(&self) -> usize {
         let sizes = self.loans.values().filter_map(Loan::copies).flat_map(|copies| copies.sizes());
         let wanted = sizes.filter(|(key, ..)| self.claim.keys.get(*key) == Some(&Need::Whole));
-        self.job.weight() + wanted.map(|(_, bytes, _)| bytes as usize).sum::<usize>()
+        let bytes: usize = wanted.map(|(_, bytes, _)| bytes as usize).sum();
+        self.job.weight() + bytes.max(self.reserved_bytes.map_or(0, |own| own + OTHERS_BYTES))
+    }
+
+    pub(super) fn awaits_turn(&self) -> bool {
+        matches!(self.phase, Phase::AwaitingTurn)
+    }
+
+    /// Foresees the replies that the next attempt moves between groups.
+    pub(super) fn moving_replies(
+        &self,
+        needs: &Needs,
+        coordinator: GroupId,
+        bytes_max: u64,
+    ) -> Forecast {
+        let named = || self.job.op().into_iter().flat_map(Op::calls);
+        let has_script = named().any(RedisCall::is_script);
+        let scripted = Vec::from_iter(needs.calls.commands().take_while(|_| has_script));
+        let copies = |with_executor: bool| {
+            let lent = self
+                .loans
+                .iter()
+                .filter(move |(group, _)| with_executor || **group != self.executor);
+            lent.filter_map(|(_, loan)| loan.copies().map(Arc::as_ref))
+        };
+        let is_called =
+            |key: &Key, is_omitted| is_omitted && self.claim.keys.get(key) != Some(&Need::Whole);
+        // Another executor sends all replies back. Otherwise only those of remote calls move.
+        let is_remote = self.executor != coordinator;
+        let mut all =
+            Forecast::of(named().chain(&scripted), copies(is_remote), |key, _, is_omitted| {
+                is_remote || is_called(key, is_omitted)
+            });
+        // A lender leaves out a key beyond the limit, which a script may have read only after a wrong guess.
+        let called = Forecast::of(scripted.iter(), copies(false), |key, bytes, is_omitted| {
+            has_script && bytes <= bytes_max && is_called(key, is_omitted)
+        });
+        all.certain_bytes = all.certain_bytes.max(called.certain_bytes);
+        all
     }
 
     /// What to borrow from each group, the coordinator included. `None` if a shard has no known group.
@@ -183,6 +228,10 @@ impl Operation {
             for (_, (_, claim)) in plan.iter_mut().filter(|(group, _)| **group != self.executor) {
                 claim.calls = self.claim.calls.on_keys(|key| claim.keys.contains_key(key));
             }
+        }
+        if is_one_store && !plan.contains_key(&self.executor) {
+            // It has lost its shards while the operation held none of its keys.
+            self.executor = table.group;
         }
         // The executor accesses its own keys directly, so it copies none.
         if let Some((_, claim)) = plan.get_mut(&self.executor) {
@@ -253,7 +302,7 @@ impl Operation {
         shards.map(|(shard, _)| shard.slots(table.shards()).into_inner()).collect()
     }
 
-    /// The execution request for the executor. `None` if it exceeds `bytes_max` in a message, or is too heavy for a bundle.
+    /// The execution request for the executor. `None` if it moves more than `bytes_max`, or is too heavy for a bundle.
     pub(super) fn order(&self, coordinator: GroupId, bytes_max: usize) -> Option<Order> {
         let sizes = self.loans.values().filter_map(Loan::copies).flat_map(|copies| copies.sizes());
         if self
@@ -270,7 +319,13 @@ impl Operation {
         let copies = lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
         let order =
             Order { job: self.job.clone(), copies, is_listed: self.claim.span == Span::Listed };
-        (self.executor == coordinator || order.weight() <= bytes_max).then_some(order)
+        let bytes = match self.executor == coordinator {
+            true if order.is_listed || bytes_max == OPERATION_BYTES_MAX => 0,
+            // Each lender knows only its own part of what a small node has to hold.
+            true => order.copies.iter().map(|copies| copies.weight()).sum(),
+            false => order.weight(),
+        };
+        (bytes <= bytes_max).then_some(order)
     }
 
     /// Extends the claim after an incomplete attempt, and chooses the executor so that the largest values stay where they are.
@@ -279,7 +334,7 @@ impl Operation {
         &mut self,
         needs: &Needs,
         coordinator: GroupId,
-        small_bytes: u64,
+        (small_bytes, bytes_max): (u64, u64),
     ) -> Option<usize> {
         let before = (self.claim.clone(), self.executor);
         self.claim.extend(&needs.keys, needs.is_about_all);
@@ -302,11 +357,40 @@ impl Operation {
         for key in usages.values().flat_map(|usage| &usage.to_copy) {
             self.claim.add(key, Need::Whole);
         }
+        let mut bytes: u64 = usages.values().map(|usage| usage.copied_bytes).sum();
+        if has_calls && usages.values().any(|usage| !usage.to_copy.is_empty()) {
+            let room = small_bytes.saturating_mul(AHEAD_GROWTH.saturating_pow(self.attempts));
+            bytes += self.copy_ahead(cheap_bytes, room, bytes_max);
+        }
         let is_called = |key: &Key| may_call && self.claim.keys.get(key) != Some(&Need::Whole);
         self.claim.calls = needs.calls.on_keys(is_called);
-        let bytes: u64 = usages.values().map(|usage| usage.copied_bytes).sum();
         let has_changed = (&self.claim, self.executor) != (&before.0, before.1);
         has_changed.then(|| bytes as usize + self.claim.weight())
+    }
+
+    /// Also claims up to `room` bytes of cheap values that are named, but not used yet. A script may stop at each missing one.
+    /// Returns their size.
+    fn copy_ahead(&mut self, cheap_bytes: u64, room: u64, bytes_max: u64) -> u64 {
+        let lent = self.loans.iter().filter(|(group, _)| **group != self.executor);
+        let sizes = lent.filter_map(|(_, loan)| loan.copies()).flat_map(|copies| copies.sizes());
+        let (mut cheap, mut claimed_bytes, mut added_bytes) =
+            (vec![], self.claim.weight() as u64, 0);
+        for (key, bytes, is_omitted) in sizes {
+            match (self.claim.keys.get(key), is_omitted) {
+                (Some(Need::Whole), _) | (_, false) => claimed_bytes += bytes,
+                (Some(Need::Small), _) if bytes <= cheap_bytes => cheap.push((key, bytes)),
+                _ => {}
+            }
+        }
+        // A quarter of the limit is left for what the operation turns out to need.
+        let room = room.min((bytes_max / 4 * 3).saturating_sub(claimed_bytes));
+        for (key, bytes) in cheap {
+            if added_bytes + bytes <= room {
+                added_bytes += bytes;
+                self.claim.add(key, Need::Whole);
+            }
+        }
+        added_bytes
     }
 
     /// Divides the changes among the lenders.

@@ -21,6 +21,8 @@ const BYTES_PER_MS: usize = 4 * 1024;
 const FOLLOWER_RETRIES: u32 = 3;
 /// The maximum backoff between repetitions, in retry intervals.
 const BACKOFF_MAX: u32 = 4;
+/// An operation may wait this many times as long for its turn as for its keys.
+const TURN_PATIENCE: u32 = 20;
 /// How long the relay avoids the local replica of a group that did not answer.
 const AWAY: Duration = Duration::from_secs(1);
 /// The maximum number of submitted messages that the relay tracks.
@@ -45,6 +47,7 @@ struct Unanswered {
     /// When it was first seen or last repeated.
     since: Duration,
     repeats: u32,
+    awaits_turn: bool,
 }
 
 /// Messages for the kvserver of a group on a node.
@@ -170,15 +173,19 @@ impl Relay {
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
-            let mut state =
-                former.get(&id).copied().unwrap_or(Unanswered { since: now, repeats: 0 });
+            let awaits_turn = envelope.awaits_turn;
+            // The time limit begins anew with the operation's turn.
+            let known = former.get(&id).copied().filter(|it| it.awaits_turn == awaits_turn);
+            let mut state = known.unwrap_or(Unanswered { since: now, repeats: 0, awaits_turn });
             let wait = match state.repeats {
+                0 if awaits_turn => patience * TURN_PATIENCE,
                 0 if envelope.message.is_abort() => patience,
                 repeats => retry * (repeats + 1).min(BACKOFF_MAX),
             };
             let transfer = Duration::from_millis((envelope.bytes / BYTES_PER_MS) as u64);
             if now >= state.since + wait + transfer + follower {
-                state = Unanswered { since: now, repeats: state.repeats.saturating_add(1) };
+                state =
+                    Unanswered { since: now, repeats: state.repeats.saturating_add(1), ..state };
                 due.push(Envelope { is_repeated: true, ..envelope });
             } else if has_taken_over && !envelope.message.is_abort() {
                 // Entries that were applied while the group had no leader still have unsent
@@ -274,6 +281,22 @@ mod tests {
         assert!(!relay.is_idle());
         assert_eq!(counts(relay.on_poll(now)), [(quiet.group, 1)]);
         assert!(relay.is_idle());
+    }
+
+    #[test]
+    fn operation_waits_longer_for_its_turn_and_then_has_its_full_time() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let own = Peer { group: GroupId(1), nodes: vec![me] };
+        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
+        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        relay.on_outbox(vec![], true, Duration::ZERO);
+        let polls = [(0, true), (9, true), (10, false), (11, false), (12, true), (32, true)];
+        let aborts = polls.map(|(seconds, awaits_turn)| {
+            relay
+                .on_unsettled(vec![Envelope { awaits_turn, ..abort.clone() }], second * seconds)
+                .len()
+        });
+        assert_eq!(aborts, [0, 0, 0, 1, 0, 1]);
     }
 
     #[test]

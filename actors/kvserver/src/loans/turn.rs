@@ -18,6 +18,10 @@ pub(crate) struct Outputs {
     pub(crate) outbox: Option<Vec<Envelope>>,
     /// The deferred requests that have their replies now.
     pub(crate) completed: Vec<(Caller, Reply)>,
+    /// Whether the relay would drop the messages, because this replica does not lead.
+    pub(crate) is_muted: bool,
+    /// On a small node, the size of the copies that were made for `outbox`.
+    pub(crate) lent_bytes: usize,
 }
 
 /// The rest of the machine, and the messages that an entry causes.
@@ -47,6 +51,7 @@ impl Turn<'_> {
 
     /// Hands a message to the relay, even one for this group.
     pub(super) fn post(&mut self, envelope: Envelope) {
-        self.outputs.outbox.get_or_insert_default().push(envelope);
+        let is_sent = !self.outputs.is_muted;
+        self.outputs.outbox.get_or_insert_default().extend(is_sent.then_some(envelope));
     }
 }

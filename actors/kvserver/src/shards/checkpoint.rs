@@ -314,7 +314,7 @@ impl Decoder<Machine> for MachineRestore {
         }
         // The relay looks for the messages that have no answer yet.
         let outputs =
-            Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), completed: vec![] };
+            Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), ..Outputs::default() };
         let (rounds, dirty) = self.rounds;
         let mut machine = Machine {
             store,

@@ -7,15 +7,28 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager},
 };
 use quorate_redis::{Address, snapshot_parts::units_of};
-use quorate_rsm::machine::{At, ColdValues, DetachedRead, Plan, Writer};
+use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
-use crate::{ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
+use crate::{
+    ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, RedisCall, Reply, Store, commands,
+};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
+/// Borrowed values pass through the logs, so they count this many times in a clerk's turn.
+const LOAN_COST: u64 = 4;
 
 impl Machine {
+    /// For a transaction or script on several groups, returns the number of its keys for each one that this group serves.
+    fn spread(&self, op: &Op) -> Option<f64> {
+        let is_transaction = op.call().is_none_or(RedisCall::is_script) && op.bundled().is_none();
+        let table = self.table.as_ref().filter(|it| is_transaction && it.shards() > 0)?;
+        let (all, served) =
+            (op.keys().count(), op.keys().filter(|key| table.serves_key(key)).count());
+        (served < all).then(|| all as f64 / served.max(1) as f64)
+    }
+
     /// Plans the images of the remaining parts so that their values can become cold.
     pub(super) fn plan_cold_parts(&mut self, plan: &mut Plan) {
         let Some(open) = plan.open.clone() else { return };
@@ -50,6 +63,9 @@ impl ColdValues<Command, Reply> for Machine {
             }
             Command::Op(op) => {
                 op.calls().for_each(|call| is_long |= self.store.find_missing(call, blocks))
+            }
+            Command::Loan { message, .. } => {
+                message.find_missing(&mut self.store, self.outputs.is_muted, blocks)
             }
             Command::Receive { piece, .. } => {
                 // Only a chunk's first pair can continue a collection.
@@ -92,22 +108,33 @@ impl ColdValues<Command, Reply> for Machine {
         Some(Box::new(move || Reply::Each(vec![store.query_at(&op, at.time_ms)])))
     }
 
+    fn set_leading(&mut self, is_leader: bool) {
+        self.outputs.is_muted = !is_leader;
+    }
+
+    fn long_requests(&self) -> Vec<Caller> {
+        self.loans.large_requests()
+    }
+
     fn progress_notice(&self) -> Reply {
         Reply::SCANNING
     }
 
     fn size_notice(&self, command: &Command, is_crowded: bool) -> Option<Reply> {
-        let bytes = match command {
-            Command::Op(Op::Fetch { call, need }) => self.store.fetched_bytes(call, *need),
+        let Command::Op(op) = command else { return None };
+        let bytes = match op {
+            Op::Fetch { call, need } => self.store.fetched_bytes(call, *need),
             // It may return all of its keys. The clerk stops asking once it knows better.
-            Command::Op(Op::Redis(call)) if call.is_script() => {
-                self.store.fetched_bytes(call, Need::Whole)
-            }
-            Command::Op(op) => op.calls().map(|call| self.store.copied_bytes(call)).sum(),
-            _ => 0,
+            Op::Redis(call) if call.is_script() => self.store.fetched_bytes(call, Need::Whole),
+            _ => op.calls().map(|call| self.store.copied_bytes(call)).sum(),
         };
-        let bytes = bytes.min(ANSWER_BYTES_MAX as u64);
-        self.store.expect_bytes(bytes, is_crowded).then(|| Reply::size_notice(bytes as u32))
+        // The keys in other groups are taken to be like those here.
+        let spread = (bytes > 0).then(|| self.spread(op)).flatten();
+        let bytes =
+            spread.map_or(bytes, |it| (it * bytes as f64) as u64).min(ANSWER_BYTES_MAX as u64);
+        let alone = self.store.transit().running_bytes_max.max(bytes);
+        let cost = spread.map_or(bytes, |_| alone.min(LOAN_COST * bytes));
+        self.store.expect_bytes(bytes, is_crowded).then(|| Reply::size_notice(cost as u32))
     }
 
     fn unload(&mut self) -> bool {

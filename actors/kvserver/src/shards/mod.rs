@@ -308,6 +308,7 @@ impl StateMachine for Machine {
 
     /// The messages are a `Vec` of [`Envelope`](crate::Envelope).
     fn take_outbox(&mut self) -> Option<Box<dyn Any + Send>> {
+        self.outputs.lent_bytes = 0;
         self.outputs.outbox.take().map(|outbox| -> Box<dyn Any + Send> { Box::new(outbox) })
     }
 

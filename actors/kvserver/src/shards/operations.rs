@@ -57,7 +57,8 @@ impl Machine {
                     if self.loans.is_one_store()
                         || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
                     {
-                        long_replies::note(scopes, caller, &op, &reply, &self.store);
+                        let group = (&self.loans.sharing.storage, self.table.as_ref());
+                        long_replies::note(scopes, caller, &op, &reply, group);
                     }
                     return reply;
                 }

@@ -136,21 +136,15 @@ pub(crate) fn on_disk(loan_bytes_max: Option<u64>) -> Store {
 }
 
 #[test]
-fn small_node_limits_each_loan_and_their_sum() {
+fn small_node_limits_each_loan() {
     let mut store = on_disk(Some(3 << 20));
-    for (name, mebibytes) in [("large", 4), ("one", 2), ("two", 2)] {
-        for group in ["a", "b"] {
-            store.ask(&format!("sadd {group}:{name} {}", group.repeat(mebibytes << 20)));
-        }
+    for group in ["a", "b"] {
+        store.ask(&format!("sadd {group}:large {}", group.repeat(4 << 20)));
     }
     for line in ["rename a:large c:new", "sintercard 2 a:large b:large"] {
         assert_eq!(store.run(atomic(&[line])), Reply::Error(KvError::TooMuchToBorrow), "{line}");
     }
     assert!(store.groups.bytes < 64 * 1024, "they are refused before a value is copied");
-    store.begin(2, op("sinterstore a:first a:one b:one"));
-    let second = "sinterstore a:second a:two b:two";
-    assert_eq!(store.run(op(second)), Reply::Error(KvError::Unavailable));
-    assert_eq!(store.ask(second), Value::Integer(0));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use quorate_shardmaster::ShardId;
 
 use crate::{
     groups::{Delivery, Group, Groups, configuration},
-    loans::{OWNERS, key},
+    loans::{OWNERS, key, on_disk},
 };
 
 /// Operations append their names to keys. Key `n` is in shard `n`, which begins at group `n + 1`.
@@ -28,6 +28,8 @@ struct World {
     ops: Vec<(Op, Vec<usize>)>,
     /// The keys that begin with a large value.
     large_keys: &'static [usize],
+    /// Whether values are on disk, so that operations on large values take turns (LOANS-8).
+    is_on_disk: bool,
     /// Whether shard 1 moves to group 1.
     moves: bool,
     /// If set, group 1 begins with shards 0 and 1, and a family in shard 0 gathers key 1. Meanwhile the groups adopt these
@@ -41,6 +43,13 @@ const PLACEMENT: u64 = 9;
 fn append(name: usize, keys: &[usize]) -> (Op, Vec<usize>) {
     let ops = keys.iter().map(|at| Op::command(["append".into(), key(*at, ""), name.to_string()]));
     (Op::Atomic { conditions: vec![], ops: ops.collect() }, keys.into())
+}
+
+/// Like `append`, for one key. Group 1 coordinates it, because it first names another key there.
+fn led(name: usize, at: usize) -> (Op, Vec<usize>) {
+    let first = Op::command(["exists".into(), key(0, &name.to_string())]);
+    let change = Op::command(["append".into(), key(at, ""), name.to_string()]);
+    (Op::Atomic { conditions: vec![], ops: vec![first, change] }, vec![at])
 }
 
 /// Like `append`, with a script that names only the first key.
@@ -242,7 +251,10 @@ impl Explorer<'_> {
 fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static str> {
     let (locals, local_numbers, messages, message_numbers, steps) = Default::default();
     let mut explorer = Explorer { world, locals, local_numbers, messages, message_numbers, steps };
-    let mut groups = Groups::new(if world.family.is_some() { &[1, 1, 3] } else { &OWNERS });
+    let mut groups = match world.is_on_disk {
+        true => on_disk(None).groups,
+        false => Groups::new(if world.family.is_some() { &[1, 1, 3] } else { &OWNERS }),
+    };
     for at in world.large_keys {
         let set = Op::command(["set".into(), key(*at, ""), "0".into()]);
         groups.run(OWNERS[*at], (0, 0, 0), set.into());
@@ -293,8 +305,8 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 11] {
-    let world = |ops| World { ops, large_keys: &[], moves: false, family: None };
+fn worlds() -> [(&'static str, World); 12] {
+    let world = |ops| World { ops, large_keys: &[], is_on_disk: false, moves: false, family: None };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
         (
@@ -321,6 +333,10 @@ fn worlds() -> [(&'static str, World); 11] {
         (
             "a family beside a loan",
             World { family: Some([2, 1, 3]), ..world(vec![append(1, &[2, 1])]) },
+        ),
+        (
+            "two take turns",
+            World { large_keys: &[1, 2], is_on_disk: true, ..world(vec![led(1, 1), led(2, 2)]) },
         ),
     ]
 }

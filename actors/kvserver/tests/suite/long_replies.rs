@@ -1,7 +1,8 @@
 //! A group with values on disk bounds the replies that its replicas build and keep.
 
-use quorate_kvserver::{KvError, Op, Reply, Value};
+use quorate_kvserver::{KvError, Machine, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
+use quorate_rsm::{StateMachine, machine::ColdValues};
 
 use crate::loans::{Store, atomic, on_disk, op};
 
@@ -107,4 +108,157 @@ fn small_node_lends_no_replies_or_small_values_beyond_its_limit() {
         assert!(store.run(atomic(&lines[..3])).weight() > 2 * bytes);
         assert_eq!(store.ask("get a:count"), Value::bulk("1"));
     }
+}
+
+#[test]
+fn operations_that_move_much_take_turns_in_their_order() {
+    for read in [
+        "get b:text#",
+        "lrange b:list# 0 999",
+        "sinterstore a:both a:set# b:set#",
+        "eval return~redis.call('get',ARGV[1]) 1 a:count# b:text#",
+    ] {
+        let (mut store, clients) = (on_disk(Some(3 << 20)), 10..14);
+        let of = |n: u64| {
+            let read = read.replace("both", "both#").replace('#', &n.to_string());
+            atomic(&[&format!("incr a:count{n}"), &read])
+        };
+        for n in clients.clone() {
+            store.ask(&format!("setrange b:text{n} 2000000 x"));
+            store.fill(&format!("b:list{n}"), 2);
+            for group in ["a", "b"] {
+                store.ask(&format!("sadd {group}:set{n} {}", group.repeat(2 << 20)));
+            }
+        }
+        clients.clone().for_each(|n| assert_eq!(store.begin(n, of(n)), Reply::Deferred));
+        let (mut order, mut notified) = (vec![], 0);
+        while store.groups.deliver() {
+            let moving = store.groups.in_flight.iter().map(|(_, it)| Machine::weight(it));
+            assert!(moving.sum::<usize>() < 3 << 20, "{read}");
+            notified = notified.max(store.groups.group(1).machine.long_requests().len());
+            for ((client, _), reply) in std::mem::take(&mut store.groups.completed) {
+                assert!(matches!(reply, Reply::Each(_)), "{read}: {reply:?}");
+                order.push(client);
+            }
+        }
+        assert_eq!(order, Vec::from_iter(clients), "{read}");
+        assert_eq!(notified, 4, "{read}");
+        assert_eq!(store.ask("get a:count13"), Value::bulk("1"));
+        assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
+    }
+}
+
+#[test]
+fn short_replies_from_keys_beyond_the_limit_are_not_refused() {
+    let guess =
+        "eval return~redis.call('lindex',KEYS[1],0)or~redis.call('lrange',KEYS[1],0,-1) 1 c:list";
+    for lines in [
+        &["lrange b:list 0 9", "lrange c:list -9 -1"][..],
+        &["llen b:list", "ltrim c:list 0 9", "lrange c:list 0 -1"],
+        &["llen b:list", "get c:list"],
+        &["eval return~#redis.call('lrange',KEYS[1],0,-1) 1 b:list"],
+        &["llen b:list", guess],
+    ] {
+        let replies = [on_disk(Some(3 << 20)), Store::new()].map(|mut store| {
+            store.fill("b:list", 5);
+            store.fill("c:list", 4);
+            store.run(atomic(&[&["incr a:count"], lines].concat()))
+        });
+        assert!(matches!(replies[0], Reply::Each(_)) && replies[0] == replies[1], "{lines:?}");
+    }
+}
+
+#[test]
+fn small_values_arrive_in_a_further_round_if_they_are_many() {
+    let keys = Vec::from_iter((0..100).flat_map(|n| ["a", "b", "c"].map(|at| format!("{at}:{n}"))));
+    let reads = Vec::from_iter(keys.iter().map(|key| format!("getdel {key}")));
+    let mget = format!("mget {}", keys.join(" "));
+    for lines in [reads.iter().map(String::as_str).collect(), vec![&*mget]] {
+        let results = [on_disk(Some(3 << 20)), Store::new()].map(|mut store| {
+            keys.iter().for_each(|key| _ = store.ask(&format!("setrange {key} 8000 {key}")));
+            (store.run(atomic(&lines)), store.ask("exists a:0 b:99 c:50"))
+        });
+        assert!(results[0].0.weight() > 2_400_000 && results[0] == results[1]);
+    }
+}
+
+#[test]
+fn lender_gives_up_a_reply_that_was_not_foreseen() {
+    let mut store = on_disk(Some(3 << 20));
+    store.fill("a:list", 5);
+    store.fill("b:list", 4);
+    store.ask(&format!("rpush b:short{}", " x".repeat(60_000)));
+    for line in ["lpop b:list 256", "lpop b:short 60000"] {
+        let reply = store.run(atomic(&["lpop a:list", line]));
+        assert!(reply == Reply::Error(KvError::TooMuchToBorrow), "{line}");
+    }
+    assert!(store.groups.bytes < 1 << 16, "{} bytes have moved", store.groups.bytes);
+    let lengths = ["llen a:list", "llen b:list", "llen b:short"].map(|line| store.ask(line));
+    assert_eq!(lengths, [320, 256, 60_000].map(Value::Integer));
+}
+
+#[test]
+fn unacknowledged_replies_of_a_medium_size_have_a_budget() {
+    let mut store = on_disk(Some(3 << 20));
+    store.ask("setrange a:text 99999 x");
+    let transaction = atomic(&["incr a:count", "get a:text"]);
+    let mut is_kept = |client: &u64| {
+        matches!(store.groups.run(1, (*client, 1, 0), transaction.clone().into()), Reply::Each(_))
+    };
+    let [answered, kept] = [(); 2].map(|()| (100..1100).filter(&mut is_kept).count());
+    assert!(answered == 1000 && (30..150).contains(&kept), "{answered} {kept}");
+    assert_eq!(store.ask("get a:count"), Value::bulk("1000"));
+}
+
+/// Fills `count` strings in each group. Returns a script that runs `body` for each, as `k`, and returns `n`.
+fn script_on_strings(store: &mut Store, count: usize, bytes: usize, body: &str) -> Op {
+    let keys =
+        Vec::from_iter((0..count).flat_map(|n| ["a", "b", "c"].map(|at| format!("{at}:{n}"))));
+    keys.iter().for_each(|key| _ = store.ask(&format!("setrange {key} {} x", bytes - 1)));
+    op(&format!(
+        "eval local~n=0~for~_,k~in~ipairs(KEYS)do~{body}~end~return~n {} {}",
+        keys.len(),
+        keys.join(" ")
+    ))
+}
+
+#[test]
+fn limit_of_a_script_holds_for_all_lenders_together() {
+    for (read, moved_max) in [("'get',k", 1 << 16), ("'getrange',k,1,-1", 5 << 20)] {
+        let mut store = on_disk(Some(3 << 20));
+        let script = script_on_strings(&mut store, 2, 1 << 20, &format!("redis.call({read})"));
+        assert_eq!(store.run(script), Reply::Error(KvError::TooMuchToBorrow), "{read}");
+        assert!(store.groups.bytes < moved_max, "{read}: {} bytes", store.groups.bytes);
+    }
+}
+
+#[test]
+fn script_that_fails_on_absent_keys_moves_each_large_value_only_a_few_times() {
+    let sizes = [(2, 500_000), (20, 500_000), (10, 20_000), (100, 20_000), (50, 100_000)];
+    let cases = sizes.map(|size| (Store::new(), size)).into_iter();
+    for (mut store, (count, each)) in cases.chain([(on_disk(Some(17 << 20)), (200, 15_000))]) {
+        let script = script_on_strings(&mut store, count, each, "n=n+#redis.call('get',k)");
+        let bytes = 3 * count * each;
+        assert_eq!(store.run(script), Reply::Redis(Value::Integer(bytes as i64)));
+        assert!(store.groups.bytes < 3 * bytes, "{} of {bytes} bytes", store.groups.bytes);
+    }
+}
+
+#[test]
+fn replayed_requests_for_a_loan_pile_up_no_copies() {
+    let mut store = on_disk(Some(3 << 20));
+    store.ask("setrange a:text 2500000 x");
+    store.ask("setrange b:text 2500000 x");
+    store.begin(2, atomic(&["get a:text", "get b:text"]));
+    (0..2).for_each(|_| assert!(store.groups.deliver()));
+    let (_, request) = store.groups.in_flight[0].clone();
+    let copies = [false, true].map(|is_leader| {
+        let lender = store.groups.group(2);
+        lender.machine.set_leading(is_leader);
+        (0..50).for_each(|_| _ = lender.apply((0, 0, 0), request.clone()));
+        lender.outbox().len()
+    });
+    assert_eq!(copies, [0, 3]);
+    store.groups.deliver_all();
+    assert!(store.groups.completed[&(2, 1)].weight() > 5_000_000);
 }

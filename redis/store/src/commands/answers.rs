@@ -11,6 +11,10 @@ use crate::{ANSWER_BYTES_MAX, Store, Value, number::mix};
 
 /// With values on disk, one reply may have this many elements. A short one takes many times its size in memory.
 const ELEMENTS_MAX: usize = 1 << 21;
+/// An element takes about this much memory, however short it is.
+pub(crate) const ELEMENT_BYTES: usize = 64;
+/// The reply that exceeds `Store::reply_room`. It reaches no client.
+pub(crate) const NO_ROOM: Value = Value::Error(Bytes::from_static(b"ERR the reply has no room"));
 
 pub(super) fn bulk(bytes: &[u8]) -> Value {
     Value::Bulk(Bytes::copy_from_slice(bytes))
@@ -19,13 +23,15 @@ pub(super) fn bulk(bytes: &[u8]) -> Value {
 /// The size of a reply that is being built.
 pub(super) struct ReplySize {
     bytes: usize,
-    /// They are counted only if values are on disk.
+    /// They are counted only if they have a limit.
     elements: Option<usize>,
+    room: usize,
 }
 
 impl ReplySize {
     pub(super) fn new(store: &Store) -> ReplySize {
-        ReplySize { bytes: 0, elements: store.is_on_disk().then_some(0) }
+        let elements = (store.is_on_disk() || store.reply_room.is_some()).then_some(0);
+        ReplySize { bytes: 0, elements, room: store.reply_room.unwrap_or(usize::MAX) }
     }
 
     /// Counts a value. Fails if the reply no longer fits one message, or has too many elements.
@@ -37,8 +43,12 @@ impl ReplySize {
                 "ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"
             )));
         }
-        self.elements = self.elements.map(|elements| elements + value.elements());
-        if self.elements > Some(ELEMENTS_MAX) { Err(too_many_elements()) } else { Ok(()) }
+        let Some(elements) = &mut self.elements else { return Ok(()) };
+        *elements += value.elements();
+        if self.bytes.max(*elements * ELEMENT_BYTES) > self.room {
+            return Err(NO_ROOM);
+        }
+        if *elements > ELEMENTS_MAX { Err(too_many_elements()) } else { Ok(()) }
     }
 }
 

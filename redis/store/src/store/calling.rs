@@ -12,12 +12,19 @@ impl RemoteCall {
         RedisCall { args, database, unix_us, ..RedisCall::default() }
     }
 
-    fn is_write(&self) -> bool {
+    pub(super) fn is_write(&self) -> bool {
         Row::of(&self.args).command(&self.args).is_some_and(|command| !command.is_read())
     }
 }
 
 impl RemoteCalls {
+    /// Returns the calls as commands.
+    pub fn commands(&self) -> impl Iterator<Item = RedisCall> {
+        self.by_key
+            .values()
+            .flat_map(|it| it.calls.iter().map(|call| call.in_database(it.database)))
+    }
+
     /// Returns each key's calls through its last write.
     pub(super) fn writes(&self) -> RemoteCalls {
         let of = |(key, KeyCalls { database, calls, .. }): (&Key, &KeyCalls)| {

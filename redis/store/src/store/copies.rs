@@ -17,6 +17,8 @@ use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
 /// The encoded size of an entry without its key and value.
 const HEADER_BYTES: usize = 40;
+/// Under a limit, the values that are sent only because they are small take at most this part of it.
+const SMALL_PART: usize = 32;
 
 /// Some entries of a store, with deadlines relative to the time of the copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -90,6 +92,10 @@ impl EntryCopy {
 
     pub(super) fn is_omitted(&self) -> bool {
         matches!(self.value, ValueCopy::Omitted { .. })
+    }
+
+    pub(super) fn is_string(&self) -> bool {
+        matches!(self.value, ValueCopy::String(_) | ValueCopy::Omitted { form: 0, .. })
     }
 
     /// Builds the entry at log time `since`. An omitted value becomes an empty one of its type.
@@ -214,12 +220,29 @@ pub struct Copier<'a> {
     since: u64,
     copies: Copies,
     bytes: usize,
+    bytes_max: usize,
+    /// What is left for values of [`Need::Small`].
+    small_room: u64,
 }
 
 impl<'a> Copier<'a> {
     /// Starts without copies. Deadlines in log time count from `since`.
     pub fn new(store: &'a Store, since: u64) -> Self {
-        Copier { store, since, copies: Copies::default(), bytes: 0 }
+        Copier {
+            store,
+            since,
+            copies: Copies::default(),
+            bytes: 0,
+            bytes_max: OPERATION_BYTES_MAX,
+            small_room: u64::MAX,
+        }
+    }
+
+    /// Lowers the size of a message. Small values then come unasked only while they are few.
+    pub fn limit(&mut self, bytes_max: usize) {
+        if bytes_max < self.bytes_max {
+            (self.bytes_max, self.small_room) = (bytes_max, (bytes_max / SMALL_PART) as u64);
+        }
     }
 
     /// Copies a key in one database, or in all. Omits a value that does not fit.
@@ -277,22 +300,26 @@ impl<'a> Copier<'a> {
     /// Tries calls on their frozen keys, and adds as many replies as fit. Call it last.
     pub fn add_replies(&mut self, calls: &RemoteCalls, frozen: &Frozen) {
         if !calls.is_empty() {
-            let room = OPERATION_BYTES_MAX.saturating_sub(self.copies.weight());
-            self.copies.calls = frozen.try_calls(calls, room);
+            let room = self.bytes_max.saturating_sub(self.copies.weight());
+            self.copies.calls = frozen.try_calls(calls, room, self.bytes_max < OPERATION_BYTES_MAX);
         }
     }
 
     /// Returns the copies, or `None` if they exceed one message even with values omitted.
     pub fn finish(self) -> Option<Copies> {
-        (self.copies.weight() <= OPERATION_BYTES_MAX).then_some(self.copies)
+        (self.copies.weight() <= self.bytes_max).then_some(self.copies)
     }
 
     fn add_entry(&mut self, slot: u16, entry: &Entry, need: Need) {
         if entry.has_expired(self.store.now()) {
             return self.raise_lost(slot, entry.version());
         }
-        let is_wanted = self.store.copies_value(entry, need);
-        let fits = self.bytes as u64 + entry.weight() <= OPERATION_BYTES_MAX as u64;
+        let mut is_wanted = self.store.copies_value(entry, need);
+        if is_wanted && need == Need::Small {
+            is_wanted = entry.weight() <= self.small_room;
+            self.small_room = self.small_room.saturating_sub(entry.weight());
+        }
+        let fits = self.bytes as u64 + entry.weight() <= self.bytes_max as u64;
         if is_wanted && self.store.counts_uses() {
             // Record the access.
             let _ = self.store.entry(entry.address());

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use bytes::Buf;
 use quorate_protocol::cold::MissingBlock;
 
-use super::{Address, Collection, Entry, Need, Store, Wanted, fields::FEW};
+use super::{Address, Collection, Entry, Need, Store, Wanted, fields::FEW, hash};
 use crate::{RedisCall, commands::reach};
 
 impl Entry {
@@ -62,6 +62,25 @@ impl Store {
         for wanted in Vec::from_iter(self.fetched(call, need).map(want)) {
             self.add_wanted(wanted, blocks);
         }
+    }
+
+    /// Like [`Store::find_missing`], for the copies of a lent key in all databases.
+    pub fn find_missing_for_loan(
+        &mut self,
+        key: &[u8],
+        need: Need,
+        blocks: &mut Vec<MissingBlock>,
+    ) {
+        if self.totals.cold.keys == 0 || need == Need::Version {
+            return;
+        }
+        let mut wanted = Wanted::default();
+        for entry in self.entries_at((self.slot_of(key).number(), hash(key))) {
+            if self.copies_value(entry, need) {
+                entry.want(0, usize::MAX, &mut wanted);
+            }
+        }
+        self.add_wanted(wanted, blocks);
     }
 
     /// Counts a key as a hit or a miss, and adds its missing blocks.

@@ -13,7 +13,16 @@ use super::{
     copies::EntryCopy,
     remote::{KeyCalls, RemoteCall},
 };
-use crate::{Database, Key, Value, Version, commands};
+use crate::{
+    Database, Key, Value, Version,
+    commands::{
+        self,
+        answers::{ELEMENT_BYTES, NO_ROOM},
+    },
+};
+
+/// A trial goes on after this many replies that were too long. A script may have made such a call only after a wrong guess.
+const MISSES_MAX: usize = 1;
 
 /// Some entries of a store and its clocks, at one moment. The entries share their memory with the store's.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -63,14 +72,24 @@ impl Frozen {
         }
     }
 
-    /// Returns the calls with their replies. Leaves out those that exceed `room` bytes.
-    pub(super) fn try_calls(&self, wanted: &RemoteCalls, mut room: usize) -> RemoteCalls {
-        let (mut scratch, mut all) = (None, BTreeMap::new());
+    /// Returns the calls with their replies. Leaves out those that exceed `room` bytes. If `is_tight`, the room also bounds
+    /// the memory of the replies, and the work for those that are left out.
+    pub(super) fn try_calls(
+        &self,
+        wanted: &RemoteCalls,
+        mut room: usize,
+        is_tight: bool,
+    ) -> RemoteCalls {
+        let (mut scratch, mut all, mut misses) = (Store::new(), BTreeMap::new(), 0);
         for (key, calls) in &wanted.by_key {
             let mut tried = KeyCalls::new(calls.database);
             room = room.saturating_sub(key.len());
-            self.run(scratch.get_or_insert_default(), key, calls, |call, reply| {
-                let Some(rest) = room.checked_sub(call.weight() + reply.weight()) else {
+            scratch.reply_room = is_tight.then_some(room);
+            self.run(&mut scratch, key, calls, |call, reply| {
+                let memory = if is_tight { reply.elements() * ELEMENT_BYTES } else { 0 };
+                let rest = room.checked_sub(call.weight() + reply.weight().max(memory));
+                let Some(rest) = rest.filter(|_| reply != NO_ROOM) else {
+                    misses += 1;
                     return false;
                 };
                 room = rest;
@@ -79,6 +98,9 @@ impl Frozen {
                 true
             });
             all.extend((!tried.calls.is_empty()).then(|| (key.clone(), tried)));
+            if is_tight && misses > MISSES_MAX {
+                break;
+            }
         }
         wanted.with(all)
     }

@@ -25,6 +25,7 @@ mod expiry;
 mod families;
 mod fetching;
 mod fields;
+mod forecast;
 mod frozen;
 mod functions;
 mod hash;
@@ -70,6 +71,7 @@ pub use self::{
     dirty::{Dirty, DirtySlot},
     edit_list::EditList,
     entry::{Address, Entry},
+    forecast::Forecast,
     frozen::Frozen,
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
     key_hash::hash,
@@ -176,6 +178,8 @@ pub struct Store {
     share: Share,
     /// Whether the group counts its values as being on disk, so that the limit counts only keys.
     is_on_disk: bool,
+    /// In the store that tries remote calls: the size at which a reply is given up.
+    pub(crate) reply_room: Option<usize>,
     uses: AccessClock,
     /// Numbers of keys expired and evicted since this replica started.
     expired: u64,
@@ -241,6 +245,7 @@ impl Store {
             users: Arc::default(),
             share: Share::OneOf(1),
             is_on_disk: false,
+            reply_room: None,
             uses: AccessClock::default(),
             expired: 0,
             evicted: 0,

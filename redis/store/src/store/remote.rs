@@ -89,6 +89,16 @@ impl RemoteCalls {
         wanted.is_empty() || self.clock_ms == wanted.clock_ms && wanted.by_key.iter().all(has)
     }
 
+    /// Guesses that a loop over keys goes on, for twice as many further keys as were tried. A script may fail on an absent
+    /// key, and would then find only one in each attempt.
+    fn guess(&self, guessed_keys: usize, at: usize, call: &RemoteCall) -> Option<Value> {
+        let is_alike =
+            |other: &&KeyCalls| other.calls.get(at).is_some_and(|it| it.args[0] == call.args[0]);
+        let other = self.by_key.values().take(RECENT_CALLS).find(is_alike)?;
+        (guessed_keys <= 2 * self.by_key.len() && !call.is_write())
+            .then(|| other.replies[at].clone())
+    }
+
     /// Returns other calls of the same attempt.
     pub(super) fn with(&self, by_key: BTreeMap<Key, KeyCalls>) -> RemoteCalls {
         RemoteCalls { clock_ms: self.clock_ms.filter(|_| !by_key.is_empty()), by_key }
@@ -140,7 +150,10 @@ impl Caller {
             }
             _ => {
                 self.guessed.insert(key.clone());
-                tried.and_then(|tried| tried.guess(at, &call))
+                match tried {
+                    Some(tried) => tried.guess(at, &call),
+                    None => self.tried.guess(self.guessed.len(), at, &call),
+                }
             }
         };
         made.calls.push(call);
