@@ -359,11 +359,19 @@ fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
                 pipe.atomic().incr(count, 1).get(text);
                 let (count, found): (u64, String) = pipe.query(&mut connection).unwrap();
                 assert_eq!((count, found.len()), (1, 4 << 20));
-                let refusal = pipe.mget(&[text; 4]).exec(&mut connection);
-                assert!(format!("{refusal:?}").contains("would move more"), "{refusal:?}");
             });
         }
     });
+    // The library's own transactions hide the text of an error.
+    let (connection, [count, text, _]) = (&mut connect(), &keys[0]);
+    let commands = [
+        redis::cmd("MULTI"),
+        redis::Cmd::incr(count, 1),
+        redis::Cmd::mget(&[text; 5]),
+        redis::cmd("EXEC"),
+    ];
+    let [.., refusal] = commands.map(|command| command.exec(connection));
+    assert!(format!("{refusal:?}").contains("would move more"), "{refusal:?}");
     assert!(peak_memory(&cluster) < MEMORY_BYTES);
     cluster.kill(0);
     cluster.start(0);
