@@ -28,6 +28,8 @@ use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attemp
 pub const LISTED_KEYS_MAX: u64 = 100_000;
 /// A group whose keys and values are no longer on average sends the values along with such a list.
 const SHORT_PAIR_BYTES: u64 = 64;
+/// Up to this attempt, a key that is not borrowed counts as absent, which is the better guess for most scripts.
+const PLAIN_ATTEMPTS: u32 = 6;
 
 /// A loan's coordinator, and the number that the coordinator gave it.
 pub(super) type LoanId = (GroupId, u64);
@@ -243,7 +245,7 @@ impl Lender {
             (_, State::Held(ticket, _)) => {
                 let is_remote = id.0 != turn.table.group;
                 let held = (&self.locks, ticket, &*loan.claim);
-                (Arc::new(execute(order, held, is_remote, turn)), false)
+                (Arc::new(execute((order, attempt), held, is_remote, turn)), false)
             }
             _ => return,
         };
@@ -318,7 +320,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
 /// Executes an operation. This is its commit point, unless it needed a key that was not available
 /// (LOANS-2).
 fn execute(
-    order: &Order,
+    (order, attempt): (&Order, u32),
     (locks, ticket, claim): (&Locks<LoanId>, Ticket, &Claim),
     is_remote: bool,
     turn: &mut Turn<'_>,
@@ -350,12 +352,15 @@ fn execute(
         return done(reply);
     }
     let table = turn.table;
-    let elsewhere = table.all().filter(|shard| order.is_listed && table.serves(*shard).is_err());
-    let listed = elsewhere.map(|shard| shard.slots(table.shards())).collect();
+    let foreign_if = |is_wanted: bool| {
+        let shards = table.all().filter(|shard| is_wanted && table.serves(*shard).is_err());
+        shards.map(|shard| shard.slots(table.shards())).collect()
+    };
     let may_call = turn.sharing.is_enabled && claim.span == Span::None && !order.is_listed;
     let bytes_max = turn.sharing.storage.loan_bytes_max();
-    let borrowed = Borrowed::new(&order.copies, listed, bytes_max as u64)
+    let borrowed = Borrowed::new(&order.copies, foreign_if(order.is_listed), bytes_max as u64)
         .with_remote_calls(may_call)
+        .with_lookahead(foreign_if(attempt > PLAIN_ATTEMPTS))
         .with_deletions(turn.sharing.is_enabled);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {

@@ -428,3 +428,23 @@ fn cross_shard_operations_need_the_feature_level_in_all_groups() {
     store.groups.deliver_all();
     assert_eq!(store.ask("msetnx a:key 1 b:key 1 c:key 1"), Value::Integer(1));
 }
+
+#[test]
+fn script_that_fails_on_absent_keys_finds_its_unnamed_keys_in_few_rounds() {
+    let [few, many] = [100, 1000].map(|count| {
+        let mut store = Store::new();
+        (1..=count).for_each(|n| _ = store.ask(&format!("set k{n} {n}")));
+        // Only an absent key ends the loop, so the guesses go beyond it.
+        let script = format!(
+            "local~n,i=0,1~while~i<={count}~or~redis.call('get','k'..i)do~n=n+redis.call('get','k'..i)~\
+             redis.call('incr',KEYS[1])~i=i+1~end~return~n"
+        );
+        store.begin(2, op(&format!("eval {script} 1 a:steps")));
+        let messages = (0..).take_while(|_| store.groups.deliver()).count();
+        assert_eq!(store.groups.completed[&(2, 1)], Reply::Redis(Value::Integer(count * (count + 1) / 2)));
+        assert_eq!(store.ask("get a:steps"), Value::bulk(count.to_string()));
+        assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
+        messages
+    });
+    assert!(many < 2 * few, "{few} and {many} messages");
+}

@@ -42,6 +42,7 @@ pub struct Borrowed<'a> {
     pub(crate) bytes_max: u64,
     allows_remote_calls: bool,
     returns_deletions: bool,
+    foreign: Vec<RangeInclusive<u16>>,
 }
 
 impl<'a> Borrowed<'a> {
@@ -52,13 +53,19 @@ impl<'a> Borrowed<'a> {
         listed: Vec<RangeInclusive<u16>>,
         bytes_max: u64,
     ) -> Self {
-        Borrowed { copies, listed, bytes_max, allows_remote_calls: false, returns_deletions: false }
+        Borrowed { copies, listed, bytes_max, ..Borrowed::default() }
     }
 
     /// Sets whether commands on omitted values become [`RemoteCalls`](super::RemoteCalls). An operation with a keyspace-wide
     /// command must make none, since that command would not see their effects.
     pub fn with_remote_calls(self, allows_remote_calls: bool) -> Self {
         Borrowed { allows_remote_calls, ..self }
+    }
+
+    /// Lets an attempt with remote calls guess its reads of further keys in these sorted hash slots.
+    #[must_use]
+    pub fn with_lookahead(self, foreign: Vec<RangeInclusive<u16>>) -> Self {
+        Borrowed { foreign, ..self }
     }
 
     /// Sets whether all lenders are told which keys were deleted. Otherwise they fail each watch of an absent key in those
@@ -145,6 +152,7 @@ impl Store {
     fn swap_in(&mut self, borrowed: &Borrowed<'_>) -> (Access, Vec<Swapped>) {
         let (mut access, mut slots) = (Access::default(), BTreeMap::<usize, Slot>::new());
         access.caller = borrowed.allows_remote_calls.then(Caller::default);
+        access.caller.iter_mut().for_each(|it| it.lookahead.foreign.clone_from(&borrowed.foreign));
         for copies in borrowed.copies {
             access.caller.iter_mut().for_each(|caller| caller.add_tried(&copies.calls));
             for (slot, lost) in &copies.lost {

@@ -36,7 +36,7 @@ impl RemoteCalls {
 }
 
 impl Store {
-    fn caller(&self) -> Option<&Caller> {
+    pub(super) fn caller(&self) -> Option<&Caller> {
         self.access.as_ref()?.caller.as_ref()
     }
 
@@ -66,7 +66,7 @@ impl Store {
         };
         if !is_remote {
             self.record(key, if needs_value { Need::Small } else { Need::Version });
-            return None;
+            return self.look_ahead(call, key);
         }
         let access = self.access.as_mut()?;
         access.note(key, Need::Small);

@@ -33,6 +33,7 @@ mod items;
 mod key_hash;
 mod limit;
 mod loaded;
+mod lookahead;
 mod paging;
 mod part;
 mod put_back;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Entry;
+use super::{Entry, lookahead::Lookahead};
 use crate::{Database, Key, Value};
 
 /// A guess repeats the reply to one of this many latest calls.
@@ -112,6 +112,7 @@ pub(super) struct Caller {
     pub(super) stubs: BTreeMap<(Database, Key), Entry>,
     pub(super) tried: RemoteCalls,
     pub(super) made: RemoteCalls,
+    pub(super) lookahead: Lookahead,
     /// The keys with a call that was not tried.
     guessed: BTreeSet<Key>,
 }
@@ -127,7 +128,7 @@ impl Caller {
     }
 
     pub(super) fn has_guessed(&self) -> bool {
-        !self.guessed.is_empty()
+        !self.guessed.is_empty() || self.lookahead.guesses > 0
     }
 
     pub(super) fn has_called(&self, key: &[u8]) -> bool {
