@@ -380,3 +380,25 @@ fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
     let counts: Vec<u64> = wait_until("the counts", || counts.query(&mut cluster.connect(0)).ok());
     assert_eq!(counts, [1; CLIENTS]);
 }
+
+#[test]
+#[ignore = "long"]
+fn read_of_several_groups_beyond_the_reply_limit_is_refused_within_the_memory() {
+    const MEMORY_BYTES: u64 = 512 << 20;
+    let mut cluster = Cluster::of(Engine::Raft, 1).sharded(3, 3).with_values_on_disk(MEMORY_BYTES);
+    let keys = crate::any_keys::start(&mut cluster);
+    crate::growth::await_level(cluster.debug(0));
+    let keys = Vec::from_iter((0..60).flat_map(|n| keys(&n.to_string())));
+    let (mut connection, value) = (cluster.connect(0), ".".repeat(1 << 20));
+    // The node bounds the wait for a turn.
+    connection.set_read_timeout(None).unwrap();
+    for key in &keys {
+        wait_until("a write", || redis::Cmd::set(key, &value).exec(&mut connection).ok());
+    }
+    let refusal = redis::Cmd::mget(&keys).exec(&mut connection);
+    assert!(format!("{refusal:?}").contains("ask for fewer keys"), "{refusal:?}");
+    let found: Vec<String> = redis::Cmd::mget(&keys[..63]).query(&mut connection).unwrap();
+    assert!(found == vec![value; 63]);
+    let peak = peak_memory(&cluster);
+    assert!(peak < MEMORY_BYTES, "{peak} bytes");
+}

@@ -3,7 +3,7 @@
 //! Redis may also run a pipeline without another client's command in between, so programs expect it. A bundle of
 //! several groups takes a few rounds, where its operations would take one round for each change of group.
 
-use quorate_kvserver::{Form, Op, RedisCall, Reply};
+use quorate_kvserver::{Op, RedisCall, Reply};
 
 use crate::{
     messages::{Outbound, Outcome, Refusal},
@@ -110,12 +110,6 @@ impl<U: Clone + PartialEq> Bundle<U> {
             }
         };
         let members: Vec<(Header<U>, Member)> = submissions.map(add).collect();
-        for op in &mut all {
-            // A command in the oldest encoding cannot run at a large key, which would be copied.
-            if let Op::Redis(call @ RedisCall { form: Form::Readable, .. }) = op {
-                call.form = Form::Named;
-            }
-        }
         let header = members[0].0.clone();
         (Bundle(members), Submission { op: Op::bundle(all), header })
     }

@@ -11,12 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::{Copies, HashSlot, Need, Op, RedisCall, Reply, Store};
+use quorate_kvserver::{ANSWER_BYTES_MAX, Copies, HashSlot, Need, Op, RedisCall, Reply, Store};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_shardmaster::ShardId;
 
 use crate::{
-    bundle,
+    bundle, gather,
     messages::{Outcome, Refusal},
     routes::Routes,
 };
@@ -38,6 +38,8 @@ pub(crate) struct Comparison {
     copies: Vec<Option<Arc<Copies>>>,
     open: usize,
     refusal: Option<Refusal>,
+    /// The size of the values that the groups have announced.
+    expected_bytes: u64,
     /// The copies of the first round, and the reply computed from them.
     first: Option<(Vec<Arc<Copies>>, Reply)>,
 }
@@ -59,7 +61,7 @@ impl Comparison {
             }
         }
         let reads = reads.into_values().collect();
-        Comparison { reads, copies: vec![], open: 0, refusal: None, first: None }
+        Comparison { reads, copies: vec![], open: 0, refusal: None, expected_bytes: 0, first: None }
     }
 
     /// Begins a round, and returns the fetch operations to send.
@@ -72,6 +74,16 @@ impl Comparison {
         };
         (self.copies, self.open) = (vec![None; self.reads.len()], self.reads.len());
         self.reads.iter().map(|call| Op::Fetch { call: call.clone(), need }).collect()
+    }
+
+    /// Counts the values that a fetch would bring. Returns whether they are still wanted.
+    pub(crate) fn accepts(&mut self, bytes: u64) -> bool {
+        self.expected_bytes += bytes;
+        !self.is_too_large()
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.expected_bytes > ANSWER_BYTES_MAX as u64
     }
 
     /// Records the outcome of a fetch. Returns the next step once the round is complete. `store`
@@ -93,6 +105,9 @@ impl Comparison {
     }
 
     fn conclude(&mut self, read: &Op, store: &mut Store) -> Option<Step> {
+        if self.is_too_large() {
+            return Some(Step::Finish(gather::too_many_values()));
+        }
         if let Some(refusal) = self.refusal {
             return Some(Step::Finish(Outcome::Refused(refusal)));
         }

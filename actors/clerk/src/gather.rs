@@ -71,6 +71,16 @@ fn by_keys(call: &RedisCall, shards: u16) -> Vec<Part> {
     places.into_values().map(part).collect()
 }
 
+fn too_many(what: &str, hint: &str) -> Outcome {
+    let error = format!("ERR the {what} exceed {ANSWER_BYTES_MAX} bytes together: {hint}");
+    Outcome::Done(Reply::Redis(Value::error(error)))
+}
+
+/// The outcome of a read whose values do not fit into one reply.
+pub(crate) fn too_many_values() -> Outcome {
+    too_many("values", "ask for fewer keys")
+}
+
 /// The combined reply of the parts.
 struct Aggregate {
     value: Value,
@@ -95,6 +105,8 @@ impl Aggregate {
     fn add(&mut self, part: usize, parts: usize, value: Value) {
         self.bytes += value.weight();
         self.value = match (std::mem::replace(&mut self.value, Value::Null), value) {
+            // The read will be refused, so its parts need not pile up.
+            _ if self.bytes > ANSWER_BYTES_MAX => Value::Null,
             (Value::Integer(count), Value::Integer(more)) => Value::Integer(count + more),
             (Value::Array(mut items), Value::Array(more)) => {
                 items.extend(more);
@@ -197,11 +209,11 @@ impl Gather {
             (None, None) => {}
         }
         if self.aggregate.bytes > ANSWER_BYTES_MAX {
-            let what = if self.values.is_empty() { "keys" } else { "values" };
-            let hint = if self.values.is_empty() { "use SCAN" } else { "ask for fewer keys" };
-            return Outcome::Done(Reply::Redis(Value::error(format!(
-                "ERR the {what} exceed {ANSWER_BYTES_MAX} bytes together: {hint}"
-            ))));
+            return if self.values.is_empty() {
+                too_many("keys", "use SCAN")
+            } else {
+                too_many_values()
+            };
         }
         Outcome::Done(Reply::Redis(match self.values.is_empty() {
             true => std::mem::replace(&mut self.aggregate.value, Value::Null),

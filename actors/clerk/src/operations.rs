@@ -179,6 +179,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             }
             shard
         };
+        if only.is_none() || submission.header.may_bundle {
+            spanning::name_commands(&mut submission.op);
+        }
         let stream = submission.header.stream;
         if let Some(shard) = only {
             return self.add_part(submission, stream, shard, None);
@@ -496,7 +499,13 @@ impl<U: Clone + PartialEq> Operations<U> {
             let pending = &self.pending[&serial];
             let is_crowded_out =
                 pending.size.awaits_turn() && time >= pending.header.since + admission::WAIT_MAX;
-            let reason = if is_crowded_out { Refusal::Busy } else { reason };
+            // The groups have answered an earlier round, which may have waited for its keys.
+            let is_later_round = pending.first_part > Some(pending.header.first_serial);
+            let reason = match reason {
+                _ if is_crowded_out => Refusal::Busy,
+                Refusal::NoQuorum if is_later_round => Refusal::KeysUnavailable,
+                reason => reason,
+            };
             self.finish(serial, pending.attempts.give_up(&pending.op, reason), None);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_kvserver::{HashSlot, KvError, Op, Reply, Store};
+use quorate_kvserver::{Form, HashSlot, KvError, Op, RedisCall, Reply, Store};
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
 
@@ -78,6 +78,21 @@ pub(crate) fn first_shard(op: &Op, families: &Families, shards: u16) -> ShardId 
     shards_of(op, families, shards).next().unwrap_or_default()
 }
 
+/// Has a transaction's commands encoded by name. In the oldest encoding, they cannot run at a large key, which would be copied.
+pub(crate) fn name_commands(op: &mut Op) {
+    match op {
+        Op::Once { op, .. } => name_commands(op),
+        Op::Atomic { ops, .. } => {
+            for op in ops {
+                if let Op::Redis(call @ RedisCall { form: Form::Readable, .. }) = op {
+                    call.form = Form::Named;
+                }
+            }
+        }
+        Op::Redis(_) | Op::Fetch { .. } => {}
+    }
+}
+
 fn whole(op: Op, shards: u16) -> Next {
     let part = op.clone();
     Next::Send(Round { op, shards, method: Method::Whole }.into(), vec![part])
@@ -150,6 +165,14 @@ impl Spanning {
             self.rounds.get_mut(&first).map(|round| &mut round.method)
         {
             gather.epochs.insert(epoch);
+        }
+    }
+
+    /// Counts the values that a part would bring. Returns whether they are still wanted.
+    pub(crate) fn accepts(&mut self, first: u64, bytes: u64) -> bool {
+        match self.rounds.get_mut(&first).map(|round| &mut round.method) {
+            Some(Method::Compare(comparison)) => comparison.accepts(bytes),
+            _ => true,
         }
     }
 

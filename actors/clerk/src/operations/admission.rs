@@ -11,6 +11,7 @@ use quorate_rsm::{ASKS_SIZE, IS_CROWDED, Outcome as Answer};
 
 use super::{AGE_MAX, FollowUp, Operations};
 use crate::{
+    gather,
     messages::Outcome,
     session::{PAUSE, serial_of},
     turns::{MemoryBudget, Turns},
@@ -182,6 +183,12 @@ impl<U: Clone + PartialEq> Operations<U> {
         };
         match (noticed, pending.size) {
             (Some(bytes), Size::Unknown) => {
+                // A group knows only its own part of the reply. Its notice counts the keys too.
+                let values = u64::from(bytes).saturating_sub(pending.op.weight() as u64);
+                if pending.first_part.is_some_and(|first| !self.spanning.accepts(first, values)) {
+                    self.finish(serial, gather::too_many_values(), None);
+                    return true;
+                }
                 pending.size = Size::Large(bytes.into());
                 next.redirects.push(serial);
             }

@@ -733,3 +733,27 @@ fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
         assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
     });
 }
+
+#[test]
+fn late_read_blames_the_majority_only_if_no_round_was_answered() {
+    for (answered, refusal) in [(1, Refusal::NoQuorum), (2, Refusal::KeysUnavailable)] {
+        scene(async |scene| {
+            scene.submit_in(1 | MAY_BUNDLE, [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
+            for fetch in &scene.sent()[..answered] {
+                scene.answer(fetch, Answer::Done(Reply::Error(KvError::TooMuchToBorrow))).await;
+            }
+            scene.after(2 * DEADLINE.as_millis() as u64).await;
+            assert_eq!(scene.reported(), [(7, Outcome::Refused(refusal))]);
+        });
+    }
+}
+
+#[test]
+fn transaction_on_several_groups_has_no_command_in_the_oldest_encoding() {
+    scene(async |scene| {
+        scene.submit(vec![(7, Op::Atomic { conditions: vec![], ops: vec![get(0), get(2)] })]).await;
+        let Op::Atomic { ops, .. } = scene.one().request.command else { panic!("no transaction") };
+        let forms = ops.iter().filter_map(Op::call).map(|call| call.form);
+        assert_eq!(Vec::from_iter(forms), [Form::Named; 2]);
+    });
+}

@@ -10,9 +10,7 @@ use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
-use crate::{
-    ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, RedisCall, Reply, Store, commands,
-};
+use crate::{ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -20,10 +18,10 @@ const UNLOADED_MAX: usize = 2048;
 const LOAN_COST: u64 = 4;
 
 impl Machine {
-    /// For a transaction or script on several groups, returns the number of its keys for each one that this group serves.
+    /// For an operation that borrows keys, returns the number of its keys for each one that this group serves.
     fn spread(&self, op: &Op) -> Option<f64> {
-        let is_transaction = op.call().is_none_or(RedisCall::is_script) && op.bundled().is_none();
-        let table = self.table.as_ref().filter(|it| is_transaction && it.shards() > 0)?;
+        let may_borrow = !matches!(op, Op::Fetch { .. }) && op.bundled().is_none();
+        let table = self.table.as_ref().filter(|it| may_borrow && it.shards() > 0)?;
         let (all, served) =
             (op.keys().count(), op.keys().filter(|key| table.serves_key(key)).count());
         (served < all).then(|| all as f64 / served.max(1) as f64)
@@ -129,11 +127,17 @@ impl ColdValues<Command, Reply> for Machine {
             _ => op.calls().map(|call| self.store.copied_bytes(call)).sum(),
         };
         // The keys in other groups are taken to be like those here.
-        let spread = (bytes > 0).then(|| self.spread(op)).flatten();
-        let bytes =
-            spread.map_or(bytes, |it| (it * bytes as f64) as u64).min(ANSWER_BYTES_MAX as u64);
+        let spread = op.key().is_none().then(|| self.spread(op)).flatten();
+        let bytes = spread.map_or(bytes, |_| bytes.max(self.store.lent_bytes(op.calls())));
+        let all = spread.map_or(bytes, |it| (it * bytes as f64) as u64);
+        let bytes = all.min(ANSWER_BYTES_MAX as u64);
         let alone = self.store.transit().running_bytes_max.max(bytes);
-        let cost = spread.map_or(bytes, |_| alone.min(LOAN_COST * bytes));
+        let cost = match (op, spread) {
+            // The clerk must see that the values exceed a reply.
+            (Op::Fetch { .. }, _) => all.min(u32::MAX.into()),
+            (_, Some(_)) => alone.min(LOAN_COST * bytes),
+            (_, None) => bytes,
+        };
         self.store.expect_bytes(bytes, is_crowded).then(|| Reply::size_notice(cost as u32))
     }
 

@@ -748,3 +748,14 @@ fn values_for_a_read_of_several_groups_are_fetched_in_advance() {
     });
     assert_eq!(counts, [0, 1]);
 }
+
+#[test]
+fn mget_fetches_no_values_beyond_the_limit_of_its_reply() {
+    let mut cold = Cold::new(1000);
+    cold.saved.run(&format!("set k {}", ".".repeat(1 << 20)));
+    cold.save();
+    cold.unload();
+    let (read, mut blocks) = (cold.saved.log.call(&format!("mget{}", " k".repeat(500))), vec![]);
+    cold.saved.log.machine.find_missing(&read.into(), &mut blocks);
+    assert_eq!(blocks.len(), 64);
+}

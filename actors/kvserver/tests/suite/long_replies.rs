@@ -262,3 +262,22 @@ fn replayed_requests_for_a_loan_pile_up_no_copies() {
     store.groups.deliver_all();
     assert!(store.groups.completed[&(2, 1)].weight() > 5_000_000);
 }
+
+#[test]
+fn size_notice_counts_the_values_that_move_between_groups() {
+    let mut store = on_disk(Some(3 << 20));
+    store.ask("setrange a:text 999999 x");
+    (0..50).for_each(|n| _ = store.ask(&format!("setrange a:{n} 9999 x")));
+    let expiring = |keys: [&str; 2]| {
+        let lines = (0..50)
+            .flat_map(|n| keys.map(|key| format!("expire {key} 9").replace('#', &n.to_string())));
+        Op::Atomic { conditions: vec![], ops: lines.map(|line| op(&line)).collect() }
+    };
+    let mut megabytes = |op: Op| {
+        let notice = store.groups.group(1).machine.size_notice(&op.into(), false);
+        notice.and_then(|it| it.noticed_size()).map(|bytes| bytes / 1_000_000)
+    };
+    let transactions = [["a:#", "a:#"], ["a:0", "b:0"], ["a:#", "b:#"]].map(expiring);
+    assert_eq!(transactions.map(&mut megabytes), [None, None, Some(4)]);
+    assert_eq!(["copy a:text a:to", "copy a:text b:to"].map(op).map(megabytes), [Some(1), Some(8)]);
+}

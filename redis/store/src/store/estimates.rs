@@ -1,5 +1,7 @@
 //! Estimates how many bytes a command will copy, before it runs. A wrong estimate never changes a result.
 
+use std::collections::BTreeSet;
+
 use quorate_protocol::cold::Transit;
 
 use super::{ANSWER_BYTES_MAX, Address, Entry, Kind, Need, Store};
@@ -67,6 +69,18 @@ impl Store {
     /// Returns the size of the values in [`Copies`](super::Copies) of a command's keys.
     pub fn fetched_bytes(&self, call: &RedisCall, need: Need) -> u64 {
         self.fetched(call, need).map(Entry::weight).sum()
+    }
+
+    /// Returns the size of the small values that a loan for these commands would copy, however short their replies are.
+    pub fn lent_bytes<'a>(&self, calls: impl Iterator<Item = &'a RedisCall>) -> u64 {
+        let mut keys = BTreeSet::new();
+        for call in calls {
+            let read = call.key_uses().into_iter().filter(|(_, needs_value)| *needs_value);
+            keys.extend(read.map(|(key, _)| (call.database, key)));
+        }
+        let entries =
+            keys.into_iter().filter_map(|(database, key)| self.stored(Address::new(database, key)));
+        entries.filter(|entry| self.copies_value(entry, Need::Small)).map(Entry::weight).sum()
     }
 
     pub(super) fn fetched(&self, call: &RedisCall, need: Need) -> impl Iterator<Item = &Entry> {

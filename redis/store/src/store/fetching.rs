@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use bytes::Buf;
 use quorate_protocol::cold::MissingBlock;
 
-use super::{Address, Collection, Entry, Need, Store, Wanted, fields::FEW, hash};
+use super::{
+    ANSWER_BYTES_MAX, Address, Collection, Entry, Kind, Need, Store, Wanted, fields::FEW, hash,
+};
 use crate::{RedisCall, commands::reach};
 
 impl Entry {
@@ -30,11 +32,20 @@ impl Store {
         if self.totals.cold.keys == 0 {
             return false;
         }
-        let (mut is_long, mut has_short) = (false, false);
+        let (mut is_long, mut has_short, mut string_bytes) = (false, false, 0);
         for key in call.value_keys() {
+            // It stops at the limit of its reply. Further values would only hold up other fetches.
+            if string_bytes > ANSWER_BYTES_MAX as u64
+                && call.command().is_some_and(|it| it.name == "mget")
+            {
+                break;
+            }
             let entry = self.stored(Address::new(call.database, key));
             has_short |= entry.is_none_or(|entry| entry.item_count() <= FEW);
             let Some(entry) = entry else { continue };
+            if entry.kind() == Kind::String {
+                string_bytes += entry.weight() - key.len() as u64;
+            }
             let mut wanted = Wanted::default();
             match entry.resident().filter(|found| found.is_paged()).and_then(|_| entry.collection())
             {
