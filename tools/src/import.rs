@@ -20,6 +20,7 @@ mod load;
 mod login;
 mod loss;
 mod notices;
+mod pages;
 mod replication;
 mod replies;
 mod report;

@@ -25,6 +25,7 @@ use super::{
     load::{Loader, read},
     login::Login,
     loss::{self, Evictions},
+    pages::Pages,
     replication::{self, Event},
     replies::{array, bytes},
     report::{Report, show},
@@ -140,11 +141,11 @@ impl<'a> Follower<'a> {
                         json!({ "bytes": total }),
                     );
                 }
-                (master, Event::Snapshot(file, mut position)) => {
+                (master, Event::Snapshot(file, position)) => {
                     // This connection was opened before the replication link, so both reach the
                     // same process.
                     let server = Info::of(&self.source.ask(master, &[b"INFO", b"server"])?);
-                    position.run_id = server.get("run_id").into();
+                    let position = Position { run_id: server.get("run_id").into(), ..*position };
                     files.insert(master, file);
                     positions[master] = position.clone();
                     self.changes.on_snapshot(master, position);
@@ -234,7 +235,7 @@ impl<'a> Follower<'a> {
     fn on_event(&mut self, (master, event): (usize, Event)) -> Result<(), Stop> {
         let (args, offset) = match event {
             Event::Command(args, offset) => (args, offset),
-            Event::End(stop) => return Err(stop),
+            Event::End(stop) => return Err(*stop),
             Event::Download(_) | Event::Snapshot(..) => return Ok(()),
         };
         self.source.servers().on_command(&args);
@@ -328,10 +329,10 @@ impl<'a> Follower<'a> {
     }
 
     fn copy(&mut self, keys: BTreeSet<Key>) -> Result<(), Stop> {
-        let query = |key: &Key| {
+        let mut pages = Pages::new(keys);
+        while let Some(page) = pages.next_page(&mut self.source, |key| {
             if self.changes.is_large(key) { Query::ValueAtOffset } else { Query::Value }
-        };
-        for page in self.source.pages(keys, query)? {
+        })? {
             copy_keys((&mut self.source, self.target), self.report, &page, |key, record, base| {
                 self.changes.on_copy(key, record, base)
             })?;
@@ -343,7 +344,8 @@ impl<'a> Follower<'a> {
         let mut all = vec![];
         let query =
             |key: &Key| self.changes.too_large_to_compare(key).map_or(Query::Value, length_query);
-        for page in self.source.pages(keys, query)? {
+        let mut pages = Pages::new(keys);
+        while let Some(page) = pages.next_page(&mut self.source, query)? {
             all.extend(differences(&mut self.source, self.target, &page, |key, item| {
                 if let Item::Unsupported(why, name) = item
                     && self.omitted.insert(key.clone())

@@ -20,7 +20,7 @@ const CHECK_EVERY_MS: u64 = 1000;
 /// Reads an RDB file from its start.
 pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
     file.rewind().map_err(|error| Error { offset: 0, problem: error.into() })?;
-    Reader::new(BufReader::with_capacity(1 << 18, file))
+    Reader::new(BufReader::with_capacity(1 << 16, file))
 }
 
 pub(super) struct Loader {
@@ -71,6 +71,7 @@ impl Loader {
     /// Returns the number of keys that had not expired.
     pub(super) fn finish(self, target: &mut Target) -> Result<u64, Fatal> {
         target.check_owner()?;
-        target.run(&self.batch).map(|_| self.keys)
+        target.run_ahead(self.batch)?;
+        target.wait().map(|()| self.keys)
     }
 }

@@ -22,14 +22,15 @@ use crate::{clock, remote::Client};
 
 const ACK_EVERY: Duration = Duration::from_millis(200);
 
+/// The rare events are boxed, since their queue allocates all its places at once.
 pub(super) enum Event {
     /// This many more bytes of the snapshot have arrived.
     Download(u64),
     /// The snapshot, and the position at which it was taken.
-    Snapshot(File, Position),
+    Snapshot(File, Box<Position>),
     /// A command, and the offset of its end.
     Command(Vec<Bytes>, u64),
-    End(Stop),
+    End(Box<Stop>),
 }
 
 /// Starts replicating after `position`, or with a snapshot. The thread ends when `owner` is gone.
@@ -45,9 +46,9 @@ pub(super) fn spawn(
         let link = Link { client, owner, is_online: false, last_ack: clock::now() };
         let emit =
             |event| events.send((master, event)).map_err(|_| io::ErrorKind::BrokenPipe.into());
-        let stop = replicate(BufReader::with_capacity(1 << 18, link), position, &emit)
+        let stop = replicate(BufReader::with_capacity(1 << 16, link), position, &emit)
             .unwrap_or_else(|error| Interruption::LinkEnded { address, error }.into());
-        emit(Event::End(stop))
+        emit(Event::End(Box::new(stop)))
     });
 }
 
@@ -112,7 +113,7 @@ fn replicate(
             match download(&mut input, emit)? {
                 Ok(file) => emit(Event::Snapshot(
                     file,
-                    Position { id: id.to_string(), offset, ..Position::default() },
+                    Box::new(Position { id: id.to_string(), offset, ..Position::default() }),
                 ))?,
                 Err(error) => {
                     return Ok(Fatal::SnapshotUnsaved(error).into());

@@ -24,6 +24,7 @@ use super::{
     login::Login,
     loss::Evictions,
     notices::{Changed, Notices, Way},
+    pages::Pages,
     prepare_for_programs,
     report::{Report, show},
     source::{Query, Source},
@@ -143,7 +144,8 @@ impl<'a> Scanner<'a> {
             return Ok(());
         }
         self.target.check_owner()?;
-        for page in self.source.pages(keys, |_| Query::Value)? {
+        let mut pages = Pages::new(keys);
+        while let Some(page) = pages.next_page(&mut self.source, |_| Query::Value)? {
             copy_keys((&mut self.source, self.target), self.report, &page, |key, record, _| {
                 let ms = record.map_or(0, |record| record.object.bytes() / BYTES_PER_MS);
                 let rest = Duration::from_millis(ms as u64);
@@ -221,7 +223,8 @@ impl<'a> Scanner<'a> {
         self.each_page("compared", |scanner, keys| {
             let Scanner { source, target, .. } = scanner;
             let mut copies = BTreeSet::new();
-            for page in source.pages(keys, |_| Query::Value)? {
+            let mut pages = Pages::new(keys);
+            while let Some(page) = pages.next_page(source, |_| Query::Value)? {
                 // The comparison ignores the times and counters of consumers. A copy reports what cannot be stored.
                 let different = differences(source, target, &page, |key, item| match item {
                     Item::Key(record) if record.object.kind() != Kind::Stream => {}
@@ -245,7 +248,8 @@ impl<'a> Scanner<'a> {
         }
         // Some services give no statistics. Keys and fields that expire or are evicted cause notices too.
         self.listen()?;
-        for page in self.source.pages(self.pending.clone(), |_| Query::Value)? {
+        let mut pages = Pages::new(self.pending.clone());
+        while let Some(page) = pages.next_page(&mut self.source, |_| Query::Value)? {
             for ((key, _), reading) in page.iter().zip(self.source.read(&page)?) {
                 if let Some(Item::Key(record)) = reading.item(key)?
                     && counts.is_empty()

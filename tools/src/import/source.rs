@@ -12,7 +12,7 @@ use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, commands};
 use quorate_rdb::{Item, decode_dump};
 
 use super::{
-    batch::{BYTES_MAX, Key},
+    batch::Key,
     changes::Position,
     error::{Fatal, Interruption, Stop},
     info::{Info, address, info},
@@ -23,9 +23,7 @@ use super::{
 use crate::remote::Client;
 
 /// The number of keys that are read together.
-const PAGE: usize = 1000;
-/// The assumed size of a key at a server that refuses MEMORY USAGE.
-const UNKNOWN_BYTES: usize = 16 * 1024;
+pub(super) const PAGE: usize = 1000;
 
 /// A scan of all masters and databases.
 pub(super) struct Scan {
@@ -372,29 +370,6 @@ impl Source {
             }
             Some(readings) => Ok(readings?.into_iter().map(size).collect()),
         }
-    }
-
-    /// Groups keys so that the replies for a group are of bounded size.
-    pub(super) fn pages(
-        &mut self,
-        keys: BTreeSet<Key>,
-        query: impl Fn(&Key) -> Query,
-    ) -> Result<Vec<Vec<(Key, Query)>>, Stop> {
-        let (mut pages, mut bytes): (Vec<Vec<_>>, _) = (vec![], 0);
-        for chunk in Vec::from_iter(keys).chunks(PAGE) {
-            for (key, size) in chunk.iter().zip(self.sizes(chunk)?) {
-                let (query, size) = ((key.clone(), query(key)), size.unwrap_or(UNKNOWN_BYTES));
-                bytes += size;
-                match pages.last_mut() {
-                    Some(page) if page.len() < PAGE && bytes <= BYTES_MAX => page.push(query),
-                    _ => {
-                        pages.push(vec![query]);
-                        bytes = size;
-                    }
-                }
-            }
-        }
-        Ok(pages)
     }
 
     /// Reads keys from their masters. The results are in the order of the queries.

@@ -258,7 +258,7 @@ impl Target {
 
     /// Sends a batch until all of it succeeds. The batch must be idempotent as a whole.
     pub(super) fn run(&mut self, batch: &Batch) -> Result<Vec<Value>, Fatal> {
-        self.settle(None)?;
+        self.wait()?;
         self.retry(batch, None)
     }
 
@@ -278,6 +278,11 @@ impl Target {
         }
         self.client.take_if(|client| client.send_all(&requests).is_err());
         self.settle(Some((batch, count)))
+    }
+
+    /// Completes the batch that was sent ahead.
+    pub(super) fn wait(&mut self) -> Done {
+        self.settle(None)
     }
 
     /// Waits for the batch that was sent ahead. If any of it failed, repeats it and `next`, which was sent after it.
