@@ -19,12 +19,16 @@ use quorate_rsm::{At, StateMachine, machine::ColdValues};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
-use super::deltas::{RARE, Saved, USUAL, bytes_of, fill};
+use super::{
+    deltas::{RARE, Saved, USUAL, bytes_of, fill},
+    loans,
+};
 
 /// A disk that counts the reads of blocks which were not fetched.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     reads: Arc<AtomicUsize>,
+    written_bytes: Arc<AtomicUsize>,
     page_bytes: usize,
     warm_bytes_max: u64,
 }
@@ -68,11 +72,13 @@ impl ColdImage for File {
 
 impl Pager for Disk {
     fn write(&self, page: Bytes) -> (Arc<dyn BlockFile>, Block) {
+        self.written_bytes.fetch_add(page.len(), Relaxed);
         let block = Block::new(0, page.len() as u32, 0);
         (Arc::new(File { content: page.into(), disk: self.clone(), ..File::default() }), block)
     }
 
     fn spill(&self, values: Bytes) -> Arc<dyn ColdImage> {
+        self.written_bytes.fetch_add(values.len(), Relaxed);
         Arc::new(File { content: values.into(), disk: self.clone(), ..File::default() })
     }
 
@@ -107,7 +113,7 @@ impl Cold {
     fn with_pages(image_bytes: u64, page_bytes: usize, warm_bytes_max: u64) -> Cold {
         let (files, reads) = (Arc::<Mutex<Files>>::default(), Arc::<AtomicUsize>::default());
         let (mut saved, all) = (Saved::new(FeatureLevel::NEWEST, image_bytes), files.clone());
-        let disk = Disk { reads: reads.clone(), page_bytes, warm_bytes_max };
+        let disk = Disk { reads: reads.clone(), page_bytes, warm_bytes_max, ..Disk::default() };
         saved.log.machine.use_pager(Arc::new(disk.clone()));
         saved.pager = Some(Arc::new(disk.clone()));
         saved.open = Some(Arc::new(move |part, index| {
@@ -758,4 +764,43 @@ fn mget_fetches_no_values_beyond_the_limit_of_its_reply() {
     let (read, mut blocks) = (cold.saved.log.call(&format!("mget{}", " k".repeat(500))), vec![]);
     cold.saved.log.machine.find_missing(&read.into(), &mut blocks);
     assert_eq!(blocks.len(), 64);
+}
+
+/// Three groups whose pagers all have a budget of 100 KB.
+fn groups_with_pages() -> (loans::Store, Disk) {
+    let mut store = loans::Store::new();
+    let disk = Disk { page_bytes: 8192, warm_bytes_max: 100_000, ..Disk::default() };
+    store.groups.groups.iter_mut().for_each(|it| it.machine.use_pager(Arc::new(disk.clone())));
+    (store, disk)
+}
+
+#[test]
+fn attempt_gives_the_pager_what_it_makes_of_own_and_borrowed_keys() {
+    let calls = ["'setrange',KEYS[i],99999,'x'", "'rpush',KEYS[i],string.rep('x',100000)"];
+    for (call, group) in calls.into_iter().flat_map(|call| [(call, "a"), (call, "b")]) {
+        let (mut store, disk) = groups_with_pages();
+        let keys = String::from_iter((0..50).map(|n| format!(" {group}:{n}")));
+        // Nothing is left at the end, so only the attempt itself can have written anything.
+        let text =
+            format!("for~i=3,52~do~redis.call({call})end~return~redis.call('del',unpack(KEYS))");
+        assert_eq!(store.ask(&format!("eval {text} 52 a:none c:none{keys}")), Value::Integer(50));
+        assert!(disk.written_bytes.load(Relaxed) > 4_000_000, "{call} in {group}");
+    }
+}
+
+#[test]
+fn attempt_returns_the_same_changes_with_and_without_a_pager() {
+    let [paged, plain] = [groups_with_pages().0, loans::Store::new()].map(|mut store| {
+        let keys = String::from_iter((0..60).map(|n| format!(" b:{n}")));
+        for n in (0..60).step_by(2) {
+            store.ask(&format!("rpush b:{n}{}", format!(" {n:050}").repeat(200)));
+            store.ask(&format!("setrange b:{} 10000 x", n + 1));
+        }
+        let text = "for~i=2,20,2~do~redis.call('rpush',KEYS[i],string.rep('y',50000))\
+                    redis.call('setrange',KEYS[i+1],50000,'y')end~return~1";
+        assert_eq!(store.ask(&format!("eval {text} 61 a:none{keys}")), Value::Integer(1));
+        (store.groups.bytes, loans::checkpoint(&store.groups.group(2).machine))
+    });
+    assert_eq!(paged.0, plain.0);
+    assert!(paged.1 == plain.1);
 }

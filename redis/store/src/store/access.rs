@@ -1,10 +1,13 @@
 //! The keys that an attempt accesses, and how much of each it needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::{RemoteCalls, remote::Caller};
+use super::{RemoteCalls, Slot, remote::Caller};
 use crate::Key;
 
 /// How much of a key's entry to copy. Each variant includes what the previous ones copy.
@@ -34,7 +37,10 @@ pub struct Access {
     /// The keys that have copies, and the subset whose values were omitted.
     pub(super) borrowed: BTreeSet<Key>,
     pub(super) omitted: BTreeSet<Key>,
-    pub(super) borrowed_slots: BTreeSet<usize>,
+    /// The borrowed hash slots, each with its copies before the attempt.
+    pub(super) borrowed_slots: BTreeMap<usize, Option<Arc<Slot>>>,
+    /// The bytes of the large collections among those copies.
+    pub(super) borrowed_warm_bytes: u64,
     /// `Some` if the attempt may make remote calls.
     pub(super) caller: Option<Caller>,
 }

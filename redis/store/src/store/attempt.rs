@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-use super::{Access, Address, Copies, Need, Slot, Store, copies::EntryCopy, remote::Caller};
+use super::{Access, Address, Copies, Entry, Need, Slot, Store, copies::EntryCopy, remote::Caller};
 use crate::{Database, HashSlot};
 
 /// The result of an attempt.
@@ -24,8 +24,6 @@ pub struct Attempt<R> {
 /// A hash slot whose content is temporarily replaced by copies.
 struct Swapped {
     at: usize,
-    /// The copies before the attempt.
-    before: Option<Arc<Slot>>,
     /// The group's own content of the slot: a part of an outgoing or incoming shard.
     own: Option<Arc<Slot>>,
     was_suspended: bool,
@@ -91,14 +89,14 @@ impl Store {
         let reply = operation(self);
         let access = self.access.take().unwrap_or_default();
         let calls = access.caller.as_ref().map(|caller| caller.made.writes()).unwrap_or_default();
-        let changes = self.changes(&swapped, borrowed).map(|changes| Copies { calls, ..changes });
+        let changes = self.changes(&access, borrowed).map(|changes| Copies { calls, ..changes });
         let attempt = Attempt { reply, access, changes };
         let is_kept = keeps(&attempt);
         self.end_undo(!is_kept);
         if !is_kept {
             self.unix = unix;
         }
-        for Swapped { at, own, was_suspended, .. } in swapped {
+        for Swapped { at, own, was_suspended } in swapped {
             self.swap(at, own);
             self.suspended[at] = was_suspended;
         }
@@ -115,9 +113,16 @@ impl Store {
         self.access.is_some()
     }
 
-    /// Whether the running attempt has borrowed any of these hash slots.
-    pub(super) fn borrows(&self, slots: RangeInclusive<usize>) -> bool {
-        self.access.as_ref().is_some_and(|it| it.borrowed_slots.range(slots).next().is_some())
+    /// Whether the running attempt has borrowed this hash slot.
+    pub(super) fn borrows(&self, at: usize) -> bool {
+        self.access.as_ref().is_some_and(|it| it.borrowed_slots.contains_key(&at))
+    }
+
+    /// Whether an entry of this hash slot is a copy that the running attempt has not changed. It must stay in memory,
+    /// because only its address tells that.
+    pub(super) fn is_unchanged_copy(&self, at: usize, entry: &Entry) -> bool {
+        let before = self.access.as_ref().and_then(|it| it.borrowed_slots.get(&at)?.as_ref());
+        before.and_then(|slot| slot.get(entry.address())).is_some_and(|copy| copy.is(entry))
     }
 
     /// Records that a command is about to access a key.
@@ -134,7 +139,7 @@ impl Store {
             return;
         }
         let is_moving =
-            self.suspended[slot.index()] && !access.borrowed_slots.contains(&slot.index());
+            self.suspended[slot.index()] && !access.borrowed_slots.contains_key(&slot.index());
         if need > Need::Version && is_moving || need == Need::Whole && access.omitted.contains(key)
         {
             // STORE-4. Remove the key, because no command may see an incomplete collection. The
@@ -175,13 +180,16 @@ impl Store {
             }
         }
         let listed = borrowed.listed.iter().cloned().flatten().map(usize::from);
-        access.borrowed_slots = slots.keys().copied().chain(listed).collect();
-        let swap = |at: &usize| {
-            let before = slots.remove(at).map(Arc::new);
+        access.borrowed_warm_bytes = slots.values().map(Slot::warm_bytes).sum();
+        access.borrowed_slots = listed.map(|at| (at, None)).collect();
+        access
+            .borrowed_slots
+            .extend(slots.into_iter().map(|(at, slot)| (at, Some(Arc::new(slot)))));
+        let swap = |(at, before): (&usize, &Option<Arc<Slot>>)| {
             let own = self.swap(*at, before.clone());
             // The lender removes its expired keys itself.
             let was_suspended = std::mem::replace(&mut self.suspended[*at], true);
-            Swapped { at: *at, before, own, was_suspended }
+            Swapped { at: *at, own, was_suspended }
         };
         let swapped = access.borrowed_slots.iter().map(swap).collect();
         (access, swapped)
@@ -195,9 +203,9 @@ impl Store {
     }
 
     /// Compares the borrowed hash slots with their copies.
-    fn changes(&self, swapped: &[Swapped], borrowed: &Borrowed<'_>) -> Option<Copies> {
+    fn changes(&self, access: &Access, borrowed: &Borrowed<'_>) -> Option<Copies> {
         let (mut changes, mut bytes, empty) = (Copies::default(), 0, Slot::default());
-        for Swapped { at, before, .. } in swapped {
+        for (at, before) in &access.borrowed_slots {
             let before = before.as_deref().unwrap_or(&empty);
             let after = self.slots[*at].as_deref().unwrap_or(&empty);
             if std::ptr::eq(before, after) {

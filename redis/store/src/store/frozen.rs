@@ -172,6 +172,8 @@ impl Store {
             self.put_returned(address, after.get(address).cloned());
             self.is_editing = false;
             self.note_all(scratch.take_changes().unwrap_or_default());
+            // Short calls may have made many long values.
+            self.page_out();
         }
     }
 }

@@ -87,23 +87,25 @@ impl Store {
         self.cold.pager.as_ref()
     }
 
-    /// Gives the pager what exceeds its budgets. An attempt tells a changed copy by its address, so borrowed slots stay as they are.
+    /// Gives the pager what exceeds its budgets.
     #[inline]
     pub fn page_out(&mut self) {
         let Some(pager) = self.pager() else { return };
-        if self.totals.cold.warm > pager.warm_bytes_max() && !self.borrows(0..=usize::MAX) {
+        if self.totals.cold.warm > pager.warm_bytes_max() {
             self.turn_hand(&pager.clone());
         }
         self.spill();
     }
 
     fn turn_hand(&mut self, pager: &Arc<dyn Pager>) {
-        let (budget, mut passed) = (pager.warm_bytes_max(), 0);
+        let copied = self.access.as_ref().map_or(0, |access| access.borrowed_warm_bytes);
+        let (budget, mut passed) = (pager.warm_bytes_max() + copied, 0);
         while self.totals.cold.warm > budget + if passed < PASSED_MAX { 0 } else { budget / 4 } {
             let Hand { slot: at, hash: from, written } = self.cold.hand;
             let slot = self.slots[at].as_ref().filter(|slot| slot.warm_bytes() > 0);
             let is_warm = |entry: &Entry| {
                 entry.resident().is_some_and(|found| is_large(found) && found.warm_bytes() > 0)
+                    && !self.is_unchanged_copy(at, entry)
             };
             let mut entries = slot.into_iter().flat_map(|slot| slot.since_hash(from));
             let found = entries.find(|entry| {

@@ -22,7 +22,7 @@ pub(super) struct Spilling {
     freed_bytes: u64,
 }
 
-fn can_spill(entry: &&Entry) -> bool {
+fn can_spill(entry: &Entry) -> bool {
     entry.stub().is_none()
         && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
         && entry.resident().is_none_or(is_one_block)
@@ -60,10 +60,10 @@ impl Store {
         while at < self.slots.len() && bytes < RUN_BYTES as u64 / 2 {
             if let Some(slot) = &self.slots[at]
                 && slot.totals().keys > slot.totals().cold.keys
-                && !self.borrows(at..=at)
             {
-                let found = slot.iter().filter(can_spill).inspect(|it| bytes += it.weight());
-                entries.extend(found.cloned());
+                let found =
+                    slot.iter().filter(|it| can_spill(it) && !self.is_unchanged_copy(at, it));
+                entries.extend(found.inspect(|it| bytes += it.weight()).cloned());
             }
             at += 1;
         }

@@ -151,7 +151,7 @@ impl Store {
     #[inline]
     pub(super) fn note_unsaved(&mut self, at: usize, key: &[u8]) {
         // No checkpoint has borrowed copies.
-        let slot = self.slots[at].as_deref().filter(|_| !self.borrows(at..=at));
+        let slot = self.slots[at].as_deref().filter(|_| !self.borrows(at));
         let Some(region) = self.unsaved.of(at) else { return };
         self.unsaved.memory_bytes += region.note((at as u16, hash(key)), slot);
     }
