@@ -12,6 +12,8 @@ use crate::error::NodeError;
 
 /// If this many inspections all differ, the next start of the node tries again.
 const INSPECTIONS_MAX: usize = 10;
+/// More faults in one message would bury its advice.
+const NAMED_MAX: usize = 3;
 
 /// Writes to standard error, ignoring failures. `eprintln!` panics if the stream is closed, which
 /// would prevent both exit and repair.
@@ -45,8 +47,15 @@ pub(crate) fn heal_if_damaged(disk: &dyn Disk, dir: &Path, expulsion: Option<&St
 /// Describes any corruption in the directory.
 fn damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
     let inspections = (0..INSPECTIONS_MAX).filter_map(|_| inspect(disk, dir, &mut |_| {}).ok());
-    let damage = confirmed(inspections)?.damage;
-    Some(damage.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    confirmed(inspections).as_ref().map(summary)
+}
+
+/// Names the first faults, and counts the others.
+fn summary(Inspection { damage, .. }: &Inspection) -> String {
+    let named = damage.iter().take(NAMED_MAX).map(ToString::to_string);
+    let others =
+        (damage.len() > NAMED_MAX).then(|| format!("and {} more", damage.len() - NAMED_MAX));
+    Vec::from_iter(named.chain(others)).join("; ")
 }
 
 /// Returns the corruption that two inspections in a row find. Other threads are still writing, so
@@ -73,6 +82,13 @@ mod tests {
     fn file_that_is_being_replaced_does_not_hide_real_damage() {
         let passes = [&["journal"][..], &["journal", "peers"], &["journal"], &["journal"]];
         assert_eq!(confirmed(passes.into_iter().map(finding)), Some(finding(&["journal"])));
+    }
+
+    #[test]
+    fn message_names_only_the_first_damaged_files() {
+        let [few, many] = [3, 200].map(|count| summary(&finding(&vec!["image"; count])));
+        assert_eq!(few.matches("image").count(), 3);
+        assert_eq!(many, format!("{few}; and 197 more"));
     }
 
     #[test]
