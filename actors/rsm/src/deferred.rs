@@ -74,9 +74,8 @@ impl<A> Deferred<A> {
         }
         let waiter = |it: Caller| self.waiters.get(&(it.client_id, it.serial)).cloned();
         let notified = Vec::from_iter(long().into_iter().filter_map(waiter));
-        if !notified.is_empty() {
-            self.next_notice = now + NOTICE_PAUSE;
-        }
+        // `long` reads all deferred requests, so it must not run for each entry.
+        self.next_notice = now + if notified.is_empty() { NOTICE_PAUSE / 10 } else { NOTICE_PAUSE };
         notified
     }
 

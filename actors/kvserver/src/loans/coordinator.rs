@@ -295,13 +295,15 @@ impl Coordinator {
         }
     }
 
-    /// The messages that have no answer yet. Any replica may send them again.
-    pub(super) fn unsettled(&self, own: &Peer) -> Vec<Envelope> {
+    /// The messages that have no answer yet. Any replica may send them again. `is_one_store` says that the clerks understand
+    /// notices of progress.
+    pub(super) fn unsettled(&self, own: &Peer, is_one_store: bool) -> Vec<Envelope> {
         let mut all = vec![];
         for (number, operation) in &self.operations {
             let (bytes, awaits_turn) = (operation.weight(), operation.awaits_turn());
+            let progress = operation.progress().filter(|_| is_one_store);
             let mut add = |to: &Peer, step| {
-                all.push(Envelope { bytes, awaits_turn, ..Envelope::new(to, step) })
+                all.push(Envelope { bytes, awaits_turn, progress, ..Envelope::new(to, step) })
             };
             if !operation.is_overdue {
                 add(own, Step::Abort { operation: *number });
@@ -381,6 +383,7 @@ impl Coordinator {
             queued.map(|(group, _)| *group).filter(|_| !is_planted(Bug::LoansDeadlock))
         {
             plan.retain(|group, _| *group <= lowest);
+            operation.release_clock();
         }
         self.give_back_if(operation, |group| !plan.contains_key(&group), turn);
         plan.retain(|group, (_, claim)| {
@@ -524,6 +527,9 @@ impl Coordinator {
     ) {
         let chosen: Vec<GroupId> =
             operation.loans.keys().copied().filter(|group| is_chosen(*group)).collect();
+        if !chosen.is_empty() {
+            operation.release_clock();
+        }
         for loan in chosen.iter().filter_map(|group| operation.loans.remove(group)) {
             self.give_back(&loan, Effect::default(), turn);
         }

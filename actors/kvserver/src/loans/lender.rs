@@ -152,10 +152,12 @@ impl Lender {
         if !owners.is_empty() {
             return turn.send(coordinator, Step::Elsewhere { loan, round, owners });
         }
-        let former = self.loans.remove(&id);
-        let (ticket, is_granted) = self.lock(id, former.as_ref(), &claim, turn);
-        let (state, executed) = (State::Queued(ticket), former.and_then(|former| former.executed));
-        let (coordinator, frozen) = (coordinator.clone(), Frozen::default());
+        let mut former = self.loans.remove(&id);
+        let (ticket, is_granted) = self.lock(id, former.as_mut(), &claim, turn);
+        let (executed, frozen) = former.map(|it| (it.executed, it.frozen)).unwrap_or_default();
+        // The same clocks give the same replies, such as a stream id after which a script has named further keys.
+        let frozen = if frozen.is_for(&claim.calls) { frozen } else { Frozen::default() };
+        let (coordinator, state) = (coordinator.clone(), State::Queued(ticket));
         self.loans.insert(id, Loan { coordinator, round, claim, state, executed, frozen });
         match is_granted {
             true => self.on_granted(id, turn),
@@ -167,20 +169,21 @@ impl Lender {
     fn lock(
         &mut self,
         id: LoanId,
-        former: Option<&Loan>,
+        former: Option<&mut Loan>,
         claim: &Claim,
         turn: &mut Turn<'_>,
     ) -> (Ticket, bool) {
         let keys = || claim.keys.keys().filter(|_| claim.span < Span::Store);
-        let has_same_slots = former.is_some_and(|former| former.claim.slots() == claim.slots());
-        match former.map(|former| former.state) {
-            Some(State::Held(ticket, _))
-                if has_same_slots && self.locks.extend(ticket, &turn.table.families, keys()) =>
+        if let Some(former) = former {
+            if let State::Held(ticket, _) = former.state
+                && former.claim.slots() == claim.slots()
+                && self.locks.extend(ticket, &turn.table.families, keys())
             {
                 return (ticket, true);
             }
-            Some(state) => self.unlock(state, turn),
-            None => {}
+            // Other operations may change the keys now.
+            former.frozen = Frozen::default();
+            self.unlock(former.state, turn);
         }
         self.locks.request(id, &turn.table.families, keys(), claim.slots())
     }
@@ -198,7 +201,9 @@ impl Lender {
         {
             turn.store.expire_keys(loan.claim.keys.keys(), loan.claim.unix_us);
             loan.state = State::Held(ticket, turn.store.time_ms());
-            loan.frozen = turn.store.freeze(&loan.claim.calls);
+            if loan.frozen.is_empty() {
+                loan.frozen = turn.store.freeze(&loan.claim.calls);
+            }
             self.report(id, false, turn);
         }
     }
@@ -381,6 +386,8 @@ fn execute(
         changes.as_ref().is_some_and(|changes| changes.weight() + others <= bytes_max)
             && (is_reply_bounded || reply.weight() <= OPERATION_BYTES_MAX)
     };
+    // Most scripts need one further attempt at most, and that one reads the present time.
+    let is_first = attempt == 1;
     turn.store.serve_nothing();
     let (attempt, is_kept) = turn.store.attempt(op, &borrowed, |it| is_complete(it) && fits(it));
     let is_too_large = !is_kept && is_complete(&attempt);
@@ -391,7 +398,10 @@ fn execute(
             Execution::Done { reply, changes, moves_deadlines: access.moves_deadlines, shared }
         }
         None => {
-            let (calls, is_about_all) = (access.remote_calls(), access.is_about_all);
+            let (mut calls, is_about_all) = (access.remote_calls(), access.is_about_all);
+            if is_first {
+                calls.release_clock();
+            }
             let needs = Needs { keys: access.keys, is_about_all, calls };
             match is_too_large || needs.weight() > OPERATION_BYTES_MAX {
                 true => Execution::TooLarge,

@@ -232,7 +232,7 @@ impl LoanMessage {
                     shared.is_some() || changes.need_level_5()
                 }
                 Execution::Incomplete(needs) => {
-                    needs.keys.values().any(|need| *need == Need::Small)
+                    !needs.calls.is_empty() || needs.keys.values().any(|need| *need == Need::Small)
                 }
                 Execution::TooLarge => false,
             },
@@ -275,6 +275,8 @@ pub struct Envelope {
     pub(super) bytes: usize,
     /// Whether that operation waits for its turn.
     pub(super) awaits_turn: bool,
+    /// Its attempts so far, if it has needed many.
+    pub(super) progress: Option<u32>,
 }
 
 impl Envelope {
@@ -285,6 +287,7 @@ impl Envelope {
             is_repeated: false,
             bytes: 0,
             awaits_turn: false,
+            progress: None,
         }
     }
 }

@@ -198,7 +198,7 @@ impl Loans {
 
     /// The messages that have no answer yet.
     pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
-        let mut all = self.coordinator.unsettled(&table.own());
+        let mut all = self.coordinator.unsettled(&table.own(), self.is_one_store());
         let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
         all.extend(hellos.flatten());
         all
@@ -226,9 +226,9 @@ impl Loans {
         self.coordinator.partners().chain(self.lender.coordinators())
     }
 
-    /// The deferred requests that take turns, because they move much between groups.
-    pub(crate) fn large_requests(&self) -> Vec<Caller> {
-        self.coordinator.large_requests()
+    /// The deferred requests that may outlast their deadline, because they take turns or many attempts.
+    pub(crate) fn long_requests(&self) -> Vec<Caller> {
+        self.coordinator.long_requests(self.is_one_store())
     }
 
     /// Whether a loan holds this key.

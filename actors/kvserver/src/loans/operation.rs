@@ -19,6 +19,8 @@ use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, Op, RedisCall, shards::table
 
 /// After this many attempts, an operation makes no more remote calls, and has its values copied.
 const REMOTE_ATTEMPTS_MAX: u32 = 64;
+/// From this attempt on, each one renews the time limit of its operation.
+const MANY_ATTEMPTS: u32 = 8;
 /// Each attempt may copy this many times as much in advance as the one before.
 const AHEAD_GROWTH: u64 = 8;
 /// An operation with a turn shares the logs with those of other coordinators, so it gets the time for this much more.
@@ -155,6 +157,16 @@ impl Operation {
 
     pub(super) fn awaits_turn(&self) -> bool {
         matches!(self.phase, Phase::AwaitingTurn)
+    }
+
+    /// The number of attempts, once they are many. A script takes one for each key that it learns from another.
+    pub(super) fn progress(&self) -> Option<u32> {
+        Some(self.attempts).filter(|attempts| *attempts >= MANY_ATTEMPTS)
+    }
+
+    /// Lets the next attempt read the present time, since other operations may use the keys before it.
+    pub(super) fn release_clock(&mut self) {
+        self.claim.calls.release_clock();
     }
 
     /// Foresees the replies that the next attempt moves between groups.
@@ -316,7 +328,9 @@ impl Operation {
             .loans
             .iter()
             .filter(|(group, loan)| **group != self.executor && loan.grant().is_some());
-        let copies = lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
+        let mut copies: Vec<_> =
+            lent.map(|(_, loan)| loan.copies().cloned()).collect::<Option<_>>()?;
+        copies.extend(self.claim.calls.clock().map(Arc::new));
         let order =
             Order { job: self.job.clone(), copies, is_listed: self.claim.span == Span::Listed };
         let bytes = match self.executor == coordinator {
@@ -363,7 +377,7 @@ impl Operation {
             bytes += self.copy_ahead(cheap_bytes, room, bytes_max);
         }
         let is_called = |key: &Key| may_call && self.claim.keys.get(key) != Some(&Need::Whole);
-        self.claim.calls = needs.calls.on_keys(is_called);
+        self.claim.calls = needs.calls.on_keys(is_called).with_clock_of(&needs.calls);
         let has_changed = (&self.claim, self.executor) != (&before.0, before.1);
         has_changed.then(|| bytes as usize + self.claim.weight())
     }

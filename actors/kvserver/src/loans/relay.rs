@@ -21,7 +21,7 @@ const BYTES_PER_MS: usize = 4 * 1024;
 const FOLLOWER_RETRIES: u32 = 3;
 /// The maximum backoff between repetitions, in retry intervals.
 const BACKOFF_MAX: u32 = 4;
-/// An operation may wait this many times as long for its turn as for its keys.
+/// An operation may wait this many times as long for its turn as for its keys, and make further attempts for as long.
 const TURN_PATIENCE: u32 = 20;
 /// How long the relay avoids the local replica of a group that did not answer.
 const AWAY: Duration = Duration::from_secs(1);
@@ -44,10 +44,12 @@ pub struct RelayConfig {
 /// A message without an answer.
 #[derive(Clone, Copy)]
 struct Unanswered {
-    /// When it was first seen or last repeated.
+    first_seen: Duration,
+    /// When it was first seen or last repeated, or its operation has last made progress.
     since: Duration,
     repeats: u32,
     awaits_turn: bool,
+    progress: Option<u32>,
 }
 
 /// Messages for the kvserver of a group on a node.
@@ -173,10 +175,19 @@ impl Relay {
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
-            let awaits_turn = envelope.awaits_turn;
+            let Envelope { awaits_turn, progress, .. } = envelope;
             // The time limit begins anew with the operation's turn.
             let known = former.get(&id).copied().filter(|it| it.awaits_turn == awaits_turn);
-            let mut state = known.unwrap_or(Unanswered { since: now, repeats: 0, awaits_turn });
+            let mut state = known.unwrap_or(Unanswered {
+                first_seen: now,
+                since: now,
+                repeats: 0,
+                awaits_turn,
+                progress,
+            });
+            if progress != state.progress && now < state.first_seen + patience * TURN_PATIENCE {
+                (state.since, state.progress) = (now, progress);
+            }
             let wait = match state.repeats {
                 0 if awaits_turn => patience * TURN_PATIENCE,
                 0 if envelope.message.is_abort() => patience,
@@ -297,6 +308,23 @@ mod tests {
                 .len()
         });
         assert_eq!(aborts, [0, 0, 0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn operation_is_aborted_when_its_attempts_stop_or_never_end() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let own = Peer { group: GroupId(1), nodes: vec![me] };
+        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
+        let config = RelayConfig { me, own, retry: second, patience: second };
+        let ends = [5, 99].map(|last| {
+            let mut relay = Relay::new(config.clone(), 7);
+            relay.on_outbox(vec![], true, Duration::ZERO);
+            (0..99).find(|seconds| {
+                let abort = Envelope { progress: Some(u32::min(*seconds, last)), ..abort.clone() };
+                !relay.on_unsettled(vec![abort], second * *seconds).is_empty()
+            })
+        });
+        assert_eq!(ends, [Some(6), Some(TURN_PATIENCE)]);
     }
 
     #[test]

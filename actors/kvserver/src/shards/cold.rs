@@ -111,7 +111,7 @@ impl ColdValues<Command, Reply> for Machine {
     }
 
     fn long_requests(&self) -> Vec<Caller> {
-        self.loans.large_requests()
+        self.loans.long_requests()
     }
 
     fn progress_notice(&self) -> Reply {

@@ -109,6 +109,53 @@ fn script_reads_the_same_time_in_each_attempt() {
 }
 
 #[test]
+fn script_finds_the_keys_that_it_names_after_the_time_or_a_stream_id() {
+    let (time, added) =
+        ("table.concat(redis.call('time'))", "redis.call('xadd', KEYS[2], '*', 'f', 1)");
+    // A long stream stays in its group, and gets a remote call.
+    for (id, stream_bytes) in [(time, 1), (added, 1), (added, 300_000)] {
+        let mut store = Store::new();
+        store.fill("a:list", 1);
+        store.ask(&format!("xadd b:log 0-1 f {}", "x".repeat(stream_bytes)));
+        let text = format!(
+            "redis.call('lpop', KEYS[1]) local id = {id} for i = 1, 20 do redis.call('set', id..'/'..i, 1) end return id"
+        );
+        store.begin(2, script(&text, "a:list b:log"));
+        for _ in 0..30 {
+            store.groups.deliver();
+            store.pass(10);
+        }
+        let Some(Reply::Redis(Value::Bulk(name))) = store.groups.completed.remove(&(2, 1)) else {
+            panic!("{id} on {stream_bytes} bytes has not ended");
+        };
+        let name = name.escape_ascii();
+        assert_eq!(store.ask(&format!("exists {name}/1 {name}/20")), Value::Integer(2));
+        assert_eq!(store.ask("eval return~redis.call('dbsize') 0"), Value::Integer(22));
+        if id == added {
+            assert_eq!(store.ask(&format!("xdel b:log {name}")), Value::Integer(1));
+        }
+    }
+}
+
+#[test]
+fn script_that_waits_for_a_further_key_sees_the_writes_that_overtake_it() {
+    let text = "redis.call('llen', KEYS[1]) local next = redis.call('lindex', KEYS[2], -1) \
+                if next then redis.call('incr', next) end redis.call('lpush', KEYS[2], 'script')";
+    for delivered in 0..12 {
+        let mut store = Store::new();
+        store.fill("a:list", 2);
+        store.fill("b:list", 1);
+        store.ask("rpush b:list b:count");
+        store.begin(2, script(text, "a:list b:list"));
+        (0..delivered).for_each(|_| _ = store.groups.deliver());
+        store.begin(3, atomic(&["incr b:count", "lpush b:list other"]));
+        store.groups.deliver_all();
+        assert_eq!(store.ask("llen b:list"), Value::Integer(64 + 3), "after {delivered} messages");
+        assert_eq!(store.ask("get b:count"), Value::bulk("2"));
+    }
+}
+
+#[test]
 fn script_that_exceeds_its_limits_leaves_remote_keys_unchanged() {
     let mut store = filled(5000);
     let text = "redis.call('lpop', KEYS[1]) redis.call('lpop', KEYS[2]) \

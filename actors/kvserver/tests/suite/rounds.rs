@@ -455,6 +455,28 @@ fn pop_that_is_refused_for_its_reply_takes_nothing_from_a_moving_list() {
 }
 
 #[test]
+fn moving_stream_keeps_the_id_from_an_earlier_attempt_of_a_script() {
+    let (mut scene, stream) = (Move::new(2000), format!("{}log", tag(0)));
+    scene.ask(OLD, &format!("xadd #log 0-1 f {}", "x".repeat(10_000)));
+    scene.round(1_000_000);
+    let text = "local id = redis.call('xadd', KEYS[1], '*', 'f', 1) \
+                redis.call('mset', id..'a', 1, id..'b', 1) return id";
+    scene.groups.apply(OLD, (2, 1, 0), op(0, ["eval", text, "1", &stream]).into());
+    for _ in 0..20 {
+        scene.groups.groups.iter_mut().for_each(|group| group.at.time_ms += 10);
+        scene.groups.deliver();
+    }
+    scene.finish();
+    let Reply::Redis(Value::Bulk(id)) = scene.groups.completed[&(2, 1)].clone() else {
+        panic!("no id")
+    };
+    assert_eq!(
+        scene.ask(NEW, &format!("xdel #log {}", id.escape_ascii())),
+        Reply::Redis(Value::Integer(1))
+    );
+}
+
+#[test]
 fn large_hot_collections_move_once_and_then_only_their_edits() {
     let mut scene = Move::new(2000);
     let items = |item: fn(u32) -> String| (0..5000).map(item).collect::<String>();

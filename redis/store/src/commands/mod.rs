@@ -51,7 +51,7 @@ mod stream_counts;
 mod stream_groups;
 mod stream_info;
 mod stream_producers;
-mod streams;
+pub(crate) mod streams;
 mod strings;
 mod table;
 mod users;

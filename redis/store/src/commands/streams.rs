@@ -288,6 +288,13 @@ pub(super) fn reader_now(reader: &Reader<'_>) -> u64 {
     u64::try_from(reader.unix().of_log(reader.time_ms())).unwrap_or(0)
 }
 
+/// The place of the `*` of an XADD that takes its id from [`Store::clock_ms`](crate::Store::clock_ms).
+pub(crate) fn place_of_timed_id(args: &[Bytes]) -> Option<usize> {
+    args.first().filter(|name| name.eq_ignore_ascii_case(b"xadd"))?;
+    let (options, at) = Options::read(args, true, true).ok()?;
+    (options.producer.is_none() && args.get(at)? == "*").then_some(at)
+}
+
 fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (options, at) = Options::read(args, true, writer.is_redis_8())?;
     let parts = args.get(at + 1..).unwrap_or(&[]);
@@ -324,7 +331,8 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         Value::error("ERR The stream has exhausted the last possible ID, unable to add more items")
     })?;
     let id = match given {
-        None => next.max(Id::new(now, 0)),
+        None if message.is_some() => next.max(Id::new(now, 0)),
+        None => next.max(Id::new(writer.store.clock_ms().try_into().unwrap_or(0), 0)),
         Some((ms, Some(number))) => Id::new(ms, number),
         Some((ms, None)) if ms == last.ms() && next.ms() == ms => next,
         Some((ms, None)) => Id::new(ms, 0),

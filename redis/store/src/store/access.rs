@@ -57,9 +57,9 @@ impl Access {
             || self.caller.as_ref().is_some_and(Caller::has_guessed)
     }
 
-    /// The remote calls that the attempt has made.
+    /// The remote calls that the attempt has made, and the time that it has read.
     pub fn remote_calls(&self) -> RemoteCalls {
-        self.caller.as_ref().map(|caller| caller.made.on_keys(|_| true)).unwrap_or_default()
+        self.caller.as_ref().map(|caller| caller.made.clone()).unwrap_or_default()
     }
 
     /// Raises the need of a key. Returns false if it was as high already.

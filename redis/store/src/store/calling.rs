@@ -79,7 +79,7 @@ impl Store {
         reply
     }
 
-    /// Returns the Unix time for a script, in milliseconds.
+    /// Returns the Unix time for a script or a new stream id, in milliseconds.
     pub(crate) fn clock_ms(&mut self) -> i64 {
         let now = self.unix.of_log(self.time_ms);
         match self.access.as_mut().and_then(|access| access.caller.as_mut()) {

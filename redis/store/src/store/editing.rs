@@ -74,10 +74,17 @@ impl Store {
         write: impl FnOnce(&mut Store) -> Value,
     ) -> Value {
         let address = Address::new(call.database, key);
-        let Some(edit) = self.begin_edit(call, address) else { return write(self) };
+        let Some(mut edit) = self.begin_edit(call, address) else { return write(self) };
         self.is_editing = true;
         let answer = write(self);
         self.is_editing = false;
+        // An attempt may read an earlier time than the edit has, so the new owner could not make the same id.
+        if self.may_call_remotely()
+            && let (Some(RemoteCall { args, .. }), Value::Bulk(id)) = (&mut edit.call, &answer)
+            && let Some(at) = commands::streams::place_of_timed_id(args)
+        {
+            args[at] = id.clone();
+        }
         let place = self.place_of(key);
         let after = self.entry(address).filter(|entry| items(entry).is_some());
         let after = after.map(|entry| (entry.version(), entry.deadline(), entry.weight()));

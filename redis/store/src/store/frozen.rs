@@ -57,6 +57,12 @@ impl Frozen {
         self.keys.is_empty()
     }
 
+    /// Whether it has exactly the keys of these calls.
+    pub fn is_for(&self, calls: &RemoteCalls) -> bool {
+        let own = self.keys.iter().map(|(key, frozen)| (key, frozen.database));
+        own.eq(calls.by_key.iter().map(|(key, calls)| (key, calls.database)))
+    }
+
     /// Drops the entries that `store` still has, so that a checkpoint holds them only once.
     pub fn leave_to(&mut self, store: &Store) {
         for (key, FrozenKey { database, entry, .. }) in &mut self.keys {

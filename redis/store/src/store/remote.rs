@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, lookahead::Lookahead};
+use super::{Copies, Entry, lookahead::Lookahead};
 use crate::{Database, Key, Value};
 
 /// A guess repeats the reply to one of this many latest calls.
@@ -55,14 +55,31 @@ impl KeyCalls {
 #[non_exhaustive]
 pub struct RemoteCalls {
     pub(super) by_key: BTreeMap<Key, KeyCalls>,
-    /// The Unix time that a script has read. Later attempts read the same, because it may be an argument of a call.
+    /// The Unix time that a command has read. Later attempts read the same, because it may be part of a call or of a key.
     pub(super) clock_ms: Option<i64>,
 }
 
 impl RemoteCalls {
-    /// Whether there is no call.
+    /// Whether there is no call and no time.
     pub fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
+        self.by_key.is_empty() && self.clock_ms.is_none()
+    }
+
+    /// Takes the time that `other` has, even without a call.
+    #[must_use]
+    pub fn with_clock_of(self, other: &RemoteCalls) -> RemoteCalls {
+        RemoteCalls { clock_ms: other.clock_ms, ..self }
+    }
+
+    /// Forgets the time, unless a call may depend on it.
+    pub fn release_clock(&mut self) {
+        self.clock_ms.take_if(|_| self.by_key.is_empty());
+    }
+
+    /// Returns copies that only give the next attempt its time, if there is one.
+    pub fn clock(&self) -> Option<Copies> {
+        let calls = RemoteCalls::default().with_clock_of(self);
+        self.clock_ms.map(|_| Copies { calls, ..Copies::default() })
     }
 
     /// The approximate size in a message.

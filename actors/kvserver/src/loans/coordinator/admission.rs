@@ -70,9 +70,12 @@ impl Coordinator {
         }
     }
 
-    /// The requests that have a turn, or wait for one.
-    pub(in crate::loans) fn large_requests(&self) -> Vec<Caller> {
-        self.large_operations().map(|it| it.caller).collect()
+    /// The requests that have a turn or wait for one, and in one store those with many attempts.
+    pub(in crate::loans) fn long_requests(&self, is_one_store: bool) -> Vec<Caller> {
+        let is_long = |it: &&Operation| {
+            it.reserved_bytes.is_some() || is_one_store && it.progress().is_some()
+        };
+        self.operations.values().filter(is_long).map(|it| it.caller).collect()
     }
 
     fn large_operations(&self) -> impl Iterator<Item = &Operation> {
