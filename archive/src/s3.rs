@@ -2,6 +2,8 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use base64::{Engine, prelude::BASE64_STANDARD};
+use md5::{Digest, Md5};
 use rusty_s3::{Credentials, S3Action, UrlStyle, actions::ListObjectsV2};
 use serde::{Deserialize, Serialize};
 use ureq::{
@@ -179,8 +181,13 @@ fn element(body: &[u8], name: &str) -> String {
 impl Place for S3 {
     fn put(&self, name: &str, bytes: &[u8]) -> Result<(), ArchiveError> {
         let object = self.object(name);
-        let url = self.bucket.put_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
-        self.request(("write", name), || self.agent.put(url.as_str()).send(bytes)).map(drop)
+        // Without it, SeaweedFS stores an empty object if the sender dies before the body.
+        let checksum = BASE64_STANDARD.encode(Md5::digest(bytes));
+        let mut put = self.bucket.put_object(Some(&self.credentials), &object);
+        put.headers_mut().insert("content-md5", &checksum);
+        let url = put.sign(SIGNED_FOR);
+        let send = || self.agent.put(url.as_str()).header("content-md5", &checksum).send(bytes);
+        self.request(("write", name), send).map(drop)
     }
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
@@ -240,5 +247,29 @@ impl Place for S3 {
 
     fn is_remote(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufRead, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    #[test]
+    fn upload_states_its_checksum_before_its_body() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Some(format!("http://{}", listener.local_addr().unwrap()));
+        let bucket = Bucket { name: "b".into(), region: "r".into(), endpoint, ..Bucket::default() };
+        let files = S3::new(&bucket, 1).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| files.put("file", b"abc").unwrap_err());
+            let lines = BufReader::new(listener.accept().unwrap().0).lines().map(Result::unwrap);
+            let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+            assert!(head.contains(&"content-md5: kAFQmDzST7DWlj99KOF/cg==".into()), "{head:?}");
+        });
     }
 }
