@@ -281,3 +281,16 @@ fn size_notice_counts_the_values_that_move_between_groups() {
     assert_eq!(transactions.map(&mut megabytes), [None, None, Some(4)]);
     assert_eq!(["copy a:text a:to", "copy a:text b:to"].map(op).map(megabytes), [Some(1), Some(8)]);
 }
+
+#[test]
+fn part_of_a_string_does_not_keep_the_whole_in_memory() {
+    let mut store = on_disk(None);
+    store.ask(FILL);
+    let [Value::Bulk(whole), Value::Bulk(part)] =
+        ["get a:big", "getrange a:big 5 9"].map(|line| store.ask(line))
+    else {
+        panic!("both are strings")
+    };
+    assert_eq!(part, whole[5..=9]);
+    assert!(!whole.as_ptr_range().contains(&part.as_ptr()));
+}

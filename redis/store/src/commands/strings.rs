@@ -183,7 +183,9 @@ fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
         return Bytes::new();
     }
     // Both indexes are now within the value.
-    value.slice(start as usize..=end as usize)
+    let part = &value[start as usize..=end as usize];
+    // A slice would keep the whole value in memory for as long as the reply is kept.
+    if part.len() < value.len() { Bytes::copy_from_slice(part) } else { value.clone() }
 }
 
 fn append(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
