@@ -43,13 +43,23 @@ impl Turns {
         let of_oldest = oldest.and_then(|it| self.waiting.range((*it, 0)..=(*it, u64::MAX)).next());
         let (&(first, serial), &bytes) = of_oldest.or(self.waiting.first_key_value())?;
         let all = self.running_bytes + bytes;
-        let fits = all <= budget.transit.running_bytes_max || oldest.is_none_or(|it| *it == first);
+        let fits = bytes == 0
+            || all <= budget.transit.running_bytes_max
+            || oldest.is_none_or(|it| *it == first);
         (fits && (budget.reserve)(all)).then(|| {
             self.waiting.remove(&(first, serial));
             *self.running.entry(first).or_default() += bytes;
             self.running_bytes = all;
             serial
         })
+    }
+
+    /// Lets the next part run without room of its own, if `is_short` accepts its serial.
+    pub(crate) fn exempt_next(&mut self, is_short: impl FnOnce(u64) -> bool) {
+        let next = self.waiting.iter_mut().find(|(_, bytes)| **bytes > 0);
+        if let Some((_, bytes)) = next.filter(|((_, serial), _)| is_short(*serial)) {
+            *bytes = 0;
+        }
     }
 
     /// Removes a part that waits.
@@ -99,6 +109,14 @@ mod tests {
             granted(&mut turns)
         });
         assert_eq!(next, [vec![], vec![3], vec![4]]);
+    }
+
+    #[test]
+    fn exempt_operations_run_beside_a_huge_one() {
+        let mut turns = Turns::default();
+        (1..=5).for_each(|at| _ = turns.request((at, at), 50, &budget(true)));
+        (0..4).for_each(|_| turns.exempt_next(|serial| serial != 4));
+        assert_eq!((granted(&mut turns), turns.running_bytes()), (vec![2, 3], 50));
     }
 
     #[test]

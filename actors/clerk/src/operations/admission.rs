@@ -109,15 +109,24 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Notes whether a script's reply was short. No server can tell that in advance.
     pub(super) fn learn_size(&mut self, op: &Op, size: Size, outcome: &Outcome) {
-        let (Some(Admission { budget, short_scripts, .. }), Outcome::Done(reply)) =
+        let (Some(Admission { budget, short_scripts, turns, .. }), Outcome::Done(reply)) =
             (&mut self.admission, outcome)
         else {
             return;
         };
         let is_short = || reply.weight() as u64 <= budget.transit.large_bytes;
         match size {
+            _ if matches!(reply, Reply::Error(_)) => {}
             Size::Admitted(_) if is_short() => short_scripts.extend(script_of(op)),
             Size::Ignored if !is_short() => _ = script_of(op).map(|it| short_scripts.remove(&it)),
+            // New calls of the script take no turn now, and must not starve those that wait. One at a time bounds a wrong guess.
+            Size::Ignored if op.call().is_some_and(|call| call.is_script()) => {
+                turns[usize::from(op.is_read())].exempt_next(|serial| {
+                    let other = &self.pending[&serial].op;
+                    other.weight() as u64 <= budget.transit.large_bytes
+                        && script_of(other) == script_of(op)
+                });
+            }
             _ => {}
         }
         if short_scripts.len() > SCRIPTS_MAX {
