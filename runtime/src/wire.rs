@@ -268,6 +268,15 @@ impl<M: WireMessage> Directory<M> {
         reachable(current.cloned().unwrap_or(named), self.node, &entries.reaches)
     }
 
+    /// Whether most of a group's nodes are reachable. These are its current ones, or else the `named` ones.
+    pub fn reaches_majority(&self, group: GroupId, named: &[NodeId]) -> bool {
+        let entries = self.entries();
+        let current = entries.nodes.get(&group).filter(|nodes| !nodes.is_empty());
+        let nodes = current.map_or(named, Vec::as_slice);
+        let reached = nodes.iter().filter(|node| **node == self.node || (entries.reaches)(**node));
+        2 * reached.count() > nodes.len()
+    }
+
     /// Registers a local actor.
     pub fn add(&self, mailbox: Mailbox<M>) {
         self.entries().here.insert(mailbox.name().group, mailbox);

@@ -383,6 +383,33 @@ fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
 
 #[test]
 #[ignore = "long"]
+fn scripts_on_the_same_keys_of_several_groups_wait_for_each_other() {
+    const CLIENTS: u64 = 100;
+    const SCRIPT: &str = "for i = 1, #ARGV do redis.call('get', ARGV[i]) end \
+                          return redis.call('incr', KEYS[1])";
+    let mut cluster = Cluster::of(Engine::Raft, 1).sharded(3, 3).with_values_on_disk(512 << 20);
+    let keys = crate::any_keys::start(&mut cluster);
+    crate::growth::await_level(cluster.debug(0));
+    let ([count, ..], [_, texts @ ..]) = (keys("count"), keys("text"));
+    for text in &texts {
+        redis::Cmd::set(text, ".".repeat(2 << 20)).exec(&mut cluster.connect(0)).unwrap();
+    }
+    let script = &redis::cmd("EVAL").arg(SCRIPT).arg(1).arg(count).arg(&texts).clone();
+    let mut counts: Vec<u64> = std::thread::scope(|scope| {
+        let clients = Vec::from_iter((0..CLIENTS).map(|_| {
+            let mut connection = cluster.connect(0);
+            // The node bounds the wait.
+            connection.set_read_timeout(None).unwrap();
+            scope.spawn(move || script.query(&mut connection).unwrap())
+        }));
+        clients.into_iter().map(|client| client.join().unwrap()).collect()
+    });
+    counts.sort_unstable();
+    assert_eq!(counts, Vec::from_iter(1..=CLIENTS));
+}
+
+#[test]
+#[ignore = "long"]
 fn read_of_several_groups_beyond_the_reply_limit_is_refused_within_the_memory() {
     const MEMORY_BYTES: u64 = 512 << 20;
     let mut cluster = Cluster::of(Engine::Raft, 1).sharded(3, 3).with_values_on_disk(MEMORY_BYTES);

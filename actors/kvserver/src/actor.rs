@@ -111,6 +111,9 @@ impl KvServer {
         let (mut relay, mailbox) = (Relay::new(config, ctx.rng().number()), ctx.mailbox().clone());
         let directory = servers.clone();
         relay.candidates = Box::new(move |peer| directory.candidates(peer.group, peer.nodes));
+        let directory = servers.clone();
+        relay.has_majority =
+            Box::new(move |peer| directory.reaches_majority(peer.group, &peer.nodes));
         let reply =
             Sender::from_fn(move |from, answers| mailbox.send(from, Message::Relayed(answers)));
         KvServer { relaying: Some(Relaying { relay, servers, reply }), ..self }

@@ -20,6 +20,7 @@ use super::{
     claim::{Claim, Job},
     messages::{Effect, Envelope, Execution, Peer, Step},
     operation::{Loan, LoanState, Operation, Phase},
+    shared::Sharing,
     turn::Turn,
 };
 use crate::{KvError, Op, Reply, long_replies, once, shards::table::Table};
@@ -30,6 +31,9 @@ const OPERATIONS_MAX: usize = 64 * 1024;
 const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum number of `Return` messages that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
+
+/// After this many detours, an operation yields only to a moving shard. So operations on all keys cannot starve it.
+const YIELDS_MAX: u32 = 8;
 
 /// A loan that its lender may still hold.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -203,8 +207,12 @@ impl Coordinator {
     ) {
         let Some(number) = self.user_of(lender, loan) else { return };
         self.with(number, turn, |coordinator, operation, turn| {
-            let is_open =
-                |loan: &&Loan| loan.round == round && matches!(loan.state, LoanState::Requested);
+            let yields = turn.sharing.has_long_queues()
+                && matches!(operation.phase, Phase::Borrowing)
+                && (!owners.is_empty() || operation.detours < YIELDS_MAX);
+            let is_open = |loan: &&Loan| {
+                loan.round == round && (yields || matches!(loan.state, LoanState::Requested))
+            };
             operation.loans.get(&lender).filter(is_open)?;
             coordinator.give_back_if(operation, |_| true, turn);
             operation.redirect(owners, turn.table);
@@ -295,15 +303,19 @@ impl Coordinator {
         }
     }
 
-    /// The messages that have no answer yet. Any replica may send them again. `is_one_store` says that the clerks understand
-    /// notices of progress.
-    pub(super) fn unsettled(&self, own: &Peer, is_one_store: bool) -> Vec<Envelope> {
-        let mut all = vec![];
+    /// The messages that have no answer yet. Any replica may send them again.
+    pub(super) fn unsettled(&self, table: &Table, sharing: &Sharing) -> Vec<Envelope> {
+        let (own, mut all) = (&table.own(), vec![]);
+        let groups: Option<Arc<[Peer]>> =
+            sharing.has_long_queues().then(|| table.owners().collect());
         for (number, operation) in &self.operations {
             let (bytes, awaits_turn) = (operation.weight(), operation.awaits_turn());
-            let progress = operation.progress().filter(|_| is_one_store);
+            let progress = operation.progress().filter(|_| sharing.is_enabled);
             let mut add = |to: &Peer, step| {
-                all.push(Envelope { bytes, awaits_turn, progress, ..Envelope::new(to, step) })
+                let envelope = Envelope::new(to, step);
+                let awaited_groups =
+                    groups.clone().filter(|_| envelope.message.is_abort() && operation.is_queued());
+                all.push(Envelope { bytes, awaits_turn, progress, awaited_groups, ..envelope })
             };
             if !operation.is_overdue {
                 add(own, Step::Abort { operation: *number });

@@ -21,7 +21,7 @@ use super::{
     shared::SharedState,
     turn::Turn,
 };
-use crate::{Copies, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attempt};
+use crate::{Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attempt};
 
 /// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
 /// script.
@@ -121,6 +121,23 @@ impl Lender {
         }
     }
 
+    /// LOANS-9. Asks the operations that hold or await keys of a shard to yield. `None` means all shards.
+    pub(super) fn ask_to_yield(&self, shard: Option<ShardId>, turn: &mut Turn<'_>) {
+        if !turn.sharing.has_long_queues() {
+            return;
+        }
+        let table = turn.table;
+        let owners = Vec::from_iter(shard.map(|shard| (shard, table.server_of(shard))));
+        let is_wanted = |key: &Key| shard.is_none_or(|shard| table.shard_of(key) == shard);
+        for id in self.locks.owners() {
+            let Loan { coordinator, round, claim, .. } = &self.loans[&id];
+            if claim.span == Span::None && claim.keys.keys().any(is_wanted) {
+                let step = Step::Elsewhere { loan: id.1, round: *round, owners: owners.clone() };
+                turn.send(coordinator, step);
+            }
+        }
+    }
+
     /// `is_closed` says whether a shard takes no new loans, because it is about to move.
     pub(super) fn on_lend(
         &mut self,
@@ -155,6 +172,7 @@ impl Lender {
         let mut former = self.loans.remove(&id);
         let (ticket, is_granted) = self.lock(id, former.as_mut(), &claim, turn);
         let (executed, frozen) = former.map(|it| (it.executed, it.frozen)).unwrap_or_default();
+        let overtakes = !is_granted && claim.span > Span::None && self.locks.ranges() == 1;
         // The same clocks give the same replies, such as a stream id after which a script has named further keys.
         let frozen = if frozen.is_for(&claim.calls) { frozen } else { Frozen::default() };
         let (coordinator, state) = (coordinator.clone(), State::Queued(ticket));
@@ -162,6 +180,9 @@ impl Lender {
         match is_granted {
             true => self.on_granted(id, turn),
             false => self.report(id, false, turn),
+        }
+        if overtakes {
+            self.ask_to_yield(None, turn);
         }
     }
 

@@ -54,6 +54,16 @@ impl<O: Copy> Locks<O> {
         granted.map(|request| request.keys.len() + usize::from(request.slots.is_some())).sum()
     }
 
+    /// The number of requests for ranges.
+    pub(super) fn ranges(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// The owners of all requests, in order of arrival.
+    pub(super) fn owners(&self) -> impl Iterator<Item = O> {
+        self.requests.values().map(|request| request.owner)
+    }
+
     /// Adds a request. Returns its ticket, and whether it is granted at once.
     pub(super) fn request<'a>(
         &mut self,

@@ -45,7 +45,7 @@ pub(super) enum Step {
     /// To the coordinator: the keys are locked.
     Lent { loan: u64, round: u32, grant: Grant },
     /// To the coordinator: the lender cannot lend keys of these shards now. Each shard comes with
-    /// the group to ask instead.
+    /// the group to ask instead. For a loan that the lender has accepted, it asks the operation to yield (LOANS-9).
     Elsewhere { loan: u64, round: u32, owners: Vec<(ShardId, Peer)> },
     /// To one lender: execute the operation on its own keys and these copies.
     Execute { loan: u64, attempt: u32, order: Arc<Order> },
@@ -277,6 +277,8 @@ pub struct Envelope {
     pub(super) awaits_turn: bool,
     /// Its attempts so far, if it has needed many.
     pub(super) progress: Option<u32>,
+    /// If it may wait long behind other operations: the groups that those may need.
+    pub(super) awaited_groups: Option<Arc<[Peer]>>,
 }
 
 impl Envelope {
@@ -288,6 +290,7 @@ impl Envelope {
             bytes: 0,
             awaits_turn: false,
             progress: None,
+            awaited_groups: None,
         }
     }
 }

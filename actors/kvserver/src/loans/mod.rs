@@ -33,6 +33,8 @@
 //! locked by a change to them.
 //! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
 //! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn.
+//! LOANS-9. With values on disk, an operation on single keys may wait long for its locks. While it borrows, it yields its keys and
+//!     its place to a shard that must move, and to an operation on a range.
 
 mod claim;
 mod consistent_snapshots;
@@ -198,7 +200,7 @@ impl Loans {
 
     /// The messages that have no answer yet.
     pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
-        let mut all = self.coordinator.unsettled(&table.own(), self.is_one_store());
+        let mut all = self.coordinator.unsettled(table, &self.sharing);
         let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
         all.extend(hellos.flatten());
         all
@@ -226,9 +228,9 @@ impl Loans {
         self.coordinator.partners().chain(self.lender.coordinators())
     }
 
-    /// The deferred requests that may outlast their deadline, because they take turns or many attempts.
+    /// The deferred requests that may outlast their deadline, because they wait for others or take many attempts.
     pub(crate) fn long_requests(&self) -> Vec<Caller> {
-        self.coordinator.long_requests(self.is_one_store())
+        self.coordinator.long_requests(&self.sharing)
     }
 
     /// Whether a loan holds this key.
@@ -444,6 +446,11 @@ impl Loans {
                 coordinator.withdraw(|shard| is_closing(closing, shard), turn)
             });
         }
+    }
+
+    /// Keeps long queues from holding up a closing shard (LOANS-9).
+    pub(crate) fn clear_queues(&mut self, shard: ShardId, mut parts: Parts<'_>) {
+        self.run(&mut parts, |roles, turn| roles.lender.ask_to_yield(Some(shard), turn));
     }
 
     /// Takes the closing shards that can leave now, with the configurations that move them.

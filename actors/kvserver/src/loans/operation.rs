@@ -159,6 +159,16 @@ impl Operation {
         matches!(self.phase, Phase::AwaitingTurn)
     }
 
+    /// Whether it is a client's operation that waits for others, and locks no range meanwhile.
+    pub(super) fn is_queued(&self) -> bool {
+        let is_queued = |loan: &Loan| matches!(loan.state, LoanState::Queued);
+        match self.phase {
+            Phase::Borrowing => self.claim.span == Span::None && self.loans.values().any(is_queued),
+            Phase::Behind(_) => self.job.op().is_some(),
+            _ => false,
+        }
+    }
+
     /// The number of attempts, once they are many. A script takes one for each key that it learns from another.
     pub(super) fn progress(&self) -> Option<u32> {
         Some(self.attempts).filter(|attempts| *attempts >= MANY_ATTEMPTS)

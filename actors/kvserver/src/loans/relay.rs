@@ -21,7 +21,7 @@ const BYTES_PER_MS: usize = 4 * 1024;
 const FOLLOWER_RETRIES: u32 = 3;
 /// The maximum backoff between repetitions, in retry intervals.
 const BACKOFF_MAX: u32 = 4;
-/// An operation may wait this many times as long for its turn as for its keys, and make further attempts for as long.
+/// An operation may wait this many times as long for other operations as for a lender, and make further attempts for as long.
 const TURN_PATIENCE: u32 = 20;
 /// How long the relay avoids the local replica of a group that did not answer.
 const AWAY: Duration = Duration::from_secs(1);
@@ -69,6 +69,8 @@ pub(crate) struct Relay {
     turns: BTreeMap<GroupId, (usize, Duration)>,
     /// The nodes at which to reach a group now. Those that a message names may be long outdated.
     pub(crate) candidates: Box<dyn Fn(Peer) -> Vec<NodeId> + Send + Sync>,
+    /// Whether most nodes of a group are reachable.
+    pub(crate) has_majority: Box<dyn Fn(&Peer) -> bool + Send + Sync>,
     /// Messages that end a pause. They are sent when the next timer fires.
     delayed: Vec<Envelope>,
     /// No client waits for a confirmation. So it shares the log entry of the next message to its group, or goes with the next poll.
@@ -87,6 +89,7 @@ impl Relay {
     pub(crate) fn new(config: RelayConfig, client_id: u64) -> Relay {
         Relay {
             candidates: Box::new(|peer| peer.nodes),
+            has_majority: Box::new(|_| true),
             config,
             is_leader: false,
             has_taken_over: false,
@@ -173,6 +176,9 @@ impl Relay {
         let follower = if self.is_leader { Duration::ZERO } else { retry * FOLLOWER_RETRIES };
         let (former, mut due) = (std::mem::take(&mut self.unanswered), vec![]);
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
+        // All operations name the same groups. Without one of them, a queue may never move.
+        let awaited = envelopes.iter().find_map(|it| it.awaited_groups.as_deref());
+        let queues_move = awaited.is_some_and(|groups| groups.iter().all(&self.has_majority));
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
             let Envelope { awaits_turn, progress, .. } = envelope;
@@ -185,7 +191,9 @@ impl Relay {
                 awaits_turn,
                 progress,
             });
-            if progress != state.progress && now < state.first_seen + patience * TURN_PATIENCE {
+            let advances =
+                progress != state.progress || queues_move && envelope.awaited_groups.is_some();
+            if advances && now < state.first_seen + patience * TURN_PATIENCE {
                 (state.since, state.progress) = (now, progress);
             }
             let wait = match state.repeats {
@@ -325,6 +333,25 @@ mod tests {
             })
         });
         assert_eq!(ends, [Some(6), Some(TURN_PATIENCE)]);
+    }
+
+    #[test]
+    fn queued_operation_waits_only_while_all_groups_have_a_majority() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let [own, other] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
+        let awaited_groups = Some([own.clone(), other].into());
+        let abort =
+            Envelope { awaited_groups, ..Envelope::new(&own, Step::Abort { operation: 1 }) };
+        let config = RelayConfig { me, own, retry: second, patience: second };
+        let ends = [0, 5, 99].map(|outage| {
+            let mut relay = Relay::new(config.clone(), 7);
+            relay.on_outbox(vec![], true, Duration::ZERO);
+            (0..99).find(|&seconds| {
+                relay.has_majority = Box::new(move |peer| peer.group.0 == 1 || seconds < outage);
+                !relay.on_unsettled(vec![abort.clone()], second * seconds).is_empty()
+            })
+        });
+        assert_eq!(ends, [1, 5, TURN_PATIENCE].map(Some));
     }
 
     #[test]

@@ -95,6 +95,11 @@ impl FamilyState {
 }
 
 impl Sharing {
+    /// Whether operations keep waiting for locks, because each holder may have to read the disk (LOANS-9).
+    pub(super) fn has_long_queues(&self) -> bool {
+        self.is_enabled && self.storage.is_on_disk()
+    }
+
     /// The committed families. The store follows them at the end of the entry.
     pub(crate) fn families(&self) -> &Arc<Families> {
         &self.family_state.families

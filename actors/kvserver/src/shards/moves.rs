@@ -68,7 +68,10 @@ impl Machine {
             ShardState::GivenUp(given) => Reply::Count(u64::from(given.0.number == number)),
             ShardState::Leaving(way) if way.number == number => {
                 if !self.loans.close(shard, number, table) {
-                    return self.with_loans(scopes, |_, _| Reply::Count(0));
+                    return self.with_loans(scopes, |loans, parts| {
+                        loans.clear_queues(shard, parts);
+                        Reply::Count(0)
+                    });
                 }
                 let way = (**way).clone();
                 let (keys, bytes) = self.store.load(slots.clone());

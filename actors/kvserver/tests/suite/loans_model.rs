@@ -28,7 +28,7 @@ struct World {
     ops: Vec<(Op, Vec<usize>)>,
     /// The keys that begin with a large value.
     large_keys: &'static [usize],
-    /// Whether values are on disk, so that operations on large values take turns (LOANS-8).
+    /// Whether values are on disk, so that operations on large values take turns, and queued ones yield (LOANS-8, LOANS-9).
     is_on_disk: bool,
     /// Whether shard 1 moves to group 1.
     moves: bool,
@@ -305,7 +305,7 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 12] {
+fn worlds() -> [(&'static str, World); 13] {
     let world = |ops| World { ops, large_keys: &[], is_on_disk: false, moves: false, family: None };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
@@ -337,6 +337,10 @@ fn worlds() -> [(&'static str, World); 12] {
         (
             "two take turns",
             World { large_keys: &[1, 2], is_on_disk: true, ..world(vec![led(1, 1), led(2, 2)]) },
+        ),
+        (
+            "a queue yields to a moving shard",
+            World { is_on_disk: true, moves: true, ..world(vec![led(1, 1), led(2, 1)]) },
         ),
     ]
 }

@@ -1,6 +1,6 @@
 //! Lets the operations that move much between groups take turns, if values are on disk (LOANS-8).
 
-use super::{Caller, Coordinator, Operation, Phase, Turn};
+use super::{Caller, Coordinator, Operation, Phase, Sharing, Turn};
 use crate::{KvError, OPERATION_BYTES_MAX, loans::messages::Needs};
 
 /// An operation that moves up to this many small values needs no turn.
@@ -70,10 +70,12 @@ impl Coordinator {
         }
     }
 
-    /// The requests that have a turn or wait for one, and in one store those with many attempts.
-    pub(in crate::loans) fn long_requests(&self, is_one_store: bool) -> Vec<Caller> {
+    /// The requests that have a turn or wait for one, and in one store those with many attempts or in a long queue.
+    pub(in crate::loans) fn long_requests(&self, sharing: &Sharing) -> Vec<Caller> {
         let is_long = |it: &&Operation| {
-            it.reserved_bytes.is_some() || is_one_store && it.progress().is_some()
+            it.reserved_bytes.is_some()
+                || sharing.is_enabled && it.progress().is_some()
+                || sharing.has_long_queues() && it.is_queued() && !it.is_overdue
         };
         self.operations.values().filter(is_long).map(|it| it.caller).collect()
     }
