@@ -7,6 +7,7 @@ mod fetcher;
 mod intake;
 pub(crate) mod outline;
 mod pages;
+mod pins;
 pub(crate) mod scratch;
 mod transit;
 
@@ -34,11 +35,12 @@ use quorate_protocol::{
 use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender};
 use tokio::task::AbortHandle;
 
-pub use self::intake::Intake;
 use self::{
     fetcher::{Fetch, Fetcher},
     pages::PageFiles,
+    pins::Pinned,
 };
+pub use self::{intake::Intake, pins::Pins};
 use crate::{
     disk::Disk,
     files::{self, FileError},
@@ -106,6 +108,7 @@ struct Shared {
     budget_bytes: u64,
     log_bytes: u64,
     cache: Mutex<Blocks>,
+    pinned: Mutex<Pinned>,
     replicas: Mutex<Replicas>,
     pages: PageFiles,
     /// The number of handles so far.
@@ -172,6 +175,7 @@ impl ColdTier {
             budget_bytes,
             log_bytes,
             cache,
+            pinned: Mutex::default(),
             replicas,
             pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
             opened: 0.into(),
@@ -255,7 +259,7 @@ impl ColdTier {
         &self,
         from: Name,
         mut blocks: Vec<MissingBlock>,
-        done: impl FnOnce() + Send + 'static,
+        done: impl FnOnce(Pins) + Send + 'static,
     ) {
         self.lend(0);
         let (most, mut bytes) = (FETCHED_BYTES_MIN.max(lock(&self.0.cache).capacity() / 2), 0);
@@ -263,7 +267,8 @@ impl ColdTier {
             bytes += u64::from(missing.block.bytes);
             bytes <= most
         });
-        self.0.fetcher.send(from, Fetch::new(blocks, done));
+        let tier = self.0.clone();
+        self.0.fetcher.send(from, Fetch::new(blocks, move || done(Pins::claim(tier))));
     }
 
     /// Notes the memory that the replica with this checkpoint directory takes, and gives the cache the rest.
@@ -388,8 +393,7 @@ impl Shared {
         load: impl FnOnce() -> Loaded,
         is_needed: impl FnOnce() -> bool,
     ) -> Bytes {
-        let cached = lock(&self.cache).peek(&key).cloned();
-        cached.map_or_else(load, Ok).unwrap_or_else(|error| {
+        self.in_memory(key).map_or_else(load, Ok).unwrap_or_else(|error| {
             if is_needed() {
                 self.fatal(format!("cannot read a value: {error}"));
             }
@@ -407,11 +411,15 @@ impl Shared {
         lock(&self.cache).contains_key(&key)
     }
 
+    fn in_memory(&self, key: Key) -> Option<Bytes> {
+        let cached = lock(&self.cache).peek(&key).cloned();
+        cached.or_else(|| lock(&self.pinned).get(key))
+    }
+
     fn fetch(&self, key: Key, load: impl FnOnce() -> Loaded) {
-        if !self.has(key)
-            && let Ok(bytes) = load()
-        {
-            lock(&self.cache).insert(key, bytes);
+        let load = || load().ok().inspect(|block| lock(&self.cache).insert(key, block.clone()));
+        if let Some(block) = self.in_memory(key).or_else(load) {
+            lock(&self.pinned).add(key, block, self.budget_bytes);
         }
     }
 }

@@ -59,7 +59,7 @@ mod subscribers;
 mod tracked;
 
 pub use actor::{JournalActor, JournalTimer, RESERVE_SEGMENTS, WAITING_BYTES_MAX};
-pub use cold::{ColdTier, Intake, scratch::Scratch};
+pub use cold::{ColdTier, Intake, Pins, scratch::Scratch};
 pub use disk::{DirLock, Disk, DiskError, DiskFile, Kind, remove_leftovers};
 pub use files::{
     AtomicReader, Cursor, FileError, Sink, Stamp, read_atomic, remove_atomic, stamp, write_atomic,

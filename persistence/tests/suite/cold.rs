@@ -130,7 +130,7 @@ fn cache_takes_what_the_replicas_leave_of_the_budget() {
         let blocks = (0..500)
             .map(|n| MissingBlock::new(file.clone(), block(&content, 1000 * n, 1000)))
             .collect();
-        tier.fetch(harness.files.name(), blocks, move || done.send(()).unwrap());
+        tier.fetch(harness.files.name(), blocks, move |_| done.send(()).unwrap());
         harness.sleep().await;
         assert_eq!(is_done.try_recv(), Ok(()));
         assert!(file.is_cached(block(&content, 499_000, 1000)));
@@ -138,6 +138,27 @@ fn cache_takes_what_the_replicas_leave_of_the_budget() {
         tier.set_resident(dir(), BUDGET_BYTES / 2);
         tier.set_resident(Path::new("/data/groups/g2/checkpoint"), BUDGET_BYTES / 4);
         assert!((1..=BUDGET_BYTES / 4).contains(&tier.cache_bytes()));
+    });
+}
+
+#[test]
+fn fetched_block_outlasts_the_cache_until_its_last_reader_is_done() {
+    with_image(async |harness, disk, tier, file| {
+        tier.set_resident(dir(), BUDGET_BYTES);
+        let [first, second] = [0, 9000].map(|at| block(&content(), at, BUDGET_BYTES as usize / 10));
+        let (done, pins) = mpsc::channel();
+        for (block, done) in [first, first, second].map(|block| (block, done.clone())) {
+            let blocks = vec![MissingBlock::new(file.clone(), block)];
+            tier.fetch(harness.files.name(), blocks, move |pins| done.send(pins).unwrap());
+        }
+        harness.sleep().await;
+        write_atomic(disk, &path(), b"").unwrap();
+        assert!(!is_returned(&*file, second), "only one has room");
+        let is_kept = [(); 2].map(|()| {
+            drop(pins.try_recv().unwrap());
+            is_returned(&*file, first)
+        });
+        assert_eq!(is_kept, [true, false]);
     });
 }
 

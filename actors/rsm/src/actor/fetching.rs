@@ -1,7 +1,7 @@
 //! Has cold values fetched before they are needed, and drops those that a checkpoint has saved.
 //!
 //! A read waits only for its own values. Log entries keep their order, so all events of the engine wait behind an entry
-//! whose values are on their way. A value that was not foreseen, or has left the cache again, is read on this thread.
+//! whose values are on their way. A value that was not foreseen, or has found no room, is read on this thread.
 
 use std::{
     any::Any,
@@ -9,6 +9,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use quorate_persistence::Pins;
 use quorate_protocol::{
     cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
@@ -34,15 +35,16 @@ pub(super) enum Fetched {
     Entries(u64),
 }
 
-impl<M: ReplicatedMachine> AsideTo<Message<M>> for Fetched {}
+/// A message from the cold tier, which keeps the fetched blocks in memory until it is handled.
+struct Pinning<T>(T, Option<Pins>);
+
+impl<M: ReplicatedMachine, T: Send + 'static> AsideTo<Message<M>> for Pinning<T> {}
 
 /// Reads of the local state, such as the chunks of a move. The fetcher sends them back once it has their values.
 pub(super) struct Peek<M: ReplicatedMachine> {
     pub(super) commands: Vec<(u64, M::Command)>,
     pub(super) reply: Sender<Answers<M::Reply>>,
 }
-
-impl<M: ReplicatedMachine> AsideTo<Message<M>> for Peek<M> {}
 
 /// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
 pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
@@ -52,14 +54,18 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let (Fetched::Reads(number) | Fetched::Entries(number)) = answer;
         let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
         let Some(tier) = &ports.cold else { return };
-        let done = move || mailbox.send_aside(answer);
+        let done = move |pins| mailbox.send_aside(Pinning(answer, pins));
         match work {
-            DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, done),
+            DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, |pins| done(Some(pins))),
             DiskWork::Scan(read) => {
                 let reply = Arc::new(OnceLock::new());
                 let wanted = Arc::downgrade(&reply);
                 self.scans.insert(number, reply);
-                tier.scan(ports.me, move || _ = wanted.upgrade().map(|it| it.set(read())), done);
+                tier.scan(
+                    ports.me,
+                    move || _ = wanted.upgrade().map(|it| it.set(read())),
+                    || done(None),
+                );
             }
         }
     }
@@ -80,7 +86,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             return self.answer_peek(peek, ctx);
         };
         let mailbox = self.shell.mailbox.clone();
-        tier.fetch(ctx.name(), blocks, move || mailbox.send_aside(peek));
+        tier.fetch(ctx.name(), blocks, move |pins| mailbox.send_aside(Pinning(peek, Some(pins))));
     }
 
     fn answer_peek(&self, Peek { commands, reply }: Peek<M>, ctx: &Context<Self>) {
@@ -145,13 +151,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         ctx: &mut Context<Self>,
     ) -> Option<Box<dyn Any + Send>> {
         match message.downcast().map(|fetched| *fetched) {
-            Err(other) => match other.downcast() {
+            Err(other) => match other.downcast().map(|peek| *peek) {
                 // The rsm has restarted meanwhile, which loses requests.
                 Ok(_) if self.backlog.is_some() => {}
-                Ok(peek) => self.answer_peek(*peek, ctx),
+                Ok(Pinning(peek, _pins)) => self.answer_peek(peek, ctx),
                 Err(other) => return Some(other),
             },
-            Ok(Fetched::Reads(number)) => {
+            Ok(Pinning(Fetched::Reads(number), _pins)) => {
                 let reply = self
                     .scans
                     .remove(&number)
@@ -159,7 +165,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     .and_then(OnceLock::into_inner);
                 self.step(ctx, |core, out| core.on_fetched(number, reply, out));
             }
-            Ok(Fetched::Entries(number)) => {
+            Ok(Pinning(Fetched::Entries(number), _pins)) => {
                 self.held.set_ready(number);
                 while let Some(event) = self.held.pop_ready() {
                     self.on_engine(event, ctx);
