@@ -159,11 +159,12 @@ impl Operation {
         matches!(self.phase, Phase::AwaitingTurn)
     }
 
-    /// Whether it is a client's operation that waits for others, and locks no range meanwhile.
+    /// Whether it is a client's operation that waits for others or for a moving shard, and locks no range meanwhile.
     pub(super) fn is_queued(&self) -> bool {
         let is_queued = |loan: &Loan| matches!(loan.state, LoanState::Queued);
         match self.phase {
             Phase::Borrowing => self.claim.span == Span::None && self.loans.values().any(is_queued),
+            Phase::Paused => self.claim.span == Span::None,
             Phase::Behind(_) => self.job.op().is_some(),
             _ => false,
         }
