@@ -10,7 +10,9 @@ use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
-use crate::{ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
+use crate::{
+    ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, RedisCall, Reply, Store, commands,
+};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -25,6 +27,14 @@ impl Machine {
         let (all, served) =
             (op.keys().count(), op.keys().filter(|key| table.serves_key(key)).count());
         (served < all).then(|| all as f64 / served.max(1) as f64)
+    }
+
+    /// The size of a command's reply, or of the cold strings that it loads if that is more.
+    fn handled_bytes(&self, call: &RedisCall) -> u64 {
+        let copied = self.store.copied_bytes(call);
+        // The most common read is spared a second lookup.
+        let is_get = call.command().is_some_and(|command| command.name == "get");
+        if is_get { copied } else { copied.max(self.store.missing_string_bytes(call)) }
     }
 
     /// Plans the images of the remaining parts so that their values can become cold.
@@ -124,7 +134,7 @@ impl ColdValues<Command, Reply> for Machine {
             Op::Fetch { call, need } => self.store.fetched_bytes(call, *need),
             // It may return all of its keys. The clerk stops asking once it knows better.
             Op::Redis(call) if call.is_script() => self.store.fetched_bytes(call, Need::Whole),
-            _ => op.calls().map(|call| self.store.copied_bytes(call)).sum(),
+            _ => op.calls().map(|call| self.handled_bytes(call)).sum(),
         };
         // The keys in other groups are taken to be like those here.
         let spread = op.key().is_none().then(|| self.spread(op)).flatten();

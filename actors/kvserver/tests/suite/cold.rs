@@ -593,8 +593,6 @@ fn size_notice_follows_the_reply_and_reads_nothing() {
         "hget h 1",
         "llen l",
         "lrem l 0 a",
-        "getbit k 5",
-        "getrange k 5 9",
         "sinter s none",
         "xrange x - + count 3",
     ];
@@ -620,6 +618,22 @@ fn size_notice_follows_the_reply_and_reads_nothing() {
         let is_near = noticed.map(|noticed| bytes.abs_diff(noticed as usize) < bytes / 5);
         assert_eq!(is_near, large.contains(&line).then_some(true), "{line}: {noticed:?}, {bytes}");
     }
+}
+
+#[test]
+fn short_command_takes_a_turn_only_if_it_loads_a_long_string() {
+    let mut cold = Cold::new(1000);
+    cold.saved.run("setrange k 999999 x");
+    let noticed = |cold: &mut Cold| {
+        ["getbit k 5", "getrange k 5 9", "append k x", "strlen k", "set k x"].map(|line| {
+            let command = cold.saved.log.call(line).into();
+            cold.saved.log.machine.size_notice(&command, false).is_some()
+        })
+    };
+    assert_eq!(noticed(&mut cold), [false; 5]);
+    cold.save();
+    cold.unload();
+    assert_eq!(noticed(&mut cold), [true, true, true, false, false]);
 }
 
 #[test]

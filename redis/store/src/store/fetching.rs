@@ -10,6 +10,9 @@ use super::{
 };
 use crate::{RedisCall, commands::reach};
 
+/// A command that fetches only shorter values needs no turn for that.
+const LONG_VALUE_BYTES: u32 = 32 << 10;
+
 impl Entry {
     /// Adds the block of a stub, or the pages of `count` items.
     fn want(&self, first: usize, count: usize, wanted: &mut Wanted) {
@@ -56,6 +59,20 @@ impl Store {
             self.add_wanted(wanted, blocks);
         }
         is_long && !(has_short && reach::is_intersection(call))
+    }
+
+    /// The bytes of the long strings that a command would have to read from disk, however short its reply is.
+    pub fn missing_string_bytes(&self, call: &RedisCall) -> u64 {
+        if self.totals.cold.keys == 0 {
+            return 0;
+        }
+        let stubs = call
+            .value_keys()
+            .filter_map(|key| self.stored(Address::new(call.database, key))?.stub());
+        let missing = stubs.filter(|(file, stub)| {
+            stub.block.bytes >= LONG_VALUE_BYTES && !file.is_cached(stub.block)
+        });
+        missing.map(|(_, stub)| u64::from(stub.block.bytes)).sum()
     }
 
     /// Like [`Store::find_missing`], for [`Copies`](super::Copies) of the command's keys.
