@@ -310,7 +310,9 @@ fn troubled(trouble: &RequestError, effect: Effect) -> Failure {
             Failure::unreachable(trouble)
         }
         (RequestError::NoAnswer(text), Effect::Write) => {
-            let text = format!("outcome unknown: {text}; read the key before sending it again");
+            let text = format!(
+                "outcome unknown: {text}; the write may still take effect for half an hour, even if a read does not show it"
+            );
             Failure::new(Kind::Unknown, text)
         }
         _ => Failure::refused(trouble),

@@ -143,7 +143,7 @@ pub(super) fn refused(refusal: Refusal) -> Value {
 pub(super) fn unknown() -> Value {
     error::fixed(
         "INDETERMINATE the outcome is unknown: the command may have been executed, or may still be; \
-         read what it changes before sending it again",
+         no read rules that out, and only a command that was sent with QUORATE.ONCE is safe to send again",
     )
 }
 

@@ -197,7 +197,7 @@ pub(crate) fn managed(managed: MembershipOutcome) -> Value {
         ),
         MembershipOutcome::Unknown => error::fixed(
             "INDETERMINATE the outcome is unknown: the change may have been made, or may still be; \
-             ask with MEMBERS LIST before sending it again",
+             MEMBERS LIST shows it once it has taken effect",
         ),
     }
 }

@@ -190,7 +190,7 @@ pub(crate) fn administered(outcome: Outcome<Reply>) -> Value {
         Outcome::Refused(refusal) => answers::refused(refusal),
         Outcome::Maybe | Outcome::Unknown => error::fixed(
             "INDETERMINATE the outcome is unknown: the change may have been made, or may still be; \
-             ask with SHARDS QUERY before sending it again",
+             SHARDS QUERY shows it once it has taken effect",
         ),
     }
 }

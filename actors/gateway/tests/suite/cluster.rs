@@ -431,7 +431,7 @@ fn shards_command_is_refused_on_an_unsharded_store() {
 fn each_shardmaster_outcome_maps_to_its_reply() {
     let not = "; the command was not executed";
     let unknown = "INDETERMINATE the outcome is unknown: the change may have been made, or may still \
-                   be; ask with SHARDS QUERY before sending it again";
+                   be; SHARDS QUERY shows it once it has taken effect";
     for (outcome, answer) in [
         (Outcome::Done(Administered::Done { number: 7 }), ":7".to_string()),
         (Outcome::Unknown, format!("-{unknown}")),

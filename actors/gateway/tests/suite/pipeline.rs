@@ -268,7 +268,8 @@ fn each_clerk_outcome_maps_to_its_reply() {
         (
             Outcome::Unknown,
             "INDETERMINATE the outcome is unknown: the command may have been executed, or may \
-             still be; read what it changes before sending it again"
+             still be; no read rules that out, and only a command that was sent with QUORATE.ONCE is \
+             safe to send again"
                 .into(),
         ),
         (
