@@ -2,6 +2,7 @@
 //! result.
 
 mod every_command;
+mod reticent;
 mod source;
 mod today;
 
@@ -308,7 +309,6 @@ fn await_writes(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
     on_each_engine(|engine| {
         let Some(redis) = Redis::with(&["--repl-backlog-size", "64mb"]) else { return };
@@ -339,7 +339,6 @@ fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_cluster_is_imported_into_a_sharded_store() {
     let ip = free_address().ip().to_string();
     let buses = [(); 3].map(|()| free_address().port().to_string());
@@ -388,7 +387,6 @@ fn redis_cluster_is_imported_into_a_sharded_store() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_into_several_groups_writes_many_keys_in_a_round() {
     const KEYS: usize = 5000;
     let Some(redis) = Redis::start() else { return };
@@ -404,7 +402,6 @@ fn import_into_several_groups_writes_many_keys_in_a_round() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -431,7 +428,6 @@ fn import_restores_expired_keys_whose_ttl_redis_has_extended() {
 }
 
 #[test]
-#[ignore = "long"]
 fn suspended_import_does_not_modify_a_store_that_is_now_in_use() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -454,7 +450,6 @@ fn suspended_import_does_not_modify_a_store_that_is_now_in_use() {
 }
 
 #[test]
-#[ignore = "long"]
 fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
     let Some(redis) = Redis::start() else { return };
     let (cluster, source) = (Cluster::started(1), &mut redis.connect());
@@ -473,7 +468,6 @@ fn foreign_writes_during_an_import_are_repaired_or_cancel_the_switch() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_from_a_tls_source_with_a_login_copies_its_users() {
     let (cluster, address) = (Cluster::started(1), free_address());
     let (authority, root) = quorate_tls::Authority::generate().unwrap();
@@ -558,7 +552,6 @@ fn rdb_snapshot_round_trips_through_import_and_export() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_backup_is_exported_with_the_deadlines_of_keys_and_fields() {
     let cluster = Cluster::started(1);
     ask::<()>(&cluster, 0, &["HSET", "hash", "a", "1", "b", "2"]);
@@ -593,7 +586,6 @@ fn a_backup_is_exported_with_the_deadlines_of_keys_and_fields() {
 }
 
 #[test]
-#[ignore = "long"]
 fn aof_import_yields_the_same_data_as_redis_loads() {
     let cluster = Cluster::started(1);
     for (preamble, base) in [("yes", "rdb"), ("no", "aof")] {
@@ -638,7 +630,6 @@ fn aof_import_yields_the_same_data_as_redis_loads() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_reports_corrupt_and_unsupported_data_before_writing() {
     let cluster = Cluster::started(1);
     let path = cluster.dir.path().join("input");

@@ -67,7 +67,7 @@ pub(super) fn check(
     let may_read = check.rights(login)?;
     check.memory(&masters, &store);
     check.commands()?;
-    check.databases(&masters);
+    check.databases()?;
     if may_read {
         check.sizes()?;
     }
@@ -223,7 +223,11 @@ impl Check<'_> {
             self.find("memory", Verdict::Problem, why.to_string());
         }
         let used = |info: &Info| info.number("used_memory_dataset").or(info.number("used_memory"));
-        let mut need: u64 = masters.values().filter_map(|info| used(info).ok()).sum();
+        let Ok(mut need) = masters.values().map(used).sum::<Result<u64, _>>() else {
+            let text =
+                "Redis does not tell the size of its data, so make sure that Quorate has room";
+            return self.find("memory", Verdict::Warning, text.into());
+        };
         let mut what = "data";
         if store.number("cold_keys").is_ok()
             && let Ok(counts) = self.source.counts()
@@ -282,14 +286,13 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn databases(&mut self, masters: &BTreeMap<String, Info>) {
-        let fields = masters.values().flat_map(Info::fields);
-        let numbers = fields.filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok());
-        for number in numbers.collect::<BTreeSet<u64>>() {
+    fn databases(&mut self) -> Result<(), Stop> {
+        for number in self.source.counts_by_number()?.into_keys() {
             if Database::numbered(number).is_none() {
                 self.find_unsupported(Unsupported::Database(number).to_string());
             }
         }
+        Ok(())
     }
 
     /// Looks at the types and sizes of as many keys as the time allows.

@@ -28,8 +28,28 @@ pub(super) fn length_query(kind: Kind) -> Query {
     })
 }
 
-/// Returns the keys that differ. `visit` gets each value of the source.
+/// Returns the keys that differ, except those that may just have expired on one side. `visit` gets each value of the source.
 pub(super) fn differences(
+    source: &mut Source,
+    target: &mut Target,
+    queries: &[(Key, Query)],
+    visit: impl FnMut(&Key, &Item),
+) -> Result<Vec<Key>, Stop> {
+    compare(|| clock::wall_ms() + SKEW_MS, source, target, queries, visit)
+}
+
+/// Like [`differences`], without the exception.
+pub(super) fn all_differences(
+    source: &mut Source,
+    target: &mut Target,
+    queries: &[(Key, Query)],
+    visit: impl FnMut(&Key, &Item),
+) -> Result<Vec<Key>, Stop> {
+    compare(|| 0, source, target, queries, visit)
+}
+
+fn compare(
+    horizon_ms: fn() -> u64,
     source: &mut Source,
     target: &mut Target,
     queries: &[(Key, Query)],
@@ -49,7 +69,7 @@ pub(super) fn differences(
         }
     }
     let (mut replies, mut keys) = (target.run(&batch)?.into_iter(), vec![]);
-    let horizon_ms = clock::wall_ms() + SKEW_MS;
+    let horizon_ms = horizon_ms();
     for (key, original) in originals {
         let reply = replies.next().unwrap_or(Value::Null);
         let deadline_ms = match replies.next() {

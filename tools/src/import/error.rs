@@ -196,7 +196,16 @@ pub(super) enum Fatal {
     #[error("{0:?} is not a number of keys")]
     NotACount(Value),
 
+    #[error(
+        "INFO lists no database, so the import needs SELECT and DBSIZE to find the keys: {0}. Allow them, or import an RDB file"
+    )]
+    Uncounted(Box<Fatal>),
+
     // The switch.
+    #[error(
+        "Redis has at least {keys} keys, but SCAN has returned only {scanned}. Keep Redis running, and import its RDB file"
+    )]
+    Unscanned { keys: u64, scanned: u64 },
     #[error("programs still write to Redis ({0}). Stop them")]
     Writers(String),
     #[error(

@@ -124,7 +124,7 @@ impl<'a> Follower<'a> {
         (&mut self.source, self.target, self.report)
     }
 
-    pub(super) fn evicted_keys(&self) -> u64 {
+    pub(super) fn evicted_keys(&self) -> Option<u64> {
         self.evictions.total()
     }
 

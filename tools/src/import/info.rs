@@ -11,6 +11,7 @@ use super::{
 use crate::remote::Client;
 
 /// The named fields of a reply.
+#[derive(Default)]
 pub(super) struct Info(BTreeMap<String, String>);
 
 impl Info {

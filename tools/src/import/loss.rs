@@ -80,8 +80,8 @@ pub(super) fn check_history(
 pub(super) struct Evictions {
     /// The highest key count seen at the source.
     keys: u64,
-    /// The source's own counter.
-    counter: u64,
+    /// The source's own counter, if it tells.
+    counter: Option<u64>,
     total: u64,
 }
 
@@ -90,15 +90,15 @@ impl Evictions {
         Ok(Evictions { keys: source.key_count()?, counter: source.evicted_keys()?, total: 0 })
     }
 
-    pub(super) fn total(&self) -> u64 {
-        self.total
+    pub(super) fn total(&self) -> Option<u64> {
+        self.counter.map(|_| self.total)
     }
 
     /// Reports the first eviction. Fails if evictions have taken more than half of the keys.
     pub(super) fn check(&mut self, source: &mut Source, report: &mut Report) -> Result<(), Stop> {
         let before = std::mem::replace(&mut self.counter, source.evicted_keys()?);
         // CONFIG RESETSTAT lowers the counter.
-        let new = self.counter.saturating_sub(before);
+        let new = self.counter.zip(before).map_or(0, |(now, before)| now.saturating_sub(before));
         let keys = source.key_count()?;
         self.keys = self.keys.max(keys);
         self.total += new;

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{
     Args, Order, ROUND,
     batch::Key,
-    compare::differences,
+    compare::{all_differences, differences},
     copies::{copy_functions, copy_keys},
     error::{Fatal, Stop},
     login::Login,
@@ -167,7 +167,15 @@ impl<'a> Scanner<'a> {
 
     /// Removes the keys that only the store has. Returns their number.
     fn remove_surplus(&mut self) -> Result<usize, Stop> {
-        let mut removed = 0;
+        self.each_surplus(Self::copy)
+    }
+
+    /// Visits the keys that only the store has. Returns their number.
+    fn each_surplus(
+        &mut self,
+        visit: fn(&mut Self, BTreeSet<Key>) -> Result<(), Stop>,
+    ) -> Result<usize, Stop> {
+        let mut found = 0;
         for (database, _) in Database::all().zip(self.target.counts()?).filter(|it| it.1 > 0) {
             self.databases.insert(database);
             let mut cursor = Some(Bytes::from("0"));
@@ -179,11 +187,11 @@ impl<'a> Scanner<'a> {
                 let absent =
                     queries.into_iter().zip(readings).filter(|it| it.1.reply == Value::Integer(0));
                 let absent: BTreeSet<Key> = absent.map(|((key, _), _)| key).collect();
-                (removed, cursor) = (removed + absent.len(), next);
-                self.copy(absent)?;
+                (found, cursor) = (found + absent.len(), next);
+                visit(self, absent)?;
             }
         }
-        Ok(removed)
+        Ok(found)
     }
 
     /// Adds the reported keys to the pending ones.
@@ -217,16 +225,16 @@ impl<'a> Scanner<'a> {
         Ok(())
     }
 
-    /// Compares all keys, and copies those that differ. Returns their number.
-    fn repair(&mut self) -> Result<usize, Stop> {
+    /// Compares all keys, and copies those that differ. Returns the numbers of all keys and of those.
+    fn repair(&mut self) -> Result<(u64, usize), Stop> {
         let mut repaired = 0;
-        self.each_page("compared", |scanner, keys| {
+        let scanned = self.each_page("compared", |scanner, keys| {
             let Scanner { source, target, .. } = scanner;
             let mut copies = BTreeSet::new();
             let mut pages = Pages::new(keys);
             while let Some(page) = pages.next_page(source, |_| Query::Value)? {
                 // The comparison ignores the times and counters of consumers. A copy reports what cannot be stored.
-                let different = differences(source, target, &page, |key, item| match item {
+                let different = all_differences(source, target, &page, |key, item| match item {
                     Item::Key(record) if record.object.kind() != Kind::Stream => {}
                     _ => _ = copies.insert(key.clone()),
                 })?;
@@ -235,7 +243,37 @@ impl<'a> Scanner<'a> {
             }
             scanner.copy(copies)
         })?;
-        Ok(repaired + self.remove_surplus()?)
+        Ok((scanned, repaired + self.remove_surplus()?))
+    }
+
+    /// Fails if one of these keys has changed since it was repaired.
+    fn check_equal(&mut self, keys: BTreeSet<Key>) -> Result<(), Stop> {
+        let mut pages = Pages::new(keys);
+        while let Some(page) = pages.next_page(&mut self.source, |_| Query::Value)? {
+            let mut with_field_deadlines = BTreeSet::new();
+            let different = all_differences(&mut self.source, self.target, &page, |key, item| {
+                if matches!(item, Item::Key(it) if it.object.first_field_deadline().is_some()) {
+                    with_field_deadlines.insert(key.clone());
+                }
+            })?;
+            for key in different {
+                let query = [(key.clone(), Query::Value)];
+                let is_lasting =
+                    !differences(&mut self.source, self.target, &query, |_, _| {})?.is_empty();
+                if is_lasting || !with_field_deadlines.contains(&key) && self.is_live(&key)? {
+                    return Err(Fatal::Writers(format!("key {}", show(&key.1))).into());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a key that is about to expire has not done so on either side, whatever their clocks. A new copy then stays.
+    fn is_live(&mut self, key: &Key) -> Result<bool, Stop> {
+        self.copy([key.clone()].into())?;
+        let (query, mut exists) = ([(key.clone(), Query::Value)], false);
+        let left = all_differences(&mut self.source, self.target, &query, |_, _| exists = true)?;
+        Ok(exists && left.is_empty())
     }
 
     /// Fails if a program has written since `counts` were read, and the pending keys were copied.
@@ -269,6 +307,7 @@ impl<'a> Scanner<'a> {
             "Checking that nobody writes, and comparing all keys.",
             json!({}),
         );
+        let has_statistics = self.source.has_live_statistics()?;
         let counts = self.source.write_counts()?;
         let copy_changes = |scanner: &mut Self| {
             scanner.resting.clear();
@@ -281,21 +320,37 @@ impl<'a> Scanner<'a> {
         copy_changes(self)?;
         clock::pause(QUIET.saturating_sub(start.elapsed()));
         check(self)?;
-        let repaired = self.repair()?;
+        let keys_before = self.source.key_count()?;
+        let (scanned, repaired) = self.repair()?;
+        // Redis counts expired keys until a scan meets them.
+        let keys = keys_before.min(self.source.key_count()?);
+        if matches!(order, Order::Switch) && !has_statistics {
+            // Notices may be off, so only a comparison without a difference shows that the writers have stopped.
+            clock::pause(QUIET);
+            self.each_page("compared", Self::check_equal)?;
+            self.each_surplus(Self::check_equal)?;
+        }
         self.copy_functions()?;
         check(self)?;
+        // A scan may miss the keys that writers add meanwhile, but not all keys.
+        if scanned < keys && (matches!(order, Order::Switch) || scanned == 0) {
+            return Err(Fatal::Unscanned { keys, scanned }.into());
+        }
         copy_changes(self)?;
         self.source.check_masters()?;
         self.target.check_owner()?;
         let keys: u64 = self.target.counts()?.iter().sum();
         self.target.finish()?;
         let (ms, evicted) = (start.elapsed().as_millis() as u64, self.evictions.total());
-        let text = format!(
+        let mut text = format!(
             "Now: point your programs at Quorate. It has {} keys, of which the comparison corrected {}, and the switch took {ms} ms.\n\
              Redis still takes writes, and they no longer reach Quorate. Change its password, or shut it down.",
             thousands(keys),
             thousands(repaired as u64),
         );
+        if !has_statistics {
+            text += "\nRedis gives no command statistics, so a rare writer, or one that undoes its changes, may have gone unnoticed.";
+        }
         let fields =
             json!({ "keys": keys, "repaired": repaired, "pause_ms": ms, "evicted": evicted });
         self.report.event("switched", &text, fields);

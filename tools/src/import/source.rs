@@ -1,5 +1,7 @@
 //! Ordinary connections to the source: one server, or all masters of a Redis Cluster.
 
+mod statistics;
+
 use std::{
     cell::{RefCell, RefMut},
     collections::{BTreeMap, BTreeSet},
@@ -8,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_client::{Value, encode};
-use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot, commands};
+use quorate_kvserver::{Database, HASH_SLOT_COUNT, HashSlot};
 use quorate_rdb::{Item, decode_dump};
 
 use super::{
@@ -86,6 +88,8 @@ pub(super) struct Source {
     is_redis_7: bool,
     /// False once a master has refused MEMORY USAGE.
     tells_sizes: bool,
+    /// The number of databases that SELECT accepts, once it was needed.
+    databases: Option<u64>,
     servers: Rc<RefCell<Servers>>,
 }
 
@@ -102,6 +106,7 @@ impl Source {
             owners: vec![],
             is_redis_7: true,
             tells_sizes: true,
+            databases: None,
             servers: servers.clone(),
         };
         if source.info(0, "cluster")?.get("cluster_enabled") == "1" {
@@ -290,69 +295,11 @@ impl Source {
         Ok(positions.len() == self.masters.len())
     }
 
-    /// The keys that the masters have evicted since they started.
-    pub(super) fn evicted_keys(&mut self) -> Result<u64, Stop> {
-        let masters = self.masters();
-        let count = |master| Ok(self.info(master, "stats")?.number("evicted_keys").unwrap_or(0));
-        masters.map(count).sum()
-    }
-
-    pub(super) fn key_count(&mut self) -> Result<u64, Stop> {
-        Ok(self.counts()?.values().map(|(keys, _)| keys).sum())
-    }
-
-    /// Returns two counts for each non-empty database: all keys, and keys that may expire.
-    pub(super) fn counts(&mut self) -> Result<BTreeMap<Database, (u64, u64)>, Stop> {
-        let mut counts = BTreeMap::new();
-        for master in self.masters() {
-            let info = self.info(master, "keyspace")?;
-            for database in Database::all() {
-                let mut numbers = info
-                    .get(&format!("db{}", database.number()))
-                    .split([',', '='])
-                    .filter_map(|part| part.parse::<u64>().ok());
-                if let (Some(keys), Some(expiring)) = (numbers.next(), numbers.next()) {
-                    let total = counts.entry(database).or_insert((0, 0));
-                    // The next two numbers are the average TTL and the count of hashes with field
-                    // deadlines.
-                    *total = (total.0 + keys, total.1 + expiring + numbers.nth(1).unwrap_or(0));
-                }
-            }
-        }
-        Ok(counts)
-    }
-
-    /// How often programs have called each command, if the masters tell.
-    pub(super) fn calls(&mut self) -> Result<BTreeMap<String, u64>, Stop> {
-        let mut all = BTreeMap::new();
-        for master in self.masters() {
-            let info = match self.info(master, "commandstats") {
-                Err(Stop::Fatal(Fatal::Reply { .. })) => continue,
-                info => info?,
-            };
-            let calls = info.fields().filter_map(|(name, numbers)| {
-                let calls = numbers.split(',').find_map(|number| number.strip_prefix("calls="))?;
-                Some((name.strip_prefix("cmdstat_")?.to_lowercase(), calls.parse::<u64>().ok()?))
-            });
-            for (name, calls) in calls.filter(|(_, calls)| *calls > 0) {
-                *all.entry(name).or_default() += calls;
-            }
-        }
-        Ok(all)
-    }
-
-    /// Like [`Source::calls`], for the commands that write. Those of scripts count too.
-    pub(super) fn write_counts(&mut self) -> Result<BTreeMap<String, u64>, Stop> {
-        let writes = |name: &String| {
-            let words: Vec<Bytes> = name.split('|').map(|word| word.to_owned().into()).collect();
-            let command = commands::find(&words[0]).map(|command| command.part(&words));
-            command.is_some_and(|command| command.flags.split(' ').any(|flag| flag == "write"))
-        };
-        Ok(self.calls()?.into_iter().filter(|(name, _)| writes(name)).collect())
-    }
-
     pub(super) fn scan(&mut self) -> Result<Scan, Stop> {
-        let counts = self.counts()?;
+        let mut counts = self.counts()?;
+        // A count of zero may be stale, and every server has the first database.
+        counts.entry(Database::default()).or_default();
+        self.selectable_with_keys()?.into_iter().for_each(|it| _ = counts.entry(it).or_default());
         let places = self.masters().flat_map(|master| counts.keys().map(move |it| (master, *it)));
         let keys = counts.values().map(|(keys, _)| keys).sum();
         Ok(Scan { left: places.rev().collect(), cursor: None, keys })

@@ -88,7 +88,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
         "Now: point your programs at Quorate. It has {} keys, and the switch took {pause_ms} ms.\nRedis takes no writes until it restarts.",
         thousands(keys)
     );
-    if evicted > 0 {
+    if let Some(evicted @ 1..) = evicted {
         text += &format!("\nRedis evicted {} keys during the import.", thousands(evicted));
     }
     for (address, why) in &fence.unfenced {
