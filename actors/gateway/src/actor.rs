@@ -486,7 +486,7 @@ impl Actor for Gateway {
             }
             Timer::Unblock => self.unblock(ctx),
             Timer::Change => {
-                let effects = self.users.announce(&self.info, &mut self.clients, ctx.now());
+                let effects = self.users.on_timer(&self.info, &mut self.clients, ctx.now());
                 self.sync_users(effects, ctx);
             }
             Timer::Look => {

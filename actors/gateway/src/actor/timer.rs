@@ -21,6 +21,6 @@ pub enum Timer {
     Resume,
     /// A blocked client has timed out.
     Unblock,
-    /// Resend user change notifications to other nodes.
+    /// Resend user change notifications to other nodes, and hedge a slow query for the users.
     Change,
 }

@@ -4,21 +4,21 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_clerk::Outcome;
-use quorate_kvserver::{Op, users::Users};
+use quorate_kvserver::users::Users;
 use quorate_protocol::NodeId;
 use tokio::time::Instant;
 
 use super::{
     client::{Client, Clients},
     timer::{LOOK_SOON, Timer},
-    users::{Moment, RESEND_EVERY, RefreshState, UserChanges, WaitCondition, parse_users},
+    users::{Moment, RESEND_EVERY, RefreshState, Requests, UserChanges, WaitCondition},
 };
 use crate::{ConnectionId, NodeInfo};
 
 /// What the gateway must do for its copy of the users.
 pub(super) enum UserEffect {
-    /// Send this query to the clerk, under this id.
-    Ask(u64, Op),
+    /// Send these requests for the users to the clerk.
+    Ask(Requests),
     /// Tell a node about the change with this number.
     Announce(NodeId, u64),
     /// Confirm to a node that the local copy includes its change.
@@ -42,6 +42,8 @@ pub(super) enum UserEffect {
 pub(super) struct UserSync {
     refresh: RefreshState,
     changes: UserChanges,
+    /// Whether [`Timer::Change`] is set. Setting it again would postpone it.
+    has_timer: bool,
 }
 
 impl UserSync {
@@ -58,8 +60,29 @@ impl UserSync {
     }
 
     fn ask(&mut self, node: &NodeInfo) -> (u64, UserEffect) {
-        let (query, op) = self.refresh.ask(Moment::of(node), node);
-        (query, UserEffect::Ask(query, op))
+        let (query, requests) = self.refresh.ask(node);
+        (query, UserEffect::Ask(requests))
+    }
+
+    /// Returns the delay of [`Timer::Change`], if the caller must set it now.
+    pub(super) fn take_timer(&mut self) -> Option<Duration> {
+        let is_needed = !self.has_timer && (self.refresh.may_hedge() || !self.changes.is_empty());
+        self.has_timer |= is_needed;
+        is_needed.then_some(RESEND_EVERY)
+    }
+
+    /// Hedges a slow query, and repeats the announcements.
+    pub(super) fn on_timer(
+        &mut self,
+        node: &NodeInfo,
+        clients: &mut Clients,
+        now: Instant,
+    ) -> Vec<UserEffect> {
+        self.has_timer = false;
+        let mut effects = self.announce(node, clients, now);
+        let requests = self.refresh.hedge(node);
+        effects.extend((!requests.is_empty()).then_some(UserEffect::Ask(requests)));
+        effects
     }
 
     /// Returns the id of a query that will refresh the copy. Reuses the last query in flight unless
@@ -107,31 +130,27 @@ impl UserSync {
         effect
     }
 
-    /// Handles the outcome of a query.
+    /// Handles the outcome of a request for the users.
     pub(super) fn on_answer(
         &mut self,
-        number: u64,
+        token: u64,
         outcome: Outcome,
         node: &mut NodeInfo,
         clients: &mut Clients,
     ) -> Vec<UserEffect> {
         let mut effects = vec![];
-        let Some(query) = self.refresh.on_answer(number) else { return effects };
-        let (was_fresh, users) = (self.judge(node), parse_users(outcome));
+        let was_fresh = self.judge(node);
+        let Some((number, users)) = self.refresh.on_answer(token, outcome) else { return effects };
         let store_replied = users.is_some();
         let mut has_changed = node.access.end_waiting();
         if let Some(users) = users {
-            self.refresh.on_fetched(query);
             if node.access.adopt(users) {
                 has_changed = true;
                 effects.push(UserEffect::Remember(node.access.users().clone()));
                 effects.extend(barred(node, clients).map(UserEffect::Close));
             }
-        } else {
-            self.refresh.on_failed();
-            if !was_fresh {
-                node.access.on_store_lost();
-            }
+        } else if !was_fresh {
+            node.access.on_store_lost();
         }
         // After a failed query, the senders of these changes retry.
         let changes =
@@ -190,7 +209,7 @@ impl UserSync {
     }
 
     /// Announces changes to the nodes that have not confirmed them.
-    pub(super) fn announce(
+    fn announce(
         &mut self,
         node: &NodeInfo,
         clients: &mut Clients,
@@ -200,9 +219,6 @@ impl UserSync {
         let mut effects: Vec<_> =
             unconfirmed.map(|(to, change)| UserEffect::Announce(to, change)).collect();
         effects.extend(self.end_changes(node, clients, now));
-        if !self.changes.is_empty() {
-            effects.push(UserEffect::Wake(Timer::Change, RESEND_EVERY));
-        }
         effects
     }
 

@@ -13,6 +13,9 @@
 //! A copy is valid for [`FRESH`] after it was requested. So after [`CHANGE_MAX`] an unresponsive
 //! node either has the change or serves no client, and the change can be acknowledged. While
 //! clients are active the copy is kept fresh, so commands rarely wait for it.
+//!
+//! Any shard that is served has the latest users (LOANS-6). A query goes to the shard that answered last. If that one
+//! is silent, the query is hedged: it also goes to shards of all groups, and the first answer counts (GATEWAY-9).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +24,7 @@ use std::{
 
 use bytes::Bytes;
 use quorate_clerk::Outcome;
-use quorate_kvserver::{KvError, Op, RedisCall, Reply, Value, users::Users};
+use quorate_kvserver::{HASH_SLOT_COUNT, KvError, Op, RedisCall, Reply, Value, users::Users};
 use quorate_protocol::NodeId;
 use tokio::time::Instant;
 
@@ -34,10 +37,15 @@ pub(super) const OWN: ConnectionId = ConnectionId(0);
 const FRESH: Duration = Duration::from_secs(2);
 /// After this time every older copy has expired, even if clock rates differ by 10%.
 const CHANGE_MAX: Duration = Duration::from_millis(2200);
-/// The interval for resending a change to nodes that have not confirmed it.
+/// The interval for resending a change to nodes that have not confirmed it, and for hedging a query.
 pub(super) const RESEND_EVERY: Duration = Duration::from_millis(200);
 /// How long the copy is kept fresh after the last client request.
 const KEEP_FRESH_FOR: Duration = Duration::from_secs(2);
+/// The number of shards that a hedged query goes to. One for each group is too few, since a healthy group may await many of
+/// its shards from a dead one.
+const HEDGE_SHARDS: usize = 64;
+/// A request's token holds the id of its query and its hash slot.
+const TOKENS_PER_QUERY: u64 = HASH_SLOT_COUNT as u64;
 
 /// The time of a query by the monotonic clock and by the wall clock. The wall clock also advances
 /// while the machine is suspended.
@@ -51,18 +59,22 @@ impl Moment {
     pub(super) fn of(node: &NodeInfo) -> Moment {
         Moment { now_us: node.now_us, clock_us: node.clock_us }
     }
+
+    fn since(self, earlier: Moment) -> Duration {
+        Duration::from_micros(self.now_us.saturating_sub(earlier.now_us))
+    }
 }
 
 /// The refresh state of the copy.
 #[derive(Default)]
 pub(super) struct RefreshState {
-    /// The ids of the last query sent and the last query answered.
+    /// The id of the last query sent.
     asked: u64,
-    answered: u64,
-    /// The number of overdue queries. Each one moves the next query to another group.
-    turn: u64,
-    /// The send time of each query in flight.
-    under_way: BTreeMap<u64, Moment>,
+    /// The hash slot that answered last.
+    source: u16,
+    /// The number of hedged queries so far.
+    hedges: u64,
+    in_flight: BTreeMap<u64, Query>,
     /// The send time of the newest answered query.
     fetched_at: Option<Moment>,
     /// The time of the last client request.
@@ -71,8 +83,24 @@ pub(super) struct RefreshState {
     remote_changes: BTreeMap<(NodeId, u64), u64>,
 }
 
-/// A query that was answered, with its send time if that is still known.
-pub(super) struct Query(Option<Moment>);
+/// A query for the users.
+struct Query {
+    sent: Moment,
+    /// The hash slots that were asked, and have not answered.
+    awaited: BTreeSet<u16>,
+    /// Whether other shards remain to be asked.
+    may_hedge: bool,
+}
+
+/// Requests for the clerk, each with its token.
+pub(super) type Requests = Vec<(u64, Op)>;
+
+fn request(query: u64, slot: u16, node: &NodeInfo) -> (u64, Op) {
+    let args = ["acl", "list"].map(Bytes::from).into();
+    let slots = if node.is_sharded() { vec![(slot, slot)] } else { vec![] };
+    let call = RedisCall { args, is_read: true, slots, ..RedisCall::default() };
+    (query * TOKENS_PER_QUERY + u64::from(slot), Op::Redis(call))
+}
 
 /// Changes that clients of this node have made.
 #[derive(Default)]
@@ -99,7 +127,7 @@ pub(super) enum WaitCondition {
 }
 
 /// Parses the users from the store's reply.
-pub(super) fn parse_users(outcome: Outcome) -> Option<Users> {
+fn parse_users(outcome: Outcome) -> Option<Users> {
     match outcome {
         Outcome::Done(Reply::Redis(Value::Array(lines))) => {
             let line = |line| if let Value::Bulk(line) = line { line } else { Bytes::new() };
@@ -135,47 +163,60 @@ impl RefreshState {
         })
     }
 
-    /// Returns a new query to submit, with its id.
-    pub(super) fn ask(&mut self, now: Moment, node: &NodeInfo) -> (u64, Op) {
+    /// Starts a query. Returns its id and its request.
+    pub(super) fn ask(&mut self, node: &NodeInfo) -> (u64, Requests) {
+        if !node.topology.may_answer(self.source) {
+            self.source = node.topology.first_answering().unwrap_or(self.source);
+        }
         self.asked += 1;
-        self.under_way.insert(self.asked, now);
-        let args = ["acl", "list"].map(Bytes::from).into();
-        let slots = match node.is_sharded() {
-            true => {
-                vec![node.topology.slot_of_users(self.turn).map_or((0, 0), |slot| (slot, slot))]
-            }
-            false => vec![],
+        let (sent, awaited) = (Moment::of(node), [self.source].into());
+        self.in_flight.insert(self.asked, Query { sent, awaited, may_hedge: node.is_sharded() });
+        (self.asked, vec![request(self.asked, self.source, node)])
+    }
+
+    /// Returns the id of the last query in flight, unless it is overdue.
+    pub(super) fn reuse_query(&self, now: Moment) -> Option<u64> {
+        let (number, query) = self.in_flight.last_key_value()?;
+        (now.since(query.sent) < LOOK_EVERY / 2).then_some(*number)
+    }
+
+    pub(super) fn may_hedge(&self) -> bool {
+        self.in_flight.last_key_value().is_some_and(|(_, query)| query.may_hedge)
+    }
+
+    /// Hedges the last query if any has waited for a while. Its answer ends the earlier ones too.
+    pub(super) fn hedge(&mut self, node: &NodeInfo) -> Requests {
+        let oldest = self.in_flight.values().next().map(|query| Moment::of(node).since(query.sent));
+        let is_due = self.may_hedge() && oldest >= Some(RESEND_EVERY / 2);
+        let Some((number, query)) = self.in_flight.iter_mut().next_back().filter(|_| is_due) else {
+            return vec![];
         };
-        let call = RedisCall { args, is_read: true, slots, ..RedisCall::default() };
-        (self.asked, Op::Redis(call))
+        query.may_hedge = false;
+        self.hedges += 1;
+        let mut slots = node.topology.sample_shards(HEDGE_SHARDS, self.hedges);
+        // Only an outcome ends a query, so it needs a request even if no group is reachable.
+        slots.push(self.source);
+        slots.retain(|slot| query.awaited.insert(*slot));
+        slots.into_iter().map(|slot| request(*number, slot, node)).collect()
     }
 
-    /// Returns the id of the last query in flight. If that query is overdue, returns `None` and
-    /// directs the next query to another group.
-    pub(super) fn reuse_query(&mut self, now: Moment) -> Option<u64> {
-        let (number, asked) = self.under_way.last_key_value()?;
-        let is_young =
-            Duration::from_micros(now.now_us.saturating_sub(asked.now_us)) < LOOK_EVERY / 2;
-        self.turn += u64::from(!is_young);
-        is_young.then_some(*number)
-    }
-
-    /// Ends a query. Returns `None` if a later one was answered first.
-    pub(super) fn on_answer(&mut self, number: u64) -> Option<Query> {
-        let asked = self.under_way.remove(&number);
-        if number < self.answered {
+    /// Records the outcome of a request. Returns the id of the query if that ends it, with the users unless it has failed.
+    pub(super) fn on_answer(
+        &mut self,
+        token: u64,
+        outcome: Outcome,
+    ) -> Option<(u64, Option<Users>)> {
+        let (number, slot) = (token / TOKENS_PER_QUERY, (token % TOKENS_PER_QUERY) as u16);
+        let query = self.in_flight.get_mut(&number)?;
+        query.awaited.remove(&slot);
+        let users = parse_users(outcome);
+        if users.is_some() {
+            (self.fetched_at, self.source) = (Some(query.sent), slot);
+        } else if query.may_hedge || !query.awaited.is_empty() {
             return None;
         }
-        self.answered = number;
-        Some(Query(asked))
-    }
-
-    pub(super) fn on_fetched(&mut self, query: Query) {
-        self.fetched_at = query.0;
-    }
-
-    pub(super) fn on_failed(&mut self) {
-        self.turn += 1;
+        self.in_flight = self.in_flight.split_off(&(number + 1));
+        Some((number, users))
     }
 
     /// Whether a query for another node's change is in flight.
@@ -199,7 +240,7 @@ impl RefreshState {
 
     /// Drops the queries in flight, which a restarted clerk will never answer.
     pub(super) fn forget_queries(&mut self) {
-        self.under_way.clear();
+        self.in_flight.clear();
         self.remote_changes.clear();
     }
 }

@@ -78,7 +78,7 @@ fn is_certain(session: &Session, node: &NodeInfo, is_about_node: bool) -> Option
     match node.access.users_copy() {
         UsersCopy::Fresh => Some(true),
         UsersCopy::Lost if is_about_node => Some(false),
-        _ if node.topology.slot_of_users(0).is_none() => Some(false),
+        _ if node.topology.first_answering().is_none() => Some(false),
         _ => session.asked_users,
     }
 }

@@ -284,10 +284,7 @@ impl Topology {
         {
             return true;
         }
-        let reaches = |slot: u16| {
-            let row = self.map.row(slot);
-            row.reachable || !row.owned || is_excused(slot)
-        };
+        let reaches = |slot: u16| self.may_answer(slot) || is_excused(slot);
         if let Some(key) = op.key() {
             return reaches(HashSlot::among(&self.families, key).number());
         }
@@ -314,17 +311,38 @@ impl Topology {
         shards.map(|shard| shard.slots(self.configuration.shards()).len() as u16).sum()
     }
 
-    /// Returns a hash slot of a reachable group, for a query of the users. Any group can answer it,
-    /// and `turn` rotates through the groups.
-    pub(crate) fn slot_of_users(&self, turn: u64) -> Option<u16> {
-        let ranges = self.map.ranges().iter();
-        let mut slots: BTreeMap<Option<GroupId>, u16> = BTreeMap::new();
-        for range in ranges.filter(|range| range.row.reachable || !range.row.owned) {
-            let first = *range.slots.start();
-            let shard = ShardId::of_slot(first, self.configuration.shards().max(1));
-            slots.entry(self.configuration.owner(shard)).or_insert(first);
+    /// Whether a query at this hash slot may get an answer. An unassigned slot is left to the clerk.
+    pub(crate) fn may_answer(&self, slot: u16) -> bool {
+        let row = self.map.row(slot);
+        row.reachable || !row.owned
+    }
+
+    /// The first hash slot at which a query may get an answer.
+    pub(crate) fn first_answering(&self) -> Option<u16> {
+        let mut slots = self.map.ranges().iter().map(|range| *range.slots.start());
+        slots.find(|slot| self.may_answer(*slot))
+    }
+
+    /// Returns a hash slot for each of about `count` shards, and at least one of each reachable group. Successive `round`s
+    /// go through all shards.
+    pub(crate) fn sample_shards(&self, count: usize, round: u64) -> Vec<u16> {
+        // A prime, so that no regular assignment of shards hides some of them.
+        const STRIDE: u64 = 2_654_435_761;
+        let shards = self.configuration.shards();
+        let mut by_group: BTreeMap<Option<GroupId>, Vec<u16>> = BTreeMap::new();
+        for shard in (0..shards).map(ShardId) {
+            let slot = *shard.slots(shards).start();
+            if self.may_answer(slot) {
+                by_group.entry(self.configuration.owner(shard)).or_default().push(slot);
+            }
         }
-        slots.values().nth((turn % slots.len().max(1) as u64) as usize).copied()
+        let each = count.div_ceil(by_group.len().max(1)) as u64;
+        let sample = |slots: Vec<u16>| {
+            let len = slots.len() as u64;
+            (0..each.min(len))
+                .map(move |i| slots[((round * each + i) % len * STRIDE % len) as usize])
+        };
+        by_group.into_values().flat_map(sample).collect()
     }
 
     /// The number of reachable peers that share a group with this node.
@@ -391,6 +409,20 @@ mod tests {
                 Topology { peers: vec![Member::default(); nodes - 1], ..Topology::default() };
             assert_eq!(node.copies_elsewhere(), elsewhere, "{nodes} nodes");
         }
+    }
+
+    #[test]
+    fn samples_have_each_reachable_group_and_go_through_all_its_shards() {
+        let member = |node| Member { node: NodeId(node), alive: node != 3, ..Member::default() };
+        let mut topology = Topology::new(member(1), [2, 3].map(member).into());
+        let groups = [1, 2, 3].map(|group| (GroupId(group), vec![NodeId(group)])).into();
+        let mut owners = vec![GroupId(1); 1022];
+        owners.extend([GroupId(2), GroupId(3)]);
+        topology.on_configured(Arc::new(Configuration { number: 1, owners, groups, splits: 0 }));
+        let samples = Vec::from_iter((0..32).map(|round| topology.sample_shards(64, round)));
+        assert!(samples.iter().all(|slots| slots.len() <= 64 && slots.contains(&(1022 * 16))));
+        let all = BTreeSet::from_iter(samples.concat());
+        assert_eq!(all, (0..1023).map(|shard| shard * 16).collect());
     }
 
     #[test]

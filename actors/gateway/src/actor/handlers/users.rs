@@ -4,7 +4,7 @@ use quorate_clerk::{Message as ToClerk, Outcomes};
 use quorate_runtime::{Context, Sender};
 
 use crate::{
-    ConnectionId, KnownUsers, Message, UsersCopy,
+    ConnectionId, KnownUsers, Message, Timer, UsersCopy,
     actor::{Gateway, client::outcomes_to, user_sync::UserEffect, users},
 };
 
@@ -41,8 +41,8 @@ impl Gateway {
     }
 
     pub(in crate::actor) fn on_users(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        for (query, outcome) in outcomes {
-            let effects = self.users.on_answer(query, outcome, &mut self.info, &mut self.clients);
+        for (token, outcome) in outcomes {
+            let effects = self.users.on_answer(token, outcome, &mut self.info, &mut self.clients);
             self.sync_users(effects, ctx);
         }
         self.tell_users(ctx);
@@ -75,9 +75,9 @@ impl Gateway {
         let me = ctx.name();
         for effect in effects {
             match effect {
-                UserEffect::Ask(query, op) => {
+                UserEffect::Ask(ops) => {
                     let reply = outcomes_to(users::OWN, ctx.mailbox());
-                    self.config.clerk.send(me, ToClerk::Submit { ops: vec![(query, op)], reply });
+                    self.config.clerk.send(me, ToClerk::Submit { ops, reply });
                 }
                 UserEffect::Announce(to, change) => {
                     self.send_to_node(to, Message::UsersChanged { node: me.node, change }, ctx);
@@ -101,6 +101,9 @@ impl Gateway {
                 UserEffect::RetryBlocked => self.ask_for_blocked(ctx),
                 UserEffect::Wake(timer, after) => ctx.set_timer(timer, after),
             }
+        }
+        if let Some(after) = self.users.take_timer() {
+            ctx.set_timer(Timer::Change, after);
         }
     }
 }
