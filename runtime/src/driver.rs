@@ -83,6 +83,15 @@ impl<C: Core<Outbound: 'static> + 'static> Driver<C> {
         self.out.now = ctx.uptime();
         self.out.is_syncing = self.durable < self.appended;
         step(&mut self.core, &mut self.out);
+        self.perform(ctx, io);
+    }
+
+    /// Performs what a step has asked for. It stands apart, so that it is not compiled again for each kind of step.
+    fn perform<R, H>(&mut self, ctx: &mut Context<R>, io: &mut H)
+    where
+        R: Actor<Timer = C::Timer>,
+        H: Ledger<C> + Effects<C>,
+    {
         trace::describe_core(|| self.core.summary());
         self.core.invariants();
         ctx.last_moment();

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use actix::{Addr, AsyncContext, Handler};
+use actix::{AsyncContext, Handler, dev::ContextFut};
 use quorate_protocol::{Message as _, Name};
 use tokio::{
     task::AbortHandle,
@@ -220,14 +220,12 @@ impl<A: Actor> PendingActor<A> {
         let alarm = Rc::new(Cell::new(None));
         let is_aborted = Rc::new(Cell::new(false));
         let stats = mailbox.stats.clone();
-        let addr = context.address();
-        let ctx = Context::new(node.clone(), mailbox, addr.clone(), alarm.clone());
+        let ctx = Context::new(node.clone(), mailbox, context.address(), alarm.clone());
         let make = Box::new(make);
         let actor =
             Supervised { actor: None, make, ctx, crash: None, is_aborted: is_aborted.clone() };
         let supervisor = Supervisor {
-            context: context.into_future(actor),
-            addr,
+            context: Box::new(context.into_future(actor)),
             node,
             stats,
             alarm,
@@ -236,14 +234,31 @@ impl<A: Actor> PendingActor<A> {
             panics: VecDeque::new(),
             is_aborted,
         };
-        actix_rt::spawn(supervisor).abort_handle()
+        supervisor.spawn()
+    }
+}
+
+/// A running actor without its type, so that the supervisor and its task are compiled once.
+trait Running: Future<Output = ()> + Unpin {
+    /// Returns `false` if the actor cannot restart.
+    fn restart(&mut self) -> bool;
+    fn tick(&self);
+}
+
+impl<A: Actor> Running for ContextFut<Supervised<A>, actix::Context<Supervised<A>>> {
+    fn restart(&mut self) -> bool {
+        ContextFut::restart(self)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
+    fn tick(&self) {
+        self.address().do_send(Signal::Tick);
     }
 }
 
 /// Polls an actor's context and catches its panics.
-struct Supervisor<A: Actor> {
-    context: actix::dev::ContextFut<Supervised<A>, actix::Context<Supervised<A>>>,
-    addr: Addr<Supervised<A>>,
+struct Supervisor {
+    context: Box<dyn Running>,
     node: Node,
     stats: Arc<Stats>,
     /// The earliest deadline that the actor has asked for.
@@ -257,14 +272,18 @@ struct Supervisor<A: Actor> {
     is_aborted: Rc<Cell<bool>>,
 }
 
-impl<A: Actor> Drop for Supervisor<A> {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         // Dropping the context polls the actor once more. It must not send anything then.
         self.is_aborted.set(true);
     }
 }
 
-impl<A: Actor> Supervisor<A> {
+impl Supervisor {
+    fn spawn(self) -> AbortHandle {
+        actix_rt::spawn(self).abort_handle()
+    }
+
     fn on_panic(&mut self, thrown: Box<dyn Any + Send>) -> Poll<()> {
         let injected = thrown.is::<InjectedCrash>();
         let text = thrown.downcast_ref::<String>().cloned();
@@ -304,7 +323,7 @@ impl<A: Actor> Supervisor<A> {
     }
 }
 
-impl<A: Actor> Future for Supervisor<A> {
+impl Future for Supervisor {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<()> {
@@ -335,8 +354,7 @@ impl<A: Actor> Future for Supervisor<A> {
             }
             this.armed = None;
             if this.alarm.get().is_some() {
-                #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
-                this.addr.do_send(Signal::Tick);
+                this.context.tick();
             }
         }
     }
