@@ -7,6 +7,7 @@
 //!   replicas/   which replicas run here
 //!   frontend/   what clients and operators see of members and replicas
 //!   startup     starts all that in order, for `process`
+//!   internal    starts replicas, clerk and gateway for the simulator
 //!   service/    a smaller node, for a state machine of your own
 //! ```
 //!
@@ -20,6 +21,8 @@ mod fork;
 mod frontend;
 mod group;
 mod host;
+#[doc(hidden)]
+pub mod internal;
 mod members;
 pub mod process;
 mod published;

@@ -7,37 +7,28 @@
 //!   LiveNode    other nodes and the debug endpoints reach them
 //! ```
 
-mod former_groups;
 mod shards;
 
 use std::{
     collections::BTreeSet,
     net::TcpListener,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-        mpsc,
-    },
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
 
-use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
+use quorate_clerk::{Clerk, Message as ToClerk};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
     BackupOf, ClientPort, Exchange, Extras, GroupStatus, Kill, Measured, Message as ToMonitor,
     Monitor, NodeStatus, Sources,
 };
-use quorate_gateway::{
-    AccessControl, Config as GatewayConfig, Counts, HttpSink, Message as ToGateway, NodeInfo,
-    Redirect as GatewayRedirect, Totals,
-};
+use quorate_gateway::{Counts, HttpSink, Message as ToGateway, Totals};
 use quorate_placement::Message as ToPlacement;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Changed, Stages};
-use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
-use quorate_shardmaster::Configuration;
+use quorate_runtime::{Mailbox, PendingActor, Sender, Transport};
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -45,12 +36,13 @@ use tokio::{
 
 use crate::{
     ask::ask,
-    config::{NodeConfig, NodeFile, Redirect},
+    config::{NodeConfig, NodeFile},
     error::NodeError,
     frontend::{
         admin::{self, AdminService},
         archive::{ArchiveService, PendingArchiver},
-        clients::{ConfigurationCache, changes, describe, look, node_info},
+        clients::{ConfigurationCache, describe},
+        command_path::{CommandPath, Machine},
         gateway_threads::{self, PendingGateway},
         log_windows,
         monitor::{self, Meters},
@@ -58,10 +50,9 @@ use crate::{
     },
     group::{
         actors::{Directories, Services},
-        settings::{GROUP, SHARDS, first_groups, first_stage, group_config, groups, masters},
+        settings::{SHARDS, first_groups, first_stage, group_config},
     },
     host::{
-        cold::clerk_budget,
         links::{self, Links},
         protection::remember_users,
         resources::{ClientPorts, Resources},
@@ -278,7 +269,8 @@ impl<'a> Groups<'a> {
         let Wiring { host, clerk, gateway, monitor, links, members, inboxes, .. } = &self.wiring;
         let counts = Counts::default();
         let totals = counts.totals();
-        let newest = self.start_clerk(actors.clerk, totals.clone());
+        let (newest, _) =
+            self.command_path().start_clerk(actors.clerk, host.cold.clone(), totals.clone());
         let (http, connections) = tokio::sync::mpsc::channel(quorate_dashboard::CONNECTIONS_MAX);
         self.start_gateway((actors.gateway, http), actors.listener, &newest, counts)?;
         let asked = gateway.clone();
@@ -305,58 +297,20 @@ impl<'a> Groups<'a> {
         Ok(Frontend { groups: self, totals, client_port })
     }
 
-    fn start_clerk(&self, actor: PendingActor<Clerk>, totals: Arc<Totals>) -> ConfigurationCache {
-        let Wiring { resources, gateway, members, .. } = &self.wiring;
-        let (me, directories) = (resources.me.node, self.directories.clone());
-        let clerk_config = ClerkConfig {
-            retry: Duration::from_millis(if resources.config.lossy_network { 100 } else { 500 }),
-            deadline: Some(Duration::from_millis(resources.config.request_deadline_ms)),
-            under_way_max: 8192,
-            sessions: true,
-        };
-        let (users, known) = (gateway.clone(), members.clone());
-        // The number of the last configuration that this run of the clerk has seen.
-        let seen = Arc::new(AtomicU64::new(0));
-        let forgotten = seen.clone();
-        let started = Sender::from_fn(move |from, ()| {
-            forgotten.store(0, Relaxed);
-            users.send(from, ToGateway::ClerkStarted);
-            known.tell_clerk(from);
-        });
-        let (users, newest) = (gateway.clone(), Publisher::new(None));
-        let (cache, clerk) = (newest.reader(), actor.mailbox());
-        let configured = Sender::from_fn(move |from, configuration: Arc<Configuration>| {
-            newest.set(Some(configuration.clone()));
-            let missed = seen.swap(configuration.number, Relaxed) + 1..configuration.number;
-            former_groups::introduce(from, &clerk, &newest.reader(), missed);
-            users.send(from, ToGateway::Configured(configuration));
-        });
-        let masters: Vec<NodeId> = masters(&resources.config);
-        // A node without a replica forwards to its peers until its group admits it.
-        let all = members.peer_directory().machines().into_iter();
-        let servers: Vec<NodeId> =
-            all.filter(|node| (*node == me) != self.awaited.contains(&GROUP)).collect();
-        let replicas = self.replicas.clone();
-        let tier = self.wiring.host.cold.clone();
-        // Clients that are redirected compute hash slots themselves, so their stores have no families.
-        let finds_families = resources.config.redirect == Redirect::Never;
-        actor.spawn(move |ctx| {
-            let (nodes, masters) = (masters.clone(), directories.masters.clone());
-            let layout = match replicas.sharding().is_sharded() {
-                true => Layout::Sharded { nodes, masters },
-                false => Layout::Divisible { group: GROUP, nodes: servers.clone(), masters },
-            };
-            let servers = Servers {
-                layout,
-                servers: directories.servers.clone(),
-                started: Some(started.clone()),
-                configured: Some(configured.clone()),
-            };
-            let budget = tier.clone().map(|tier| clerk_budget(tier, totals.clone()));
-            let clerk = Clerk::new(clerk_config, servers, ctx).within(budget);
-            if finds_families { clerk.sampling(ctx) } else { clerk }
-        });
-        cache
+    fn command_path(&self) -> CommandPath {
+        let Wiring { resources, name, clerk, gateway, links, reachable, members, .. } =
+            &self.wiring;
+        CommandPath {
+            settings: resources.config.clone(),
+            name: *name,
+            clerk: clerk.clone(),
+            gateway: gateway.clone(),
+            transport: Arc::new(links.clone()),
+            directories: self.directories.clone(),
+            replicas: self.replicas.clone(),
+            members: members.clone(),
+            reachable: reachable.clone(),
+        }
     }
 
     fn start_gateway(
@@ -367,18 +321,9 @@ impl<'a> Groups<'a> {
         counts: Counts,
     ) -> Result<(), NodeError> {
         let Groups { wiring, directories, replicas, .. } = self;
-        let Wiring { resources, ports, host, clerk, gateway, links, reachable, members, .. } =
-            wiring;
-        let (me, name) = (resources.me.node, wiring.name);
-        let info = NodeInfo {
-            access: AccessControl::new(
-                ports.users.clone(),
-                resources.config.protected_mode == Some(true),
-            ),
-            ..node_info(&members.peer_directory(), &describe(&resources.config, reachable))
-        };
+        let Wiring { resources, ports, host, clerk, links, reachable, members, .. } = wiring;
         let admin = AdminService {
-            me: name,
+            me: wiring.name,
             file: NodeFile { config: resources.config.clone(), extras: resources.extras.clone() },
             tls: resources.encryptions.as_ref().map(|both| both.clients.tls.clone()),
             clerk: clerk.clone(),
@@ -393,46 +338,25 @@ impl<'a> Groups<'a> {
         };
         let (admin_calls, calls) = admin::calls();
         actix_rt::spawn(admin.serve(calls));
-        let (others, peers) =
-            (members.clone(), Peers::new(gateway.clone(), Arc::new(links.clone())));
-        let others = Sender::from_fn(move |from, (to, message): (Option<NodeId>, ToGateway)| {
-            let machines = others.peer_directory().machines().into_iter();
-            let is_meant = |node: &NodeId| *node != me && to.is_none_or(|to| to == *node);
-            let machines: Vec<NodeId> = machines.filter(is_meant).collect();
-            peers.send_all(from, &machines, message);
-        });
-        let listen = duplicate(&ports.resp)?;
-        let listen_sentinel = ports.sentinel.as_ref().map(duplicate).transpose()?;
-        let encryption = resources.encryptions.as_ref().map(|both| both.clients.clone());
-        let look =
-            gateway_threads::on_this_thread(look(replicas, newest, gateway, (name, members)));
-        let remember_users = remember_users(host.files.clone(), &resources.dir.users());
-        let changes = changes(listener, replicas, gateway, name);
-        let (settings, clients_max) = (resources.config.clone(), resources.clients_max);
-        let (clerk, is_divided) = (clerk.clone(), replicas.sharding().is_placed());
-        actor.spawn(reachable.clone(), http, move || GatewayConfig {
-            others,
-            listen,
-            listen_sentinel,
-            clerk,
-            encryption,
-            info,
-            redirect: match settings.redirect {
-                Redirect::Never => GatewayRedirect::Never,
-                Redirect::Always => GatewayRedirect::Always,
-            },
-            groups: groups(settings.sharding.as_ref()),
-            is_divided,
-            clients_max,
-            login_deadline: Duration::from_millis(settings.login_deadline_ms),
+        let sentinel = ports.sentinel.as_ref().map(duplicate).transpose()?;
+        let listeners = Box::new((duplicate(&ports.resp)?, sentinel));
+        let path = self.command_path();
+        let machine = Machine {
+            users: ports.users.clone(),
+            remember_users: remember_users(host.files.clone(), &resources.dir.users()),
+            encryption: resources.encryptions.as_ref().map(|both| both.clients.clone()),
+            clients_max: resources.clients_max,
             clock: Some(wall_us),
             usage: Some(usage),
-            look,
-            remember_users,
-            changes,
-            members: admin_calls,
-            counts: Rc::new(counts),
-        });
+            look: gateway_threads::on_this_thread(path.look(newest)),
+            admin: admin_calls,
+        };
+        actor.spawn(
+            reachable.clone(),
+            http,
+            listeners,
+            path.wire_gateway(machine, listener, counts),
+        );
         Ok(())
     }
 }
@@ -440,19 +364,12 @@ impl<'a> Groups<'a> {
 impl<'a> Frontend<'a> {
     fn connect(self) -> Result<LiveNode<'a>, NodeError> {
         let Groups { wiring, replicas, .. } = &self.groups;
-        let Wiring { resources, host, clerk, gateway, links, inboxes, members, .. } = wiring;
-        let link_events = wiring.link_events.clone();
+        let Wiring { resources, host, links, inboxes, members, .. } = wiring;
         let is_pinned =
             resources.config.feature_level_max.is_some_and(|it| it < FeatureLevel::NEWEST);
         let (own, known) = (replicas.clone(), members.clone());
         actix_rt::spawn(upgrade::report(own, links.clone(), known, is_pinned, wiring.name));
-        let (replicas, users, routes) = (replicas.clone(), gateway.clone(), clerk.clone());
-        let peer_events = Sender::from_fn(move |from, (node, up)| {
-            link_events.send(from, (node, up));
-            replicas.tell_reachable((node, up), from);
-            users.send(from, ToGateway::Peer(node, up));
-            routes.send(from, ToClerk::Peer(node, up));
-        });
+        let peer_events = self.groups.command_path().peer_events(wiring.link_events.clone());
         let peers = members.peer_directory().peers();
         let exchange = Arc::new(Exchange::new(wall_us()));
         inboxes.open([(wiring.name, exchange.clone() as _)]);

@@ -6,12 +6,12 @@ mod blocked;
 mod caches;
 mod client;
 mod client_table;
-mod config;
+pub(crate) mod config;
 mod counts;
 mod feeds;
 mod handlers;
 mod leaders;
-mod listeners;
+pub(crate) mod listeners;
 mod logins;
 mod masters;
 mod pushes;
@@ -36,8 +36,9 @@ use self::{
     blocked::BlockedClients,
     caches::Caches,
     client_table::ClientTable,
+    config::Wiring,
     leaders::LeaderWatch,
-    listeners::Listeners,
+    listeners::{Listeners, Ports},
     masters::Masters,
     pushes::Pushes,
     remote_listeners::RemoteListeners,
@@ -57,7 +58,8 @@ use crate::{
 
 /// The gateway's actor.
 pub struct Gateway {
-    config: Rc<Config>,
+    config: Rc<Wiring>,
+    ports: Option<Rc<dyn Ports>>,
     info: NodeInfo,
     clients: ClientTable,
     listeners: Listeners,
@@ -80,40 +82,50 @@ pub struct Gateway {
     closes_at: Option<Instant>,
 }
 
+/// Like [`Gateway::new`]. Without ports, it serves only connections in memory.
+pub fn gateway(
+    config: Rc<Wiring>,
+    ports: Option<Rc<dyn Ports>>,
+    reachable: &BTreeSet<NodeId>,
+) -> Gateway {
+    let mut info = config.info.clone();
+    info.redirect = config.redirect;
+    info.clients_max = config.clients_max as u64;
+    info.access.begin_waiting();
+    info.topology.on_groups(config.groups.clone());
+    if config.is_divided {
+        info.topology.on_sharded();
+    }
+    for node in reachable {
+        info.on_peer(*node, true);
+    }
+    Gateway {
+        info,
+        clients: ClientTable::new(config.clone()),
+        listeners: Listeners::default(),
+        threads: Rc::default(),
+        http: None,
+        asks_users: None,
+        requests: Requests::new(config.clone()),
+        leaders: LeaderWatch::default(),
+        reports: Reports::new(config.counts.clone(), Instant::now()),
+        users: UserSync::default(),
+        blocked: BlockedClients::default(),
+        pushes: Pushes::default(),
+        caches: Caches::default(),
+        remote_listeners: RemoteListeners::default(),
+        masters: Masters::default(),
+        began_us: 0,
+        closes_at: None,
+        config,
+        ports,
+    }
+}
+
 impl Gateway {
     /// A gateway without clients; `reachable` are the nodes that answer now.
     pub fn new(config: Rc<Config>, reachable: &BTreeSet<NodeId>) -> Self {
-        let mut info = config.info.clone();
-        info.redirect = config.redirect;
-        info.clients_max = config.clients_max as u64;
-        info.access.begin_waiting();
-        info.topology.on_groups(config.groups.clone());
-        if config.is_divided {
-            info.topology.on_sharded();
-        }
-        for node in reachable {
-            info.on_peer(*node, true);
-        }
-        Gateway {
-            info,
-            clients: ClientTable::new(config.clone()),
-            listeners: Listeners::default(),
-            threads: Rc::default(),
-            http: None,
-            asks_users: None,
-            requests: Requests::new(config.clone()),
-            leaders: LeaderWatch::default(),
-            reports: Reports::new(config.counts.clone(), Instant::now()),
-            users: UserSync::default(),
-            blocked: BlockedClients::default(),
-            pushes: Pushes::default(),
-            caches: Caches::default(),
-            remote_listeners: RemoteListeners::default(),
-            masters: Masters::default(),
-            began_us: 0,
-            closes_at: None,
-            config,
-        }
+        gateway(Rc::new(Wiring::from(&*config)), Some(config), reachable)
     }
 
     /// Leaves the clients' sockets to these threads.
@@ -372,8 +384,10 @@ impl Actor for Gateway {
         self.update_time(ctx);
         let peers = self.info.topology.peers().to_vec();
         self.info.topology.expect_links(&peers, self.info.now_us);
-        if let Err(error) =
-            self.listeners.start(&self.config, &self.threads, self.http.as_ref(), ctx.mailbox())
+        let (totals, http) = (self.config.counts.totals(), self.http.as_ref());
+        if let Some(ports) = &self.ports
+            && let Err(error) =
+                self.listeners.start(&**ports, &totals, &self.threads, http, ctx.mailbox())
         {
             ctx.fatal(format!("cannot listen for clients: {error}"));
         }

@@ -10,7 +10,7 @@ use quorate_tls::Tls;
 use rustls::ServerConnection;
 use tokio::net::TcpStream;
 
-use crate::socket::read_available;
+use crate::stream::read_available;
 
 /// The first byte of a TLS handshake. No request starts with it.
 pub(crate) const FIRST_BYTE: u8 = 0x16;

@@ -33,6 +33,7 @@
 //! GATEWAY-8. Once a change of users is acknowledged, each gateway has it, or queries the store
 //!     before it serves again. A gateway always answers commands about its node, since an operator
 //!     needs them to repair a cluster.
+//! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was asked.
 //!
 //! # Deviations
 //! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at
@@ -63,6 +64,7 @@ mod load;
 mod messages;
 mod node;
 mod order;
+mod pipe;
 mod scripts;
 mod session;
 mod settings;
@@ -70,6 +72,7 @@ mod slots;
 mod slow_log;
 mod socket;
 mod socket_threads;
+mod stream;
 mod tally;
 mod waiting;
 
@@ -105,6 +108,19 @@ pub use slow_log::SlowLogCall;
 pub use socket::Socket;
 pub use socket_threads::SocketThreads;
 pub use tally::Tally;
+
+/// What only the node and the simulator need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{
+        actor::{
+            config::Wiring,
+            gateway,
+            listeners::{Ports, connect},
+        },
+        pipe::Pipe,
+    };
+}
 
 /// The former name of [`KeyspaceStats`].
 pub type Held = KeyspaceStats;

@@ -2,8 +2,8 @@
 
 use std::{
     cell::RefCell,
-    io::{self, Read},
-    net::{Shutdown, SocketAddr},
+    io,
+    net::SocketAddr,
     rc::Rc,
     sync::{
         Arc, OnceLock,
@@ -16,15 +16,15 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BytesMut};
 use quorate_tls::Encryption;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::{io::Interest, net::TcpStream, sync::Notify, task::spawn_local, time::timeout};
+use tokio::{sync::Notify, task::spawn_local, time::timeout};
 
 use crate::{
     encrypted::{FIRST_BYTE, TlsSession},
     http::{self, HttpSink, HttpStream},
     messages::{ConnectionId, Message},
+    stream::Stream,
 };
 
 /// The size of one socket read.
@@ -33,14 +33,6 @@ pub(crate) const READ_BYTES: usize = 64 * 1024;
 const UNREAD_AFTER: Duration = Duration::from_secs(1);
 /// How long input is still drained after a connection has ended.
 const LINGER: Duration = Duration::from_secs(1);
-
-/// The idle time before TCP keepalive probes start. It equals Redis' default.
-const KEEPALIVE: Duration = Duration::from_secs(300);
-
-/// Three unanswered probes close the connection, after ten minutes in total.
-fn keepalive() -> TcpKeepalive {
-    TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(3)
-}
 
 /// The error for a plaintext client when TLS is required.
 const ONLY_TLS: &[u8] =
@@ -54,7 +46,7 @@ pub(crate) type ToGateway = Rc<dyn Fn(Message)>;
 
 /// A client's socket, shared by the gateway and the task that reads it.
 pub struct Socket {
-    stream: TcpStream,
+    stream: Stream,
     /// Set after the handshake, if the client uses TLS.
     encrypted: OnceLock<TlsSession>,
     pub(crate) peer: SocketAddr,
@@ -72,34 +64,16 @@ pub struct Socket {
     go_on: Notify,
     /// The size of the next read. An encrypted one may add a record.
     read_bytes: AtomicUsize,
-}
-
-/// Reads up to `room` bytes. A short read has emptied the socket, so it clears the readiness flag.
-/// This saves a system call that would return nothing.
-pub(crate) fn read_available(
-    stream: &TcpStream,
-    room: usize,
-    read: impl FnOnce() -> io::Result<usize>,
-) -> io::Result<usize> {
-    let mut taken = None;
-    let emptied = stream.try_io(Interest::READABLE, || {
-        let length = read()?;
-        taken = Some(length);
-        if length == 0 || length == room { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
-    });
-    taken.map_or_else(|| emptied.map(|()| 0), Ok)
+    /// The client has made room for output that was waiting.
+    has_read: AtomicBool,
 }
 
 impl Socket {
     pub(crate) fn new(
-        stream: TcpStream,
+        stream: Stream,
         (peer, local): (SocketAddr, SocketAddr),
         is_sentinel: bool,
     ) -> Socket {
-        // Nagle's algorithm must not delay replies.
-        let _ = stream.set_nodelay(true);
-        // Keepalive frees the connection of a client whose machine has disappeared.
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
         Socket {
             stream,
             encrypted: OnceLock::new(),
@@ -112,6 +86,7 @@ impl Socket {
             waits: AtomicBool::new(false),
             go_on: Notify::new(),
             read_bytes: READ_BYTES.into(),
+            has_read: AtomicBool::new(false),
         }
     }
 
@@ -130,7 +105,7 @@ impl Socket {
         let mut first = [0];
         // If TLS is optional, a client may stay silent.
         let silence = if encryption.is_required { deadline } else { Duration::MAX };
-        let length = timeout(silence, self.stream.peek(&mut first)).await??;
+        let length = timeout(silence, self.stream.tcp()?.peek(&mut first)).await??;
         if length > 0 && first == [FIRST_BYTE] {
             let handshake = self.clone().shake_hands(TlsSession::new(&encryption.tls)?);
             let handshake = encryption.handshakes.run(handshake);
@@ -153,7 +128,7 @@ impl Socket {
         let mut behind = BytesMut::new();
         while encrypted.is_handshaking() {
             self.stream.readable().await?;
-            match encrypted.read(&self.stream, &mut behind, READ_BYTES) {
+            match encrypted.read(self.stream.tcp()?, &mut behind, READ_BYTES) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => {}
@@ -167,13 +142,8 @@ impl Socket {
             .filter(|most| *most < READ_BYTES)
             .unwrap_or(usize::MAX);
         match self.encrypted.get() {
-            None => {
-                let room = (buffer.capacity() - buffer.len()).min(most);
-                read_available(&self.stream, room, || {
-                    self.stream.try_read_buf(&mut buffer.limit(most))
-                })
-            }
-            Some(encrypted) => encrypted.read(&self.stream, buffer, most),
+            None => self.stream.try_read(buffer, most),
+            Some(encrypted) => encrypted.read(self.stream.tcp()?, buffer, most),
         }
     }
 
@@ -181,7 +151,7 @@ impl Socket {
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.encrypted.get() {
             None => self.stream.try_write(bytes),
-            Some(encrypted) => encrypted.write(&self.stream, bytes),
+            Some(encrypted) => encrypted.write(self.stream.tcp()?, bytes),
         }
     }
 
@@ -216,7 +186,7 @@ impl Socket {
     /// Tells the client that nothing more is written.
     pub(crate) fn end_output(&self) {
         self.end_encryption();
-        let _ = SockRef::from(&self.stream).shutdown(Shutdown::Write);
+        self.stream.end_output();
     }
 
     /// Whether accepted bytes are still buffered. An empty write flushes them.
@@ -226,33 +196,22 @@ impl Socket {
 
     /// Sends an error and closes the socket immediately.
     pub(crate) fn refuse(&self, why: &[u8]) {
-        // Best effort: do not wait for a client that is not reading. The runtime may not know yet that a new socket is
-        // ready, so bypass it.
-        let raw = SockRef::from(&self.stream);
-        let _ = if self.encrypted.get().is_some() { self.try_write(why) } else { raw.send(why) };
+        // Best effort: do not wait for a client that is not reading.
+        let _ =
+            if self.is_encrypted() { self.try_write(why) } else { self.stream.write_at_once(why) };
         self.end_encryption();
-        // Closing with unread input would reset the connection, and the client would miss the
-        // error.
-        while (&*raw).read(&mut [0; 4096]).is_ok_and(|length| length > 0) {}
-        let _ = raw.shutdown(Shutdown::Both);
+        self.stream.close();
     }
 
     fn end_encryption(&self) {
-        if let Some(encrypted) = self.encrypted.get() {
-            encrypted.end(&self.stream);
+        if let (Some(encrypted), Ok(stream)) = (self.encrypted.get(), self.stream.tcp()) {
+            encrypted.end(stream);
         }
     }
 
-    /// Discards the available input. Returns `true` at the end of the stream.
-    fn drain_input(&self) -> bool {
-        let mut forgotten = [0; 4096];
-        loop {
-            match self.stream.try_read(&mut forgotten) {
-                Ok(0) => return true,
-                Ok(_) => {}
-                Err(error) => return error.kind() != io::ErrorKind::WouldBlock,
-            }
-        }
+    /// Whether the client has read some of a long output since the last call.
+    pub(crate) fn take_progress(&self) -> bool {
+        self.has_read.swap(false, Relaxed)
     }
 
     /// Lets the reader continue.
@@ -356,7 +315,8 @@ fn read_some(socket: &Socket, buffer: &ReadBuffer) -> io::Result<BytesMut> {
 /// client would get an error instead.
 async fn linger(socket: &Socket) {
     socket.end_output();
-    let rest = async { while socket.stream.readable().await.is_ok() && !socket.drain_input() {} };
+    let rest =
+        async { while socket.stream.readable().await.is_ok() && !socket.stream.drain_input() {} };
     // A client that keeps writing is reset after the timeout.
     let _ = timeout(LINGER, rest).await;
 }
@@ -395,7 +355,10 @@ async fn write_rest(id: ConnectionId, socket: Arc<Socket>, mut rest: BytesMut, g
             break;
         }
         match socket.try_write(&rest) {
-            Ok(written) => rest.advance(written),
+            Ok(written) => {
+                socket.has_read.store(true, Relaxed);
+                rest.advance(written);
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(_) => {
                 gateway(Message::Closed(id));
@@ -404,20 +367,4 @@ async fn write_rest(id: ConnectionId, socket: Arc<Socket>, mut rest: BytesMut, g
         }
     }
     gateway(Message::Written(id));
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn connection_to_a_dead_host_is_dropped_after_ten_minutes() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let socket =
-            Socket::new(TcpStream::connect(address).await.unwrap(), (address, address), false);
-        let set = SockRef::from(&socket.stream);
-        let probes = set.tcp_keepalive_interval().unwrap() * set.tcp_keepalive_retries().unwrap();
-        assert_eq!(set.tcp_keepalive_time().unwrap() + probes, Duration::from_secs(600));
-    }
 }

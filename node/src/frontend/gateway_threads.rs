@@ -3,7 +3,10 @@
 use std::{env, rc::Rc, thread};
 
 use actix_rt::Arbiter;
-use quorate_gateway::{Config, Gateway, HttpSink, Message, SocketThreads};
+use quorate_gateway::{
+    Gateway, HttpSink, Message, SocketThreads,
+    internal::{Ports, Wiring, gateway},
+};
 use quorate_protocol::{Name, Role};
 use quorate_runtime::{Mailbox, Node, PendingActor, Sender};
 use tokio::sync::oneshot;
@@ -50,8 +53,8 @@ pub(crate) fn on_this_thread(sender: Sender<()>) -> Sender<()> {
     })
 }
 
-/// A [`Config`] cannot move between threads, so the gateway's thread makes it.
-type Start = (Reachable, HttpSink, Box<dyn FnOnce() -> Config + Send>);
+/// A [`Wiring`] cannot move between threads, so the gateway's thread makes it.
+type Start = (Reachable, HttpSink, Box<dyn Ports + Send>, Box<dyn FnOnce() -> Wiring + Send>);
 
 /// A gateway that has a mailbox, and does not run yet.
 pub(crate) struct PendingGateway {
@@ -77,10 +80,10 @@ impl PendingGateway {
         let threads = SocketThreads::start(for_sockets, &mailbox).map_err(|_| NodeError::NoThread);
         let threads = Rc::new(threads?);
         actix_rt::spawn(async move {
-            let Ok((reachable, http, config)) = started.await else { return };
-            let config = Rc::new(config());
+            let Ok((reachable, http, ports, config)) = started.await else { return };
+            let (config, ports) = (Rc::new(config()), Rc::<dyn Ports + Send>::from(ports));
             actor.spawn(move |_| {
-                let gateway = Gateway::new(config.clone(), &reachable.get());
+                let gateway = gateway(config.clone(), Some(ports.clone()), &reachable.get());
                 gateway.with_threads(threads.clone()).with_http(http.clone())
             });
         });
@@ -97,10 +100,13 @@ impl PendingGateway {
         self,
         reachable: Reachable,
         http: HttpSink,
-        config: impl FnOnce() -> Config + Send + 'static,
+        ports: Box<dyn Ports + Send>,
+        config: impl FnOnce() -> Wiring + Send + 'static,
     ) {
         // The receiver is gone only if the node has stopped.
-        actix_rt::spawn(async move { _ = self.start.send((reachable, http, Box::new(config))) });
+        actix_rt::spawn(
+            async move { _ = self.start.send((reachable, http, ports, Box::new(config))) },
+        );
     }
 }
 

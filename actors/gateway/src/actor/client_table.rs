@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{
     client::{Client, Clients},
-    config::Config,
+    config::Wiring,
     logins::{self, PendingLogins},
     throttle::Throttle,
 };
@@ -31,7 +31,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 /// The connected clients. Other modules modify clients, but only this table adds and removes them.
 pub(super) struct ClientTable {
-    config: Rc<Config>,
+    config: Rc<Wiring>,
     clients: Clients,
     logins: PendingLogins,
     throttle: Throttle,
@@ -46,7 +46,7 @@ pub(super) struct ClientTable {
 }
 
 impl ClientTable {
-    pub(super) fn new(config: Rc<Config>) -> ClientTable {
+    pub(super) fn new(config: Rc<Wiring>) -> ClientTable {
         // The connections from before a restart are closed.
         config.counts.totals.clients.store(0, Relaxed);
         ClientTable {
@@ -207,6 +207,9 @@ impl ClientTable {
     /// periodically.
     pub(super) fn look(&mut self, node: &mut NodeInfo, now: Instant) {
         self.throttle.look_at_favoured(&mut self.clients);
+        // A client that reads a long reply slowly is neither stalled nor idle.
+        let readers = self.clients.values_mut().filter(|client| client.socket.take_progress());
+        readers.for_each(|client| client.active = now);
         let is_stalled =
             |client: &&Client| client.only_writes && now >= client.active + STALLED_AFTER;
         self.stalled = self.clients.values().filter(is_stalled).map(|client| client.unread).sum();

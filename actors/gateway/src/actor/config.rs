@@ -51,3 +51,62 @@ pub struct Config {
     /// Keeps connection ids and counters across restarts.
     pub counts: Rc<Counts>,
 }
+
+/// A [`Config`] without its ports, which the simulator lacks.
+pub struct Wiring {
+    /// See [`Config::clerk`].
+    pub clerk: Mailbox<ToClerk>,
+    /// See [`Config::encryption`].
+    pub encryption: Option<Encryption>,
+    /// See [`Config::info`].
+    pub info: NodeInfo,
+    /// See [`Config::redirect`].
+    pub redirect: Redirect,
+    /// See [`Config::groups`].
+    pub groups: BTreeMap<GroupId, Vec<NodeId>>,
+    /// See [`Config::is_divided`].
+    pub is_divided: bool,
+    /// See [`Config::clients_max`].
+    pub clients_max: usize,
+    /// See [`Config::login_deadline`].
+    pub login_deadline: Duration,
+    /// See [`Config::clock`].
+    pub clock: Option<fn() -> u64>,
+    /// See [`Config::usage`].
+    pub usage: Option<fn() -> Usage>,
+    /// See [`Config::look`].
+    pub look: Sender<()>,
+    /// See [`Config::remember_users`].
+    pub remember_users: Sender<Arc<Users>>,
+    /// See [`Config::others`].
+    pub others: Sender<(Option<NodeId>, Message)>,
+    /// See [`Config::changes`].
+    pub changes: Sender<bool>,
+    /// See [`Config::members`].
+    pub members: Sender<(Manage, Sender<MembershipOutcome>)>,
+    /// See [`Config::counts`].
+    pub counts: Rc<Counts>,
+}
+
+impl From<&Config> for Wiring {
+    fn from(config: &Config) -> Wiring {
+        Wiring {
+            clerk: config.clerk.clone(),
+            encryption: config.encryption.clone(),
+            info: config.info.clone(),
+            redirect: config.redirect,
+            groups: config.groups.clone(),
+            is_divided: config.is_divided,
+            clients_max: config.clients_max,
+            login_deadline: config.login_deadline,
+            clock: config.clock,
+            usage: config.usage,
+            look: config.look.clone(),
+            remember_users: config.remember_users.clone(),
+            others: config.others.clone(),
+            changes: config.changes.clone(),
+            members: config.members.clone(),
+            counts: config.counts.clone(),
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::TcpListener,
+    net::{Ipv4Addr, TcpListener},
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -12,7 +12,38 @@ use quorate_runtime::Mailbox;
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::{config::Config, counts::Totals};
-use crate::{ConnectionId, HttpSink, Message, Socket, SocketThreads};
+use crate::{ConnectionId, HttpSink, Message, Socket, SocketThreads, pipe::Pipe, stream::Stream};
+
+/// The owner of a gateway's listeners, which stay bound while the actor restarts.
+pub trait Ports {
+    /// Returns the listener for clients, and the one for clients that require a sentinel.
+    fn listeners(&self) -> (&TcpListener, Option<&TcpListener>);
+}
+
+impl Ports for Config {
+    fn listeners(&self) -> (&TcpListener, Option<&TcpListener>) {
+        (&self.listen, self.listen_sentinel.as_ref())
+    }
+}
+
+impl Ports for (TcpListener, Option<TcpListener>) {
+    fn listeners(&self) -> (&TcpListener, Option<&TcpListener>) {
+        (&self.0, self.1.as_ref())
+    }
+}
+
+/// Opens a connection in memory, as a client on the gateway's machine.
+pub fn connect(gateway: &Mailbox<Message>, totals: &Totals) -> Pipe {
+    let (id, (client, server)) = (next_id(totals), Pipe::pair());
+    let address = |port| (Ipv4Addr::LOCALHOST, port).into();
+    let socket = Socket::new(Stream::Pipe(server), (address(id.0 as u16), address(0)), false);
+    gateway.send(gateway.name(), Message::Opened(id, Arc::new(socket)));
+    client
+}
+
+fn next_id(totals: &Totals) -> ConnectionId {
+    ConnectionId(totals.last_connection.fetch_add(1, Relaxed) + 1)
+}
 
 /// The tasks end when this is dropped.
 #[derive(Default)]
@@ -22,13 +53,15 @@ impl Listeners {
     /// Sends each new client of the configured ports to `gateway`.
     pub(super) fn start(
         &mut self,
-        config: &Config,
+        ports: &dyn Ports,
+        totals: &Arc<Totals>,
         threads: &Rc<SocketThreads>,
         http: Option<&HttpSink>,
         gateway: &Mailbox<Message>,
     ) -> io::Result<()> {
-        let sentinel = config.listen_sentinel.iter().map(|listen| (listen, true));
-        for (listen, is_sentinel) in [(&config.listen, false)].into_iter().chain(sentinel) {
+        let (clients, sentinel) = ports.listeners();
+        let sentinel = sentinel.map(|listen| (listen, true));
+        for (listen, is_sentinel) in [(clients, false)].into_iter().chain(sentinel) {
             let listen = TcpListener::try_clone(listen)?;
             listen.set_nonblocking(true)?;
             let listen = tokio::net::TcpListener::from_std(listen)?;
@@ -37,7 +70,7 @@ impl Listeners {
                 (is_sentinel, http.filter(|_| !is_sentinel).cloned()),
                 threads.clone(),
                 gateway.clone(),
-                config.counts.totals(),
+                totals.clone(),
             );
             self.0.push(spawn_local(task).abort_handle());
         }
@@ -62,9 +95,9 @@ async fn accept(
         match listen.accept().await {
             Ok((stream, peer)) => {
                 let Ok(local) = stream.local_addr() else { continue };
-                let id = ConnectionId(totals.last_connection.fetch_add(1, Relaxed) + 1);
+                let id = next_id(&totals);
                 let Ok(stream) = threads.adopt(id, stream) else { continue };
-                let mut socket = Socket::new(stream, (peer, local), is_sentinel);
+                let mut socket = Socket::new(stream.into(), (peer, local), is_sentinel);
                 socket.http.clone_from(&http);
                 gateway.send(gateway.name(), Message::Opened(id, Arc::new(socket)));
             }

@@ -13,7 +13,7 @@ use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
     client::{Client, outcomes_to},
-    config::Config,
+    config::Wiring,
 };
 use crate::{ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work};
 
@@ -21,7 +21,7 @@ use crate::{ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work}
 const OWN: ConnectionId = ConnectionId(u64::MAX - 2);
 
 pub(super) struct Requests {
-    config: Rc<Config>,
+    config: Rc<Wiring>,
     /// The operations of this turn, with their tokens. Each connection is a stream.
     batch: Vec<(u64, Stream, Op)>,
     /// The request behind each token that has no outcome yet.
@@ -31,7 +31,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(config: Rc<Config>) -> Requests {
+    pub(super) fn new(config: Rc<Wiring>) -> Requests {
         Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None }
     }
 
