@@ -150,7 +150,7 @@ spec:
               app.kubernetes.io/instance: "quorate"
       containers:
         - name: quorate
-          image: "quorate:0.1.1"
+          image: "quorate:0.1.2"
           imagePullPolicy: IfNotPresent
           command: [quorate, pod, run, --engine, paxos]
           lifecycle:

@@ -72,7 +72,7 @@ begin() {
   local command
   command=$(page_command "$1" "$2") || exit
   # What cargo would build is there.
-  command=${command/cargo run --profile quick --/quorate}
+  command=${command/cargo run --/quorate}
   rm -f log
   bash -c "exec $command" >log 2>&1 &
   running+=($!)

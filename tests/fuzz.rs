@@ -40,7 +40,7 @@ macro_rules! each_decoder {
             $(#[test]
             #[ignore = "long"]
             fn $name() {
-                super::fuzz_decoder(stringify!($name), 20_000);
+                super::fuzz_decoder(stringify!($name), quorate_test_support::size::sized(3_000, 20_000));
             })*
         }
     };

@@ -14,6 +14,7 @@ use quorate_persistence::Scratch;
 use quorate_protocol::{FeatureLevel, NodeId, log::Index};
 use quorate_rsm::{At, StateMachine, machine::ColdValues};
 use quorate_sim::{Client, ENGINES, Options, Peer, PutError, World, for_each_seed, run, wait_for};
+use quorate_test_support::size::sized;
 
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
@@ -39,7 +40,7 @@ fn random_value(world: &World) -> Bytes {
 #[test]
 fn px_08_frees_forgotten_instance_memory() {
     let _alone = alone();
-    for_each_seed("PX-08", 3, |seed| {
+    for_each_seed("PX-08", sized(1, 3), |seed| {
         run(seed, Options::servers(3), async |world| {
             world.start_all(true);
             let peers: Vec<Peer> =
@@ -96,7 +97,7 @@ fn px_08_frees_forgotten_instance_memory() {
 #[ignore = "long"]
 fn kv_03_server_frees_log_memory() {
     let _alone = alone();
-    for_each_seed("KV-03", 2, |seed| {
+    for_each_seed("KV-03", sized(1, 2), |seed| {
         for reads_in_log in [false, true] {
             let options = Options { reads_in_log, ..Options::servers(3) };
             run(seed, options, async |world| {

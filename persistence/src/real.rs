@@ -1,8 +1,8 @@
-//! The disk of this machine: `std::fs`, temporary files by `tempfile`, locks by `fs4`.
+//! The disk of this machine: `std::fs`, and temporary files by `tempfile`.
 
 mod direct;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,6 @@ use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use fs4::fs_std::FileExt;
 use tempfile::NamedTempFile;
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};
@@ -213,7 +212,9 @@ impl Disk for RealDisk {
     }
 
     fn available_bytes(&self, dir: &Path) -> Result<u64, DiskError> {
-        with_context("query the free space of", dir, fs4::available_space(dir))
+        let free =
+            rustix::fs::statvfs(dir).map(|system| system.f_bavail.saturating_mul(system.f_frsize));
+        with_context("query the free space of", dir, free.map_err(io::Error::from))
     }
 
     fn lock(&self, dir: &Path) -> Result<DirLock, DiskError> {
@@ -221,10 +222,10 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         let opened = options.create(true).truncate(false).write(true).open(&path);
         let file = with_context("open", &path, opened)?;
-        // Use the qualified name, because the standard library has methods of the same name.
-        match with_context("lock", &path, FileExt::try_lock_exclusive(&file))? {
-            true => Ok(DirLock::new(Box::new(file))),
-            false => Err(DiskError::InUse { path: dir.to_path_buf() }),
+        match file.try_lock() {
+            Ok(()) => Ok(DirLock::new(Box::new(file))),
+            Err(TryLockError::WouldBlock) => Err(DiskError::InUse { path: dir.to_path_buf() }),
+            Err(TryLockError::Error(error)) => with_context("lock", &path, Err(error)),
         }
     }
 }

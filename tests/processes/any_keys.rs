@@ -42,7 +42,6 @@ fn append_to(key: &str, named: &str, connection: &mut Connection) -> redis::Redi
 }
 
 #[test]
-#[ignore = "long"]
 fn unresponsive_group_delays_only_the_commands_that_need_its_keys() {
     on_each_engine(|engine| {
         let mut cluster = apart(engine);
@@ -74,7 +73,6 @@ fn unresponsive_group_delays_only_the_commands_that_need_its_keys() {
 }
 
 #[test]
-#[ignore = "long"]
 fn pipelines_and_blocking_commands_work_across_groups() {
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 3);
     let keys = start(&mut cluster);
@@ -123,7 +121,6 @@ fn pipelines_and_blocking_commands_work_across_groups() {
 
 /// The third group stays at the former feature level.
 #[test]
-#[ignore = "long"]
 fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
     let mut cluster = apart(Engine::Paxos);
     cluster.configs[2].feature_level_max = Some(FeatureLevel(2));
@@ -143,7 +140,6 @@ fn cross_group_commands_fail_until_all_groups_have_the_feature_level() {
 
 /// `QUORATE_ITEMS=1000000` sets the size of the large keys.
 #[test]
-#[ignore = "long"]
 fn small_commands_on_two_groups_take_about_as_long_with_large_keys() {
     const SCRIPT: &str = "redis.call('rpush', KEYS[2], redis.call('lpop', KEYS[1])) \
                           return redis.call('llen', KEYS[2])";

@@ -154,13 +154,11 @@ fn a_round_trip_keeps_every_pair(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_and_restore_keep_every_key_on_paxos() {
     a_round_trip_keeps_every_pair(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_and_restore_keep_every_key_on_raft() {
     a_round_trip_keeps_every_pair(Engine::Raft);
 }
@@ -177,7 +175,6 @@ fn write_versions(cluster: &Cluster, name: &str) -> Vec<u64> {
 }
 
 #[test]
-#[ignore = "long"]
 fn restored_store_never_reuses_a_version_of_the_lost_store() {
     let mut lost = Cluster::started(1);
     ask::<()>(&lost, 0, &["SET", "saved", "old"]);
@@ -274,7 +271,6 @@ fn number(pairs: &Pairs, key: &str) -> u64 {
 /// Clients increment three counters in turn. In a consistent backup no counter exceeds its
 /// predecessor, and all differ by at most one.
 #[test]
-#[ignore = "long"]
 fn backup_under_load_is_consistent_and_holds_all_acknowledged_writes() {
     for engine in ENGINES {
         let cluster = Cluster::started_on(*engine, 3);
@@ -429,19 +425,16 @@ fn a_sharded_store_is_saved_once_while_its_shards_move(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_holds_each_key_once_while_shards_move_on_paxos() {
     a_sharded_store_is_saved_once_while_its_shards_move(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_holds_each_key_once_while_shards_move_on_raft() {
     a_sharded_store_is_saved_once_while_its_shards_move(Engine::Raft);
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_never_holds_half_of_a_cross_group_transfer() {
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(3, 32);
     cluster.start_all();
@@ -466,7 +459,6 @@ fn backup_never_holds_half_of_a_cross_group_transfer() {
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_fails_with_an_error_if_a_group_has_no_majority() {
     let mut cluster = Cluster::new(3).fixed("one group's majority").ready();
     fill(&cluster);
@@ -595,19 +587,16 @@ fn what_one_survivor_has_serves_again(engine: Engine, sharded: bool) {
 }
 
 #[test]
-#[ignore = "long"]
 fn store_is_recovered_from_one_surviving_node_on_paxos() {
     what_one_survivor_has_serves_again(Engine::Paxos, false);
 }
 
 #[test]
-#[ignore = "long"]
 fn store_is_recovered_from_one_surviving_node_on_raft() {
     what_one_survivor_has_serves_again(Engine::Raft, false);
 }
 
 #[test]
-#[ignore = "long"]
 fn sharded_store_is_recovered_from_one_surviving_node() {
     for engine in ENGINES {
         what_one_survivor_has_serves_again(*engine, true);
@@ -662,13 +651,11 @@ fn survivors_are_put_together(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn recovery_from_several_survivors_prefers_committed_entries_on_paxos() {
     survivors_are_put_together(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn recovery_from_several_survivors_prefers_committed_entries_on_raft() {
     survivors_are_put_together(Engine::Raft);
 }
@@ -721,19 +708,16 @@ fn a_restore_ends_whole_whatever_dies_meanwhile(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn restore_completes_despite_killed_processes_on_paxos() {
     a_restore_ends_whole_whatever_dies_meanwhile(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn restore_completes_despite_killed_processes_on_raft() {
     a_restore_ends_whole_whatever_dies_meanwhile(Engine::Raft);
 }
 
 #[test]
-#[ignore = "long"]
 fn directory_corruption_is_reported_by_file_and_offset() {
     let mut cluster = Cluster::of(Engine::Raft, 1).fixed("one log's files");
     cluster.configs[0].log_bytes_max = 64 * 1024;

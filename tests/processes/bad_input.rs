@@ -74,7 +74,6 @@ fn node_survives_garbage_on_every_port() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_survives_a_half_open_handshake_and_a_4_gib_frame() {
     let cluster = Cluster::started(3);
     let peer: SocketAddr = cluster.configs[0].listen_peer;
@@ -90,7 +89,6 @@ fn node_survives_a_half_open_handshake_and_a_4_gib_frame() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_of_another_cluster_is_refused_with_a_specific_error() {
     let mut cluster = Cluster::started(3);
     cluster.kill(2);
@@ -137,7 +135,6 @@ fn assert_says(text: &str, words: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
 fn locked_or_foreign_data_directory_is_refused() {
     let mut cluster = Cluster::new(1).fixed("one node's directory").ready();
     let mut second = Cluster::new(1).fixed("one node's directory");

@@ -109,7 +109,6 @@ fn serving(awaited: &[String], step: usize) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long"]
 fn blocked_clients_and_subscribers_get_the_same_replies_as_from_redis() {
     let Some(redis) = Redis::start() else { return };
     let cluster = Cluster::started(3);

@@ -12,7 +12,6 @@ fn unix_ms() -> u128 {
 }
 
 #[test]
-#[ignore = "long"]
 fn absolute_deadline_expires_during_downtime_and_across_a_restore() {
     on_each_engine(|engine| {
         // The second node has no replica of the keys. It forwards its GET in an encoding without a
@@ -46,7 +45,6 @@ fn absolute_deadline_expires_during_downtime_and_across_a_restore() {
 }
 
 #[test]
-#[ignore = "long"]
 fn new_group_reports_deadlines_in_unix_time_before_its_first_write() {
     const TTL_MS: u128 = 3_600_000;
     let cluster = Cluster::new(3).fixed("growth").ready();

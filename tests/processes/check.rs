@@ -109,7 +109,6 @@ fn a_violation_is_shown_as_text_as_json_and_as_a_picture() {
 }
 
 #[test]
-#[ignore = "long"]
 fn check_over_budget_reports_unknown_and_suggests_a_larger_budget() {
     let history = hard();
     let (code, out, _) = check_text(&history, &["--budget", "1"]);
@@ -182,7 +181,6 @@ fn documented_example_is_a_valid_history() {
 }
 
 #[test]
-#[ignore = "long"]
 fn history_recorded_by_bench_passes_the_check() {
     let cluster = crate::common::Cluster::started(1);
     let path = cluster.dir.path().join("seen.jsonl");

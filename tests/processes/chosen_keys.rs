@@ -143,7 +143,6 @@ fn times_to_live_keep_counting_down_between_the_backup_and_the_restore() {
 }
 
 #[test]
-#[ignore = "long"]
 fn client_of_a_growing_store_never_sees_a_part_of_a_restored_collection() {
     const ITEMS: u64 = 20_000;
     const SMALL: u64 = 3000;

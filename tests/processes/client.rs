@@ -168,7 +168,6 @@ async fn transactions(client: &Client) -> Result<()> {
 
 /// A command on several shards executes once. The library follows redirects.
 #[test]
-#[ignore = "long"]
 fn client_library_works_unchanged_on_a_sharded_store() {
     for redirect in [Redirect::Never, Redirect::Always] {
         let cluster = started(Engine::Paxos, (redirect, 3));
@@ -219,7 +218,6 @@ fn client_library_connects_with_tls_and_a_password() {
 }
 
 #[test]
-#[ignore = "long"]
 fn client_examples_run_as_documented() {
     let cluster = Cluster::started(3);
     run(async {
@@ -275,7 +273,6 @@ async fn cutting_proxy(node: SocketAddr, cut: Arc<AtomicU64>) -> SocketAddr {
 }
 
 #[test]
-#[ignore = "long"]
 fn retry_after_a_lost_reply_executes_once() {
     let cluster = Cluster::started(3);
     run(async {
@@ -303,7 +300,6 @@ fn retry_after_a_lost_reply_executes_once() {
 }
 
 #[test]
-#[ignore = "long"]
 fn client_loses_and_repeats_no_command_while_nodes_restart() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
@@ -339,7 +335,6 @@ fn client_loses_and_repeats_no_command_while_nodes_restart() {
 }
 
 #[test]
-#[ignore = "long"]
 fn lock_is_renewed_while_held_and_reports_its_loss() {
     let cluster = Cluster::started(1);
     run(async {
@@ -376,7 +371,6 @@ fn lock_is_renewed_while_held_and_reports_its_loss() {
 
 /// In the order of their connection, these writes would take a round of consensus for each change of group.
 #[test]
-#[ignore = "long"]
 fn concurrent_writes_of_one_client_share_rounds_on_several_groups() {
     const WRITES: usize = 3000;
     let cluster = Cluster::new(3).sharded(3, 16).ready();

@@ -10,6 +10,7 @@ use crate::common::{
 };
 use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
@@ -47,18 +48,16 @@ macro_rules! on_each_engine {
 }
 
 on_each_engine!(
-    #[ignore = "long"]
-    cluster_survives_200_crashes_of_each_actor_kind_under_load,
+    cluster_survives_many_crashes_of_each_actor_kind_under_load,
     write_through_one_node_is_readable_through_every_node,
-    #[ignore = "long"]
     writes_go_on_when_any_node_is_killed_under_load,
     acknowledged_writes_survive_killing_all_nodes,
 );
 
-/// Crashes every kind of actor 200 times under load, including the kinds that the simulator lacks.
+/// Crashes every kind of actor again and again under load, including the kinds that the simulator lacks.
 /// No acknowledged write is lost, none is applied twice, and every address keeps working.
-fn cluster_survives_200_crashes_of_each_actor_kind_under_load(engine: Engine) {
-    const CRASHES: usize = 200;
+fn cluster_survives_many_crashes_of_each_actor_kind_under_load(engine: Engine) {
+    let crashes = sized(40, 200);
     let cluster = Cluster::of(engine, 3).fixed("one group's actors").ready();
     let load = Load::new();
     let threads = clients(&load, 8, &addresses(&cluster), 7, 64);
@@ -74,7 +73,7 @@ fn cluster_survives_200_crashes_of_each_actor_kind_under_load(engine: Engine) {
         // Count restarts, not injections: a new injection replaces a crash that still waits for the
         // next message.
         let mut injected = 0;
-        while restarts(&cluster, kind) < CRASHES {
+        while restarts(&cluster, kind) < crashes {
             for _ in 0..60 {
                 let node = injected % 3;
                 let mode = modes[injected / 3 % 3];

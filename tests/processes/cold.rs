@@ -75,7 +75,6 @@ fn filled(engine: Engine) -> Cluster {
 }
 
 #[test]
-#[ignore = "long"]
 fn values_on_disk_survive_the_death_of_all_nodes_a_lost_disk_and_a_fourth_node() {
     on_each_engine(|engine| {
         let mut cluster = filled(engine);
@@ -103,7 +102,6 @@ fn values_on_disk_survive_the_death_of_all_nodes_a_lost_disk_and_a_fourth_node()
 }
 
 #[test]
-#[ignore = "long"]
 fn restart_turns_values_on_disk_off_and_on() {
     let mut cluster = filled(Engine::Raft);
     let on = std::mem::take(&mut cluster.settings);
@@ -168,7 +166,6 @@ fn node_that_reads_a_damaged_value_stops_and_heals_from_its_peers() {
 }
 
 #[test]
-#[ignore = "long"]
 fn maxmemory_bounds_the_store_only_once_no_node_keeps_values_on_disk() {
     const LIMIT: u64 = 4 << 20;
     let mut cluster =
@@ -204,7 +201,6 @@ fn maxmemory_bounds_the_store_only_once_no_node_keeps_values_on_disk() {
 }
 
 #[test]
-#[ignore = "long"]
 fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
     let cluster = filled(Engine::Raft);
     let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
@@ -335,7 +331,6 @@ fn pipeline_goes_on_after_a_large_reply_that_fits_the_socket() {
 }
 
 #[test]
-#[ignore = "long"]
 fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
     const MEMORY_BYTES: u64 = 512 << 20;
     const CLIENTS: usize = 40;
@@ -382,7 +377,6 @@ fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
 }
 
 #[test]
-#[ignore = "long"]
 fn scripts_on_the_same_keys_of_several_groups_wait_for_each_other() {
     const CLIENTS: u64 = 100;
     const SCRIPT: &str = "for i = 1, #ARGV do redis.call('get', ARGV[i]) end \
@@ -409,7 +403,6 @@ fn scripts_on_the_same_keys_of_several_groups_wait_for_each_other() {
 }
 
 #[test]
-#[ignore = "long"]
 fn read_of_several_groups_beyond_the_reply_limit_is_refused_within_the_memory() {
     const MEMORY_BYTES: u64 = 512 << 20;
     let mut cluster = Cluster::of(Engine::Raft, 1).sharded(3, 3).with_values_on_disk(MEMORY_BYTES);

@@ -54,7 +54,6 @@ fn first_line_that_arrives_in_pieces_is_taken_for_http_or_for_a_command() {
 
 /// Redis allows this, and many client libraries write a whole pipeline before they read.
 #[test]
-#[ignore = "long"]
 fn a_client_may_write_all_its_requests_before_it_reads() {
     let cluster = Cluster::started(1);
     let mut stream = client(&cluster);
@@ -80,7 +79,6 @@ fn a_client_may_write_all_its_requests_before_it_reads() {
 /// Once the nodes reach the required feature level, 1,000 write/read pairs on one key must take no
 /// longer than 100 consensus rounds, not one round each.
 #[test]
-#[ignore = "long"]
 fn pipelined_write_read_pairs_share_consensus_rounds() {
     let cluster = Cluster::started(3);
     let mut stream = client(&cluster);
@@ -116,7 +114,6 @@ fn oversized_value_gets_a_specific_error() {
 
 /// A client that keeps writing after the server ends the connection still gets the last reply.
 #[test]
-#[ignore = "long"]
 fn client_that_keeps_writing_after_close_still_gets_the_last_reply() {
     let cluster = Cluster::started(1);
     let mut stream = client(&cluster);
@@ -130,7 +127,6 @@ fn client_that_keeps_writing_after_close_still_gets_the_last_reply() {
 }
 
 #[test]
-#[ignore = "long"]
 fn idle_connections_take_little_memory() {
     const CLIENTS: usize = 700;
     let cluster = Cluster::started(1);

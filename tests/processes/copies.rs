@@ -83,7 +83,6 @@ fn rejoin(cluster: &mut Cluster, i: usize) {
 }
 
 #[test]
-#[ignore = "long"]
 fn copied_directory_running_elsewhere_never_mixes_with_its_original() {
     on_each_engine(|engine| {
         for seed in seeds(1) {
@@ -119,7 +118,6 @@ fn copied_directory_running_elsewhere_never_mixes_with_its_original() {
 }
 
 #[test]
-#[ignore = "long"]
 fn stale_directory_copy_forms_no_majority_and_rejoins_like_a_lost_disk() {
     on_each_engine(|engine| {
         for seed in seeds(1) {
@@ -171,7 +169,6 @@ fn stale_directory_copy_forms_no_majority_and_rejoins_like_a_lost_disk() {
 }
 
 #[test]
-#[ignore = "long"]
 fn forked_cluster_never_sends_clients_to_its_original() {
     on_each_engine(|engine| {
         let original = with_address_in_log(engine);
@@ -197,7 +194,6 @@ fn forked_cluster_never_sends_clients_to_its_original() {
 
 /// n3 has the same applied index as the others but a different value.
 #[test]
-#[ignore = "long"]
 fn diverged_replicas_are_reported() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("copied directories").ready();

@@ -29,7 +29,6 @@ fn connect(cluster: &Cluster, clients: usize) -> (Vec<TcpStream>, usize) {
 }
 
 #[test]
-#[ignore = "long"]
 fn clients_beyond_the_open_file_limit_are_refused_and_the_node_serves() {
     let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.configs[0].clients_max = 10_000;
@@ -56,7 +55,6 @@ fn clients_beyond_the_open_file_limit_are_refused_and_the_node_serves() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_serves_clients_beyond_the_soft_open_file_limit() {
     let mut cluster = Cluster::new(1).fixed("one node's descriptors");
     cluster.start_with_files(0, 300, 4096);

@@ -121,25 +121,21 @@ fn compare_with(redis: &Redis, version: Version, cluster: &Cluster, first_seed: 
 }
 
 #[test]
-#[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_paxos() {
     matches(Version::REDIS, Engine::Paxos, 0);
 }
 
 #[test]
-#[ignore = "long"]
 fn replies_to_two_clients_match_redis_on_raft() {
     matches(Version::REDIS, Engine::Raft, 1000);
 }
 
 #[test]
-#[ignore = "long"]
 fn replies_to_its_own_commands_match_valkey() {
     matches(Version::VALKEY, Engine::Raft, 2000);
 }
 
 #[test]
-#[ignore = "long"]
 fn replies_match_redis_while_the_nodes_cache_no_value() {
     let Some(redis) = Redis::of(Version::REDIS, &[]) else { return };
     let cluster = Cluster::of(Engine::Raft, 3).with_values_on_disk(1).ready();

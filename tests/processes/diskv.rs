@@ -584,79 +584,66 @@ fn old_directory_comes_back(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_06_basic_persistence() {
     on_each_engine(basic_persistence);
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_07_one_server_restarts() {
     on_each_engine(|engine| one_server_restarts(engine, false));
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_08_servers_do_not_use_too_much_disk_space() {
     on_each_engine(|engine| disk_space(engine, false));
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_09_servers_do_not_use_too_much_disk_space_for_appends() {
     on_each_engine(|engine| disk_space(engine, true));
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_10_one_server_loses_disk_and_restarts() {
     on_each_engine(|engine| one_server_restarts(engine, true));
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_11_one_server_down_another_loses_disk() {
     on_each_engine(one_down_another_loses_disk);
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_12_concurrent_append_and_crash() {
     on_each_engine(|engine| concurrent_append_and_crash(engine, false));
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_13_simultaneous_append_and_crash() {
     on_each_engine(simultaneous_append_and_crash);
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_14_replica_waits_correctly_after_disk_loss() {
     on_each_engine(waits_correctly_after_disk_loss);
 }
 
 #[test]
-#[ignore = "long"]
 fn dk_15_replica_resumes_correctly_after_disk_loss() {
     on_each_engine(resumes_correctly_after_disk_loss);
 }
 
 #[test]
-#[ignore = "long"]
 fn withdrawn_concurrent_append_and_crash_unreliable() {
     on_each_engine(|engine| concurrent_append_and_crash(engine, true));
 }
 
 #[test]
-#[ignore = "long"]
 fn withdrawn_replica_continues_correctly_after_disk_loss() {
     on_each_engine(continues_correctly_after_disk_loss);
 }
 
 #[test]
-#[ignore = "long"]
 fn node_on_a_replaced_directory_learns_of_its_replacement_and_stops() {
     on_each_engine(old_directory_comes_back);
 }

@@ -202,31 +202,26 @@ macro_rules! rows {
             use super::*;
 
             #[test]
-            #[ignore = "long"]
             fn dk_01_basic_join_leave() {
                 basic_join_leave($kind);
             }
 
             #[test]
-            #[ignore = "long"]
             fn dk_02_shards_really_move() {
                 shards_really_move($kind);
             }
 
             #[test]
-            #[ignore = "long"]
             fn dk_03_reconfiguration_with_some_dead_replicas() {
                 reconfiguration_with_some_dead_replicas($kind);
             }
 
             #[test]
-            #[ignore = "long"]
             fn dk_04_concurrent_put_get_move() {
                 concurrent_put_get_move($kind, false);
             }
 
             #[test]
-            #[ignore = "long"]
             fn dk_05_concurrent_put_get_move_unreliable() {
                 concurrent_put_get_move($kind, true);
             }

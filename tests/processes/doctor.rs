@@ -49,7 +49,6 @@ fn lines(path: &std::path::Path) -> Vec<Json> {
 }
 
 #[test]
-#[ignore = "long"]
 fn doctor_reports_real_problems_and_no_false_ones() {
     let mut cluster = Cluster::new(3).fixed("the findings about three nodes").ready();
     // Ignore resource shortages of the test machine.
@@ -102,7 +101,6 @@ fn doctor_reports_an_invalid_configuration() {
 }
 
 #[test]
-#[ignore = "long"]
 fn json_log_file_is_parseable_and_reopened_on_sighup() {
     let mut cluster = Cluster::new(1).fixed("one node's log file");
     let (log, renamed) = (cluster.dir.path().join("node.log"), cluster.dir.path().join("old.log"));

@@ -58,7 +58,6 @@ pub(crate) fn encrypted_node() -> (Cluster, PathBuf) {
 
 /// Enables TLS one node at a time under load. The history must be linearizable.
 #[test]
-#[ignore = "long"]
 fn tls_can_be_enabled_while_the_cluster_serves() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("the certificates of named nodes").ready();
     let dir = cluster.dir.path().join("certs");
@@ -84,7 +83,6 @@ fn tls_can_be_enabled_while_the_cluster_serves() {
 
 /// After a switch to another CA, clients that trust only the new CA can connect.
 #[test]
-#[ignore = "long"]
 fn certificates_are_renewed_without_a_restart() {
     let (cluster, dir) = encrypted_node();
     let (ca, former) = (dir.join("ca.crt"), cluster.dir.path().join("former.crt"));
@@ -134,7 +132,6 @@ fn a_node_joins_a_cluster_that_encrypts() {
 
 /// One flag enables TLS in a local cluster, and the printed client command works.
 #[test]
-#[ignore = "long"]
 fn a_local_cluster_encrypts_when_asked_to() {
     if !installed("redis-cli") {
         return;

@@ -68,7 +68,6 @@ fn subscription_is_confirmed_while_the_relaying_node_is_frozen() {
 }
 
 #[test]
-#[ignore = "long"]
 fn restarted_node_repeats_no_old_keyspace_events() {
     on_each_engine(|engine| {
         let mut cluster = with_keys_on_three(engine, 4);

@@ -88,19 +88,16 @@ fn story(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn queue_loses_no_job_while_its_family_gathers_and_spreads_on_raft() {
     story(Engine::Raft);
 }
 
 #[test]
-#[ignore = "long"]
 fn queue_loses_no_job_while_its_family_gathers_and_spreads_on_paxos() {
     story(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn family_of_an_idle_queue_survives_a_restart_before_the_store_grows() {
     let mut cluster = Cluster::of(Engine::Raft, 3).fixed("growth").ready();
     let via = cluster.resp(0);

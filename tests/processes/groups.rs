@@ -19,13 +19,13 @@ use crate::common::{
 };
 use quorate_history::{Input, Operation, Outcome, Output};
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 pub(crate) const GROUPS: u32 = 4;
 pub(crate) const SHARDS: u16 = 256;
 const CLIENTS: u64 = 64;
-const KEYS: u64 = 100_000;
 /// How many configurations may wait for the groups. Without a bound, a slow machine is left with minutes of moves.
 const BACKLOG_MAX: u64 = 10;
 const CHANGES_MIN: u64 = 15;
@@ -37,6 +37,10 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 /// The environment variable for the test's duration in seconds. Use 120 for a full run.
 const SECONDS: &str = "QUORATE_GROUPS_SECONDS";
 
+fn keys() -> u64 {
+    sized(10_000, 100_000)
+}
+
 fn seconds() -> u64 {
     env::var(SECONDS).map_or(15, |text| text.parse().expect("a number of seconds"))
 }
@@ -44,8 +48,8 @@ fn seconds() -> u64 {
 /// Writes every key once, in batches. The history records each write as a separate client.
 fn fill(cluster: &Cluster, load: &Load) {
     let mut connection = cluster.connect(0);
-    for first in (0..KEYS).step_by(500) {
-        let numbers = first..(first + 500).min(KEYS);
+    for first in (0..keys()).step_by(500) {
+        let numbers = first..(first + 500).min(keys());
         let invoked = load.micros();
         let mut command = redis::cmd("MSET");
         for number in numbers.clone() {
@@ -168,7 +172,7 @@ fn groups_join_and_leave_under_load_while_nodes_are_killed(engine: Engine) {
     let load = Load::new();
     fill(&cluster, &load);
     let nodes: Vec<_> = (0..NODES).map(|node| cluster.resp(node)).collect();
-    let threads = clients(&load, CLIENTS, &nodes, seed, KEYS);
+    let threads = clients(&load, CLIENTS, &nodes, seed, keys());
     let moves = Duration::from_secs(seconds());
     pause(1000);
     let rest = load.micros();
@@ -338,17 +342,14 @@ fn restarted_node_reaches_a_group_that_has_left_but_still_serves() {
 
 mod paxos {
     #[test]
-    #[ignore = "long"]
     fn groups_join_and_leave_under_load_while_nodes_are_killed() {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Paxos);
     }
     #[test]
-    #[ignore = "long"]
     fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Paxos);
     }
     #[test]
-    #[ignore = "long"]
     fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Paxos);
     }
@@ -356,17 +357,14 @@ mod paxos {
 
 mod raft {
     #[test]
-    #[ignore = "long"]
     fn groups_join_and_leave_under_load_while_nodes_are_killed() {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Raft);
     }
     #[test]
-    #[ignore = "long"]
     fn invalid_shard_changes_are_refused() {
         super::what_cannot_be_done_is_refused(super::Engine::Raft);
     }
     #[test]
-    #[ignore = "long"]
     fn shards_survive_killing_all_nodes_during_a_migration() {
         super::shards_survive_the_death_of_all(super::Engine::Raft);
     }

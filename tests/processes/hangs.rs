@@ -16,7 +16,6 @@ use crate::{
 };
 
 #[test]
-#[ignore = "long"]
 fn readiness_and_doctors_notice_a_hanging_thread() {
     for actor in ["gateway", "clerk", "g1/rsm"] {
         let cluster = Cluster::new(3).fixed("the threads of one node").ready();
@@ -45,7 +44,6 @@ fn is_invalidated(client: &mut BufReader<TcpStream>, command: &str) -> bool {
 }
 
 #[test]
-#[ignore = "long"]
 fn hanging_replica_leaves_no_cache_stale() {
     // n1 relays the group's changes to n4.
     let mut cluster = Cluster::of(Engine::Raft, 4).sharded(1, 1);

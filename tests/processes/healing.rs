@@ -85,7 +85,6 @@ fn heals(mut cluster: Cluster, file: &Path) {
 
 /// An operator deletes segments to free space. No checksum can detect that.
 #[test]
-#[ignore = "long"]
 fn deleted_journal_segment_is_detected_and_healed() {
     for engine in Engine::ALL {
         for (which, gone) in [("the first", 0..1), ("the last", 2..3), ("all", 0..3)] {
@@ -115,13 +114,11 @@ fn deleted_journal_segment_is_detected_and_healed() {
 }
 
 #[test]
-#[ignore = "long"]
 fn flipped_bit_in_a_journal_is_reported_and_healed() {
     Engine::ALL.into_iter().for_each(|engine| a_damaged_node_heals(engine, "journal"));
 }
 
 #[test]
-#[ignore = "long"]
 fn flipped_bit_in_a_checkpoint_is_reported_and_healed() {
     Engine::ALL.into_iter().for_each(|engine| a_damaged_node_heals(engine, "checkpoint"));
 }

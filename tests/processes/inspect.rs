@@ -72,7 +72,6 @@ impl Stream {
 }
 
 #[test]
-#[ignore = "long"]
 fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("one group's log").ready();
@@ -139,7 +138,6 @@ fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
 }
 
 #[test]
-#[ignore = "long"]
 fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
     let cluster = Cluster::started(3);
     let urls: Vec<String> = (0..3).map(|node| format!("http://{}", cluster.debug(node))).collect();
@@ -173,7 +171,6 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
 }
 
 #[test]
-#[ignore = "long"]
 fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -211,7 +208,6 @@ fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
 }
 
 #[test]
-#[ignore = "long"]
 fn slow_trace_reader_gets_a_count_of_dropped_events() {
     let cluster = Cluster::started(3);
     let (via, writes) = (cluster.debug(0), 300);
@@ -251,7 +247,6 @@ fn slow_trace_reader_gets_a_count_of_dropped_events() {
 
 #[cfg(target_os = "linux")]
 #[test]
-#[ignore = "long"]
 fn debug_threads_run_at_low_priority_but_a_restarted_node_does_not() {
     let cluster = Cluster::started(1);
     // The `nice` value of each thread, by name.
@@ -321,7 +316,6 @@ fn bad_requests_are_refused_with_advice() {
 }
 
 #[test]
-#[ignore = "long"]
 fn demo_runs_to_completion() {
     on_each_engine(|engine: Engine| {
         let begun = now();

@@ -25,7 +25,6 @@ fn the_placement_is_not_settled_while_a_node_joins() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
     let mut cluster = Cluster::new(3).fixed("joining");
     // This node acts as a node of the previous version.
@@ -53,7 +52,6 @@ fn node_that_joins_during_an_upgrade_does_not_become_a_fourth_replica() {
 }
 
 #[test]
-#[ignore = "long"]
 fn two_nodes_can_swap_their_addresses() {
     let mut cluster = Cluster::new(5).fixed("joining").ready();
     let home = cluster.resp(0).to_string();
@@ -85,7 +83,6 @@ fn two_nodes_can_swap_their_addresses() {
 }
 
 #[test]
-#[ignore = "long"]
 fn same_join_command_readmits_a_node_after_disk_loss() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("joining").ready();

@@ -46,7 +46,6 @@ fn large_values_are_stored(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn large_values_from_many_clients_are_stored() {
     on_each_engine(large_values_are_stored);
 }

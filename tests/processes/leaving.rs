@@ -67,7 +67,6 @@ fn check_clients_of_stopping_node(cluster: &Cluster, stop: impl FnOnce()) {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_removed_node_answers_its_clients_before_it_closes_their_connections() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
@@ -78,7 +77,6 @@ fn a_removed_node_answers_its_clients_before_it_closes_their_connections() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_terminated_node_answers_its_clients_before_it_closes_their_connections() {
     let mut cluster = Cluster::started(3);
     let pid = cluster.pid(2).to_string();
@@ -88,7 +86,6 @@ fn a_terminated_node_answers_its_clients_before_it_closes_their_connections() {
 }
 
 #[test]
-#[ignore = "long"]
 fn the_directory_of_a_removed_node_never_reports_ready() {
     let mut cluster = Cluster::started(3);
     operate(cluster.resp(0), &["members", "remove", "3"]);

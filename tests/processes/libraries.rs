@@ -36,7 +36,6 @@ pub(crate) fn started(engine: Engine, kind: (Redirect, u32)) -> Cluster {
 }
 
 #[test]
-#[ignore = "long"]
 fn python_libraries_work_against_the_store() {
     let Some(python) = python() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.py");
@@ -49,7 +48,6 @@ fn python_libraries_work_against_the_store() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_js_libraries_work_against_the_store() {
     let Some(modules) = node_js() else { return };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/libraries.mjs");
@@ -62,7 +60,6 @@ fn node_js_libraries_work_against_the_store() {
 }
 
 #[test]
-#[ignore = "long"]
 fn newest_clients_work_with_their_caches_and_commands() {
     let Some((python, modules)) = python().zip(node_js()) else { return };
     let script =

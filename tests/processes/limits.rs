@@ -8,7 +8,6 @@ use crate::{
 };
 
 #[test]
-#[ignore = "long"]
 fn pipelined_keyspace_wide_commands_work_with_1024_shards() {
     let mut cluster = Cluster::new(1).sharded(3, 1024);
     cluster.start_all();
@@ -21,7 +20,6 @@ fn pipelined_keyspace_wide_commands_work_with_1024_shards() {
 }
 
 #[test]
-#[ignore = "long"]
 fn one_command_may_store_twenty_values_of_a_mebibyte() {
     let cluster = Cluster::started(1);
     let pairs: Vec<(u32, Vec<u8>)> = (0..20).map(|key| (key, vec![b'v'; 1 << 20])).collect();

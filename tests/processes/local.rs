@@ -150,20 +150,17 @@ fn what_was_acknowledged_outlives_a_founder_that_came_late(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn acknowledged_writes_survive_a_late_starting_founder_on_paxos() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn acknowledged_writes_survive_a_late_starting_founder_on_raft() {
     what_was_acknowledged_outlives_a_founder_that_came_late(Engine::Raft);
 }
 
 /// After an address change, the node restarts at the new address and counts toward the majority.
 #[test]
-#[ignore = "long"]
 fn node_with_a_changed_address_is_found_after_a_restart() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
@@ -190,7 +187,6 @@ fn node_with_a_changed_address_is_found_after_a_restart() {
 /// `local` does not start a node that joined later. It reports the node as missing, and the
 /// majority serves.
 #[test]
-#[ignore = "long"]
 fn local_cluster_is_ready_with_a_majority_and_lists_the_missing_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path().join("local");
@@ -219,7 +215,6 @@ fn local_cluster_is_ready_with_a_majority_and_lists_the_missing_nodes() {
 /// Some nodes are started externally. `local` must report the state that the nodes report, not a
 /// count of its children.
 #[test]
-#[ignore = "long"]
 fn local_cluster_reports_the_state_of_externally_started_nodes() {
     let home = TempDir::new().unwrap();
     let dir = home.path();
@@ -254,7 +249,6 @@ fn local_cluster_reports_the_state_of_externally_started_nodes() {
 
 /// Two of three disks are lost. `local` reports this promptly, with advice, and stops no node.
 #[test]
-#[ignore = "long"]
 fn local_cluster_reports_a_lost_majority_and_stops_no_node() {
     let home = TempDir::new().unwrap();
     let dir = home.path();

@@ -71,13 +71,11 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
 }
 
 #[test]
-#[ignore = "long"]
 fn lock_has_one_holder_despite_node_faults() {
     has_one_holder(false);
 }
 
 #[test]
-#[ignore = "long"]
 fn a_lock_has_one_holder_while_its_shard_moves() {
     has_one_holder(true);
 }

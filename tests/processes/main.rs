@@ -1,5 +1,5 @@
 //! Test suites on real processes, disks and sockets. They mostly wait, so they run in parallel,
-//! each with its own clusters and addresses.
+//! each with its own clusters and addresses. All are of the long tier, so `cargo test` builds them only by name.
 
 mod any_keys;
 mod archive;
@@ -25,6 +25,7 @@ mod encryption;
 mod events;
 mod families;
 mod groups;
+mod growing;
 mod growth;
 mod hangs;
 mod healing;
@@ -60,6 +61,7 @@ mod shapes;
 mod shared_journal;
 mod shared_state;
 mod silence;
+mod slow_links;
 mod speed;
 mod steering;
 mod strangers;

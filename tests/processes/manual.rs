@@ -8,7 +8,6 @@ use crate::common::{quorate, run_within};
 
 /// The single-machine commands include benchmarks and simulations of a few seconds.
 #[test]
-#[ignore = "long"]
 fn single_machine_commands_of_the_manual_work() {
     let has_namespaces =
         Command::new("unshare").args(["--map-root-user", "--net", "true"]).status();

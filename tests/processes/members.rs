@@ -483,7 +483,6 @@ fn node_is_listed_under_its_advertised_address() {
 
 /// A sharded store refuses membership changes with a specific error, but lists its members.
 #[test]
-#[ignore = "long"]
 fn sharded_store_below_the_feature_level_lists_but_cannot_change_members() {
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 8);
     cluster.configs[0].feature_level_max = Some(quorate_protocol::FeatureLevel(3));
@@ -526,7 +525,6 @@ macro_rules! on_each_engine {
         $(
             mod $name {
                 #[test]
-                #[ignore = "long"]
                 fn on_each_engine() {
                     crate::common::ENGINES.iter().for_each(|engine| super::$name(*engine));
                 }
@@ -550,7 +548,6 @@ on_each_engine! {
 }
 
 #[test]
-#[ignore = "long"]
 fn concurrent_joins_leave_every_group_with_three_replicas() {
     let cluster = Cluster::new(1).fixed("joins").ready();
     await_level(cluster.debug(0));

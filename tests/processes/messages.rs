@@ -78,7 +78,6 @@ fn published_messages_reach_subscribers_on_all_nodes_in_order() {
 
 /// Some programs load their scripts once and keep calling them by hash across node failures.
 #[test]
-#[ignore = "long"]
 fn loaded_script_is_available_after_its_client_switches_nodes() {
     let mut cluster = Cluster::started(3);
     let name: String = ask(&cluster, 0, &["SCRIPT", "LOAD", "return 'here'"]);
@@ -126,7 +125,6 @@ impl Raw {
 }
 
 #[test]
-#[ignore = "long"]
 fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
@@ -161,7 +159,6 @@ fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
 }
 
 #[test]
-#[ignore = "long"]
 fn node_of_a_grown_store_lets_its_clients_cache_all_keys() {
     const ALL: &str = "invalidate\r\n_\r\n";
     let cluster = Cluster::new(3).fixed("a store that it grows itself").ready();

@@ -179,7 +179,6 @@ fn check_panel(exported: &Scrape, panel: &Value) {
 }
 
 #[test]
-#[ignore = "long"]
 fn alerts_and_dashboard_use_only_exported_metrics() {
     let mut cluster = Cluster::of(Engine::Paxos, 2).fixed("the certificates of named nodes");
     let certificates = cluster.dir.path().join("certs");
@@ -282,7 +281,6 @@ fn each_stage_of_a_write_is_measured() {
 }
 
 #[test]
-#[ignore = "long"]
 fn metrics_show_a_lost_majority() {
     let mut cluster = Cluster::new(3).fixed("one group's metrics").ready();
     let links_and_majority = |cluster: &Cluster| {
@@ -299,7 +297,6 @@ fn metrics_show_a_lost_majority() {
 
 /// The INFO fields that Redis monitoring tools read.
 #[test]
-#[ignore = "long"]
 fn info_reports_databases_snapshots_and_replicas() {
     let cluster = Cluster::started(3);
     let mut client = cluster.connect(0);

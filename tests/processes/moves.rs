@@ -26,7 +26,6 @@ fn bytes_copied(cluster: &Cluster) -> Option<u64> {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_shard_is_served_while_it_is_copied_and_keeps_every_change() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(2, 1);
@@ -81,7 +80,6 @@ fn add(kind: &str, items: std::ops::Range<u64>) -> redis::Pipeline {
 
 /// `QUORATE_ITEMS=1000000` gives each collection 100 MB.
 #[test]
-#[ignore = "long"]
 fn large_collections_move_once_while_they_are_written() {
     const KINDS: [(&str, &str); 4] =
         [("list", "LLEN"), ("hash", "HLEN"), ("ranks", "ZCARD"), ("stream", "XLEN")];

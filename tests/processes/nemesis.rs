@@ -1,7 +1,7 @@
 //! Three real nodes under load and random faults: kill -9, lost disks, full disks and partitions.
 //! The history must be linearizable, and no acknowledged write may be lost.
 //!
-//! `QUORATE_NEMESIS_SECONDS` sets the duration (default 30 per engine).
+//! `QUORATE_NEMESIS_SECONDS` sets the duration (15 s per engine, and 30 in a soak).
 //! `QUORATE_NEMESIS_VALUE_BYTES` sets the maximum value size (default 256 KiB).
 
 use std::{
@@ -25,11 +25,12 @@ use crate::{
     growth::{await_level, operate, settled},
 };
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 const CLIENTS: u64 = 8;
-/// The default duration. The nodes share their CPUs with the clients.
+/// The duration in a soak. The nodes share their CPUs with the clients.
 const SECONDS: u64 = 30;
 
 /// The default maximum value size.
@@ -41,7 +42,7 @@ fn setting(name: &str, otherwise: u64) -> u64 {
 }
 
 fn seconds() -> u64 {
-    setting("QUORATE_NEMESIS_SECONDS", SECONDS)
+    setting("QUORATE_NEMESIS_SECONDS", sized(15, SECONDS))
 }
 
 fn set_disk(cluster: &Cluster, i: usize, full: bool) {
@@ -174,7 +175,7 @@ fn everything_befalls_transfers(engine: Engine, has_families: bool) {
     });
     // Transfers on a few accounts are serialized, so a busy machine needs more time for them.
     let mut rng = StdRng::seed_from_u64(seed);
-    let is_served = (0..4).any(|_| {
+    let is_served = (0..sized(8, 4)).any(|_| {
         strike(&mut cluster, &mut rng);
         tellers.done() > 200
     });
@@ -217,7 +218,6 @@ fn everything_befalls(engine: Engine) {
 /// With one full disk, the other nodes commit the writes. With a full majority, every node refuses
 /// writes at once with a specific error, and reads continue. Writes resume when there is space.
 #[test]
-#[ignore = "long"]
 fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
     for engine in Engine::ALL {
         let cluster = Cluster::of(engine, 3).fixed("one group's disks").ready();
@@ -266,37 +266,31 @@ fn full_disks_refuse_writes_with_a_specific_error_while_reads_continue() {
 }
 
 #[test]
-#[ignore = "long"]
 fn three_nodes_stay_linearizable_under_random_faults_on_paxos() {
     everything_befalls(Engine::Paxos);
 }
 
 #[test]
-#[ignore = "long"]
 fn three_nodes_stay_linearizable_under_random_faults_on_raft() {
     everything_befalls(Engine::Raft);
 }
 
 #[test]
-#[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_paxos() {
     everything_befalls_transfers(Engine::Paxos, false);
 }
 
 #[test]
-#[ignore = "long"]
 fn transfers_stay_atomic_under_random_faults_on_raft() {
     everything_befalls_transfers(Engine::Raft, false);
 }
 
 #[test]
-#[ignore = "long"]
 fn transfers_stay_atomic_while_families_change_under_random_faults_on_paxos() {
     everything_befalls_transfers(Engine::Paxos, true);
 }
 
 #[test]
-#[ignore = "long"]
 fn transfers_stay_atomic_while_families_change_under_random_faults_on_raft() {
     everything_befalls_transfers(Engine::Raft, true);
 }

@@ -38,7 +38,6 @@ fn until_full(via: SocketAddr, command: impl Fn(u64) -> redis::Cmd) -> u64 {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_cache_keeps_all_keys_while_it_grows_and_shrinks() {
     let cluster = limited(Engine::Raft, "allkeys-lru");
     let home = cluster.resp(2);
@@ -52,7 +51,6 @@ fn a_cache_keeps_all_keys_while_it_grows_and_shrinks() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_grown_cache_evicts_down_to_the_limit_of_each_node() {
     let cluster = limited(Engine::Paxos, "allkeys-lru");
     let home = cluster.resp(2);
@@ -67,7 +65,6 @@ fn a_grown_cache_evicts_down_to_the_limit_of_each_node() {
 }
 
 #[test]
-#[ignore = "long"]
 fn memory_limit_allows_one_huge_key_and_blocks_a_removal_that_would_exceed_it() {
     let cluster = limited(Engine::Paxos, "noeviction");
     let (home, value) = (cluster.resp(2), "x".repeat(10_000));

@@ -24,7 +24,6 @@ fn info(connection: &mut redis::Connection, field: &str) -> u64 {
 }
 
 #[test]
-#[ignore = "long"]
 fn maxmemory_holds_on_every_node_and_after_a_restart() {
     let mut cluster = Cluster::new(3).fixed("one group's eviction").ready();
     wait_until("the group takes new commands", || {
@@ -91,7 +90,6 @@ fn slowlog_records_slow_commands() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paused_clients_wait_and_then_resume() {
     let cluster = Cluster::started(1);
     let (mut operator, mut client) = (cluster.connect(0), cluster.connect(0));

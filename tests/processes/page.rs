@@ -44,7 +44,6 @@ fn address(cluster: &Cluster) -> String {
 }
 
 #[test]
-#[ignore = "long"]
 fn web_page_shows_the_health_of_the_service() {
     let Some(mut script) = script("page.mjs") else { return };
     let mut cluster = Cluster::new(3).fixed("the page of three nodes").ready();
@@ -80,7 +79,6 @@ fn web_page_shows_the_health_of_the_service() {
 }
 
 #[test]
-#[ignore = "long"]
 fn web_page_shows_paused_moves_and_resumes_them() {
     let Some(mut script) = script("placement.mjs") else { return };
     let cluster = Cluster::new(3).fixed("a division").ready();
@@ -100,7 +98,6 @@ fn web_page_shows_paused_moves_and_resumes_them() {
 }
 
 #[test]
-#[ignore = "long"]
 fn web_page_traces_a_write_and_injects_faults() {
     let Some(mut script) = script("inside.mjs") else { return };
     let cluster = Cluster::new(3).fixed("the page of three nodes").ready();
@@ -139,7 +136,6 @@ impl Drop for Viewer {
 /// A stored schedule fails only with its planted bug, and only debug builds have planted bugs.
 #[cfg(debug_assertions)]
 #[test]
-#[ignore = "long"]
 fn web_page_replays_a_regression_and_a_saved_trace() {
     let Some(mut script) = script("replay.mjs") else { return };
     let cluster = Cluster::new(3).fixed("the page of three nodes").ready();

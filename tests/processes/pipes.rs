@@ -16,7 +16,6 @@ fn shell(line: &str) -> (Option<i32>, String) {
 }
 
 #[test]
-#[ignore = "long"]
 fn data_reaches_another_store_through_pipes() {
     let (from, to) = (Cluster::started(1), Cluster::started(1));
     // The value is larger than a pipe's buffer.
@@ -44,7 +43,6 @@ fn data_reaches_another_store_through_pipes() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_broken_pipe_fails_on_both_sides() {
     let cluster = Cluster::started(1);
     ask::<()>(&cluster, 0, &["SETRANGE", "key", "2999999", "x"]);

@@ -208,7 +208,6 @@ fn grow_and_shrink(cluster: &Cluster, stop: Receiver<()>) -> u32 {
 
 /// Programs run one after the other on one store, while nodes join, are removed and are killed for good.
 #[test]
-#[ignore = "long"]
 fn client_applications_run_while_the_store_grows_and_shrinks() {
     let (Some(python), Some(modules)) = (python(), node_js()) else { return };
     let of_python = |batch: &[&str]| {
@@ -247,7 +246,6 @@ fn client_applications_run_while_the_store_grows_and_shrinks() {
 }
 
 #[test]
-#[ignore = "long"]
 fn python_libraries_survive_shard_moves_and_node_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
@@ -258,7 +256,6 @@ fn python_libraries_survive_shard_moves_and_node_kills() {
 }
 
 #[test]
-#[ignore = "long"]
 fn python_applications_survive_shard_moves_and_node_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
@@ -271,7 +268,6 @@ fn python_applications_survive_shard_moves_and_node_kills() {
 }
 
 #[test]
-#[ignore = "long"]
 fn javascript_libraries_survive_shard_moves_and_node_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {
@@ -282,7 +278,6 @@ fn javascript_libraries_survive_shard_moves_and_node_kills() {
 }
 
 #[test]
-#[ignore = "long"]
 fn javascript_applications_survive_shard_moves_and_node_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {

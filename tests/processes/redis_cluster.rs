@@ -223,7 +223,6 @@ fn moved_to(leader: SocketAddr, here: bool, key: &str, answer: redis::RedisResul
 /// A node redirects to a group's leader even if it has no replica of that group. A cluster client
 /// sums the replies of the leaders in one slot map.
 #[test]
-#[ignore = "long"]
 fn every_node_of_a_grown_store_knows_all_leaders() {
     let cluster = three_nodes(Engine::Raft, (Redirect::Always, 0));
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
@@ -258,7 +257,6 @@ fn every_node_of_a_grown_store_knows_all_leaders() {
 
 /// A frozen process keeps its connections open, so only a request to the group reveals the failure.
 #[test]
-#[ignore = "long"]
 fn clients_are_not_sent_to_a_frozen_leader_for_long() {
     for engine in Engine::ALL {
         let cluster = three_nodes(engine, (Redirect::Always, 0));
@@ -278,7 +276,6 @@ fn clients_are_not_sent_to_a_frozen_leader_for_long() {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_crate_cluster_client_follows_the_slot_map() {
     for kind @ (redirect, _) in KINDS {
         let cluster = started(Engine::Paxos, kind);
@@ -344,7 +341,6 @@ fn wrong_nodes(cluster: &Cluster, redirect: Redirect, client: &mut ClusterConnec
 /// client does not try other nodes while the leader is down. The test uses Raft: a Paxos node with
 /// a request and no known leader could become leader again.
 #[test]
-#[ignore = "long"]
 fn the_redis_crate_follows_the_leader() {
     let mut cluster = three_nodes(Engine::Raft, (Redirect::Always, 0));
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
@@ -372,7 +368,6 @@ fn the_redis_crate_follows_the_leader() {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_py_cluster_client_works_with_and_without_redirects() {
     let Some(python) = python() else { return };
     for kind @ (redirect, _) in KINDS {
@@ -392,7 +387,6 @@ fn redis_py_cluster_client_works_with_and_without_redirects() {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_cli_works_with_and_without_redirects() {
     if !installed("redis-cli") {
         return;
@@ -434,7 +428,6 @@ fn redis_cli_works_with_and_without_redirects() {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_benchmark_works_with_and_without_redirects() {
     if !installed("redis-benchmark") {
         return;

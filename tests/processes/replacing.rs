@@ -42,13 +42,11 @@ fn loses_a_disk_during_a_replacement(engine: Engine) {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_group_survives_a_lost_disk_while_it_replaces_a_lost_node() {
     on_each_engine(loses_a_disk_during_a_replacement);
 }
 
 #[test]
-#[ignore = "long"]
 fn the_last_node_cannot_leave_and_removals_can_be_cancelled() {
     let cluster = Cluster::new(3).fixed("removals").ready();
     let home = cluster.resp(0);

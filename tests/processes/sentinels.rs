@@ -48,7 +48,6 @@ fn agreed(cluster: &Cluster) -> usize {
 
 /// Jedis, go-redis and Redisson do not poll. They wait for this message.
 #[test]
-#[ignore = "long"]
 fn sentinel_subscribers_are_notified_of_the_new_master() {
     on_each_engine(|engine| {
         let (mut cluster, master) = started(engine);
@@ -82,7 +81,6 @@ fn sentinel_subscribers_are_notified_of_the_new_master() {
 
 /// The crate verifies that a sentinel has the sentinel role.
 #[test]
-#[ignore = "long"]
 fn the_redis_crate_finds_the_next_master() {
     let (mut cluster, master) = started(Engine::Paxos);
     let sentinels = cluster.configs.iter().filter_map(|config| config.listen_sentinel);
@@ -124,14 +122,12 @@ fn script(name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-#[ignore = "long"]
 fn redis_py_finds_the_next_master() {
     let Some(python) = python() else { return };
     follows(Command::new(python).arg(script("sentinel.py")));
 }
 
 #[test]
-#[ignore = "long"]
 fn clients_for_node_js_find_the_next_master() {
     let Some(modules) = node_js() else { return };
     for client in ["ioredis", "node-redis"] {

@@ -143,7 +143,6 @@ async fn push_until_killed(nodes: Nodes) {
 }
 
 #[test]
-#[ignore = "long"]
 fn every_command_is_applied_once() {
     if let Ok(told) = env::var(CHILD) {
         return block_on(push_until_killed(Nodes::told(&told)));
@@ -193,7 +192,6 @@ async fn crash_stop_and_lose_a_disk(nodes: &Nodes) {
 }
 
 #[test]
-#[ignore = "long"]
 fn custom_service_explains_timeouts_and_invalid_configurations() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = Nodes::new(Engine::Paxos, dir.path());

@@ -131,7 +131,6 @@ impl Store {
 }
 
 #[test]
-#[ignore = "long"]
 fn one_command_on_each_machine_makes_a_store_that_all_tools_reach_by_one_url() {
     let mut store = Store::found(&["--zone", "a"]);
     store.ok("put colour green");
@@ -177,7 +176,6 @@ fn one_command_on_each_machine_makes_a_store_that_all_tools_reach_by_one_url() {
 }
 
 #[test]
-#[ignore = "long"]
 fn wrong_expired_and_revoked_tokens_admit_nobody() {
     let store = Store::found(&[]);
     let create = |seconds: u32| {
@@ -213,7 +211,6 @@ fn wrong_expired_and_revoked_tokens_admit_nobody() {
 }
 
 #[test]
-#[ignore = "long"]
 fn tools_have_the_rights_of_their_user() {
     let store = Store::found(&[]);
     store.redis("ACL SETUSER watcher on >w +info +monitor");
@@ -251,7 +248,6 @@ fn tools_have_the_rights_of_their_user() {
 }
 
 #[test]
-#[ignore = "long"]
 fn nodes_renew_their_certificates_before_they_expire() {
     let mut store = Store::three(&["--certificate-seconds", "10"]);
     let addresses = Vec::from_iter(store.machines.iter().map(Machine::resp));
@@ -271,7 +267,6 @@ fn nodes_renew_their_certificates_before_they_expire() {
 }
 
 #[test]
-#[ignore = "long"]
 fn first_machine_with_an_empty_disk_founds_nothing_and_joins_again() {
     let mut store = Store::three(&[]);
     store.ok("put colour green");
@@ -299,7 +294,6 @@ fn first_machine_with_an_empty_disk_founds_nothing_and_joins_again() {
 }
 
 #[test]
-#[ignore = "long"]
 fn own_ca_signs_the_nodes_and_its_key_stays_with_its_owner() {
     let certs = TempDir::new().unwrap();
     let host = free_address().ip();
@@ -316,7 +310,6 @@ fn own_ca_signs_the_nodes_and_its_key_stays_with_its_owner() {
 }
 
 #[test]
-#[ignore = "long"]
 fn stopping_leader_hands_over_and_then_no_other_node_may_stop() {
     on_each_engine(|engine| {
         let mut store = Store::three(&["--engine", &engine.to_string()]);

@@ -26,7 +26,6 @@ fn run_on((variable, shape): (&str, &str), tests: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
 fn store_has_the_selected_shape() {
     let cluster = Cluster::started(3);
     let size = || progress(cluster.resp(0)).map(|now| (now.nodes.len(), now.groups.len()));
@@ -42,7 +41,6 @@ fn store_has_the_selected_shape() {
 }
 
 #[test]
-#[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_grown_store() {
     run_on(
         (SWITCH, "grown"),
@@ -57,7 +55,6 @@ fn sample_of_the_tests_passes_on_a_grown_store() {
 }
 
 #[test]
-#[ignore = "long"]
 fn sample_of_the_tests_passes_on_a_growing_store() {
     run_on(
         (SWITCH, "growing"),
@@ -70,7 +67,6 @@ fn sample_of_the_tests_passes_on_a_growing_store() {
 }
 
 #[test]
-#[ignore = "long"]
 fn client_libraries_work_while_the_nodes_cache_no_value() {
     run_on(
         ("QUORATE_SETTINGS", "values_on_disk = true\nmemory_bytes = 1"),

@@ -22,7 +22,6 @@ fn has_tail(dir: &Path, group: u32) -> bool {
 }
 
 #[test]
-#[ignore = "long"]
 fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(GROUPS, 64);

@@ -32,7 +32,6 @@ fn await_common_level(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "long"]
 fn acl_function_and_config_changes_apply_once_across_1024_shards() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(3, 1024);
@@ -68,7 +67,6 @@ fn acl_function_and_config_changes_apply_once_across_1024_shards() {
 }
 
 #[test]
-#[ignore = "long"]
 fn function_load_sent_to_every_node_succeeds_on_each() {
     // A client may treat a node as a leader although the node leads no group.
     let mut cluster = Cluster::of(Engine::Raft, 3).sharded(2, 12);
@@ -87,7 +85,6 @@ fn function_load_sent_to_every_node_succeeds_on_each() {
 }
 
 #[test]
-#[ignore = "long"]
 fn acl_changes_work_before_and_after_a_feature_level_upgrade() {
     let mut cluster = Cluster::of(Engine::Paxos, 2).sharded(2, 2);
     for config in &mut cluster.configs {

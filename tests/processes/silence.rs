@@ -38,7 +38,6 @@ fn settle(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "long"]
 fn an_idle_group_sends_nothing_and_writes_nothing() {
     let cluster = Cluster::new(3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
@@ -56,7 +55,6 @@ fn an_idle_group_sends_nothing_and_writes_nothing() {
 
 /// An idle Raft leader only sends ten heartbeats a second.
 #[test]
-#[ignore = "long"]
 fn idle_raft_group_sends_only_heartbeats_and_writes_nothing() {
     let cluster = Cluster::of(Engine::Raft, 3).fixed("one group's messages").ready();
     let mut connection = cluster.connect(0);
@@ -87,7 +85,6 @@ fn idle_raft_group_sends_only_heartbeats_and_writes_nothing() {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_put_costs_one_message_each_way_and_one_sync_per_replica() {
     const PUTS: u32 = 500;
     let cluster = Cluster::new(3).fixed("one group's messages").ready();

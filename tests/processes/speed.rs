@@ -49,7 +49,6 @@ fn speed(row: &str, log_bytes_max: u64) {
 
 /// Test: speed.
 #[test]
-#[ignore = "long"]
 fn test_speed_4b() {
     // The limit is never reached, so there is no snapshot.
     speed("TestSpeed4B", 1 << 40);
@@ -57,7 +56,6 @@ fn test_speed_4b() {
 
 /// Test: snapshots and speed.
 #[test]
-#[ignore = "long"]
 fn test_speed_4c() {
     speed("TestSpeed4C", 1024);
 }

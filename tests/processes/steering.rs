@@ -14,7 +14,6 @@ use crate::{
 /// A store whose `node.toml` names its groups also accepts a new node, and keeps its shards in
 /// place.
 #[test]
-#[ignore = "long"]
 fn upgraded_sharded_store_adds_and_removes_a_node() {
     let mut cluster = copy_of("008dd5c", "divided");
     let home = cluster.resp(0);
@@ -44,7 +43,6 @@ fn upgraded_sharded_store_adds_and_removes_a_node() {
 /// An operator shards a store, pauses its moves, and changes its settings. A node loses its disk
 /// meanwhile.
 #[test]
-#[ignore = "long"]
 fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
     on_each_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();

@@ -197,7 +197,6 @@ fn state(cluster: &Cluster, client: &mut redis::Connection) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long"]
 fn unauthorized_clients_get_only_a_refusal_on_every_port() {
     let mut cluster = Cluster::of(Engine::Paxos, 3).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");
@@ -269,7 +268,6 @@ fn visit(cluster: &Cluster, certs: &Path) {
 
 /// Opens ten times as many connections as `clients_max` allows.
 #[test]
-#[ignore = "long"]
 fn unauthenticated_connections_do_not_lock_out_authenticated_clients() {
     let mut cluster = Cluster::new(1);
     cluster.configs[0].clients_max = 20;
@@ -296,7 +294,6 @@ fn worked(process: u32, name: &str) -> u64 {
 
 /// Handshakes run on a separate thread, so they cannot starve the client thread.
 #[test]
-#[ignore = "long"]
 fn tls_handshakes_run_off_the_client_thread() {
     let mut cluster = Cluster::new(1).fixed("the certificates of named nodes");
     let certs = cluster.dir.path().join("certs");

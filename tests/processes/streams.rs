@@ -5,9 +5,13 @@ use std::{
     thread,
 };
 
+use quorate_test_support::size::sized;
+
 use crate::common::{Cluster, PATIENCE, ask, on_each_engine};
 
-const JOBS: usize = 1000;
+fn jobs() -> usize {
+    sized(250, 1000)
+}
 
 /// The ids and the values of entries that have one field each.
 fn read(connection: &mut redis::Connection, words: &[&str]) -> Vec<(String, String)> {
@@ -24,7 +28,6 @@ fn read(connection: &mut redis::Connection, words: &[&str]) -> Vec<(String, Stri
 }
 
 #[test]
-#[ignore = "long"]
 fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -84,7 +87,7 @@ fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
             while !heard.iter().all(|heard| heard.load(Ordering::Relaxed)) {
                 add("begin");
             }
-            (0..JOBS).for_each(|job| _ = add(&job.to_string()));
+            (0..jobs()).for_each(|job| _ = add(&job.to_string()));
             add("end");
             let read: Vec<_> = readers.into_iter().map(|it| it.join().expect("a reader")).collect();
             while !workers.iter().all(|worker| worker.is_finished()) {
@@ -94,10 +97,10 @@ fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
             (done.collect::<Vec<usize>>(), read)
         });
         for all in read_by_each {
-            assert!(all.iter().copied().eq(0..JOBS), "{} entries", all.len());
+            assert!(all.iter().copied().eq(0..jobs()), "{} entries", all.len());
         }
         done.sort_unstable();
-        assert!(done.iter().copied().eq(0..JOBS), "{} jobs", done.len());
+        assert!(done.iter().copied().eq(0..jobs()), "{} jobs", done.len());
         let pending: Vec<redis::Value> = ask(&cluster, 2, &["XPENDING", "jobs", "workers"]);
         assert_eq!(pending[0], redis::Value::Int(0));
     });

@@ -31,7 +31,6 @@ fn code(result: redis::RedisResult<redis::Value>) -> String {
 
 /// A user change applies on all nodes, and survives restarts and disk loss.
 #[test]
-#[ignore = "long"]
 fn acl_changes_reach_all_nodes_and_survive_restarts_and_disk_loss() {
     for engine in Engine::ALL {
         let mut cluster = Cluster::started_on(engine, 3);
@@ -83,7 +82,6 @@ fn acl_changes_reach_all_nodes_and_survive_restarts_and_disk_loss() {
 /// A node that listens beyond loopback refuses to start unprotected, unless its configuration
 /// explicitly allows it.
 #[test]
-#[ignore = "long"]
 fn new_clusters_are_protected_beyond_loopback() {
     let mut cluster = Cluster::of(Engine::Raft, 1);
     let config = &mut cluster.configs[0];
@@ -226,7 +224,6 @@ fn deleted_user_is_disconnected_as_in_redis() {
 
 /// After the acknowledgement, no node applies the old rules.
 #[test]
-#[ignore = "long"]
 fn acknowledged_acl_change_is_enforced_on_every_node() {
     on_each_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
@@ -257,7 +254,6 @@ fn acknowledged_acl_change_is_enforced_on_every_node() {
 /// A change waits a bounded time for an unreachable node. That node serves no client until it has
 /// refreshed its users.
 #[test]
-#[ignore = "long"]
 fn node_with_stale_acls_serves_no_client() {
     on_each_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("the links between three nodes").ready();
@@ -329,7 +325,6 @@ fn node_with_stale_acls_serves_no_client() {
 }
 
 #[test]
-#[ignore = "long"]
 fn one_acl_selector_must_allow_both_a_command_and_its_channel() {
     let cluster = Cluster::started(1);
     let mut client = cluster.connect(0);

@@ -11,7 +11,6 @@ fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<Strin
 }
 
 #[test]
-#[ignore = "long"]
 fn blocking_pops_deliver_each_element_exactly_once() {
     const ELEMENTS: usize = 1500;
     on_each_engine(|engine| {
@@ -68,7 +67,6 @@ fn blocking_pops_deliver_each_element_exactly_once() {
 }
 
 #[test]
-#[ignore = "long"]
 fn blocked_clients_are_served_in_order_unless_they_time_out_or_leave() {
     let mut cluster = Cluster::started(3);
     let mut connection = cluster.connect(1);
@@ -173,7 +171,6 @@ fn waiter(
 }
 
 #[test]
-#[ignore = "long"]
 fn each_blocked_client_times_out_on_its_own_deadline() {
     let cluster = Cluster::started(1);
     let waiters: Vec<_> = (1..=3).map(|count| waiter(&cluster, "6", count)).collect();

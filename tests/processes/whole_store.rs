@@ -36,7 +36,6 @@ fn diagnose(cluster: &Cluster, i: usize, text: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long"]
 fn backup_and_doctor_reach_all_groups_through_one_node() {
     let mut cluster = Cluster::new(3).fixed("growth").ready();
     let mut joiners = ["four", "five", "six"].map(|name| Joiner::new(&cluster, name));

@@ -265,27 +265,30 @@ fn only_crates_without_tests_disable_their_test_targets() {
     none(offences, "Tests that are written are run.");
 }
 
-/// `.ci/long-tests` runs the ignored tests of every program in a `tests` folder, except those that it names.
+/// `.ci/long-tests` runs the ignored tests of the quick tier's programs, and the other tests of the remaining programs.
 #[test]
 fn every_ignored_test_is_long_or_manual() {
-    let script = text(".ci/long-tests");
-    let mut offences = vec![];
-    for path in files(&root(), ".rs") {
-        let module = path.file_stem().unwrap_or_default().to_string_lossy();
-        let is_skipped = script.contains(&format!("--skip {module}::"));
-        let name = short(&path);
-        let is_run = name.split('/').any(|folder| folder == "tests") && !name.contains("/src/");
-        for line in text(&name).lines().map(str::trim).filter(|line| line.starts_with("#[ignore")) {
-            let is_long = line == "#[ignore = \"long\"]" && is_run && !is_skipped;
-            let is_manual = line.starts_with("#[ignore = \"manual: ") && is_skipped;
-            if !is_long && !is_manual {
-                offences.push(format!("{name}: {line}"));
+    let (script, mut offences) = (text(".ci/long-tests"), vec![]);
+    for c in workspace() {
+        for program in c.manifest.get("test").and_then(Value::as_array).into_iter().flatten() {
+            let name = program["name"].as_str().expect("a name is text");
+            if !script.contains(&format!("--test={name} ")) {
+                offences.push(format!("{}: .ci/long-tests does not run {name}", c.dir));
             }
         }
     }
+    for name in files(&root(), ".rs").iter().map(|path| short(path)) {
+        let is_right = |line: &str| match name.starts_with("tests/processes/") {
+            true => line.starts_with("#[ignore = \"manual: "),
+            false => line == "#[ignore = \"long\"]" && !name.starts_with("testing/sim/tests/"),
+        };
+        let source = text(&name);
+        let marks = source.lines().map(str::trim).filter(|line| line.starts_with("#[ignore"));
+        offences.extend(marks.filter(|line| !is_right(line)).map(|line| format!("{name}: {line}")));
+    }
     none(
         offences,
-        "A long test is in a `tests` folder, with the reason \"long\". Any other has the reason \"manual: ..\",\nand .ci/long-tests skips its module.",
+        "A long test has the reason \"long\". The process tests and the models are all long, and need no mark. A process\ntest with the reason \"manual: ..\" runs only in .ci/soak.",
     );
 }
 
@@ -311,8 +314,9 @@ fn only_the_gateway_knows_resp() {
         all.extend(more.iter().map(|path| (short(path), code(path))));
     }
     for (path, code) in all {
-        let client =
-            ["cli/", "tools/", "tests/", "benches/"].iter().any(|dir| path.starts_with(dir));
+        let client = ["cli/", "tools/", "tests/", "benches/", "testing/sim/src/connection.rs"]
+            .iter()
+            .any(|dir| path.starts_with(dir));
         for (at, _) in code.match_indices("resp::") {
             let whole =
                 code[..at].chars().next_back().is_none_or(|c| !c.is_alphanumeric() && c != '_');
@@ -348,7 +352,7 @@ fn only_the_cluster_connects_nodes() {
         "actors/gateway/src/actor/config.rs",
         "actors/gateway/src/actor/listeners.rs",
         "actors/gateway/src/encrypted.rs",
-        "actors/gateway/src/socket.rs",
+        "actors/gateway/src/stream.rs",
         "actors/gateway/src/socket_threads.rs",
         "actors/dashboard/src/",
         "node/src/process.rs",

@@ -110,15 +110,14 @@ fn readme_has_one_cargo_command_to_run_and_one_to_test() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("README.md");
     let cargo = commands_of(&readme).into_iter().filter(|line| line.contains("cargo "));
     let cargo: Vec<String> = cargo.collect();
-    assert_eq!(cargo, ["cargo run --profile quick -- local", "cargo test --workspace"]);
+    assert_eq!(cargo, ["cargo run -- local", "cargo test --workspace"]);
 }
 
 #[test]
 fn binary_accepts_every_command_of_the_manual() {
     let mut checked = 0;
     for line in commands() {
-        let own =
-            line.strip_prefix("cargo run --profile quick -- ").or(line.strip_prefix("quorate "));
+        let own = line.strip_prefix("cargo run -- ").or(line.strip_prefix("quorate "));
         if let Some(arguments) = own {
             check(&line, arguments.split(" | ").next().unwrap_or_default());
             checked += 1;
@@ -161,7 +160,11 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
     ("README.md", "cargo test", "this test is a part of it"),
     ("docs/operate/archive.md", "", "tests/processes/archive.rs"),
     ("docs/operate/copies.md", "quorate fork", "tests/processes/copies.rs"),
-    ("docs/operate/growing.md", "quorate ", "tests/growth.rs and tests/processes/steering.rs"),
+    (
+        "docs/operate/growing.md",
+        "quorate ",
+        "tests/processes/growing.rs and tests/processes/steering.rs",
+    ),
     ("docs/start/import.md", "quorate ", "tests/processes/import.rs"),
     ("docs/operate/inspecting.md", "", "tests/processes/inspect.rs and page.rs"),
     (
@@ -312,6 +315,8 @@ fn binary_accepts_the_command_lines_of_every_release() {
 fn example_programs_are_unchanged_since_their_release() {
     let examples = [
         "tests/released/78ae6e7/counter.rs",
+        "actors/rsm/examples/counter.rs",
+        "node/examples/service.rs",
         "client/examples/count.rs",
         "client/examples/job.rs",
         "client/examples/lock.rs",
@@ -322,11 +327,8 @@ fn example_programs_are_unchanged_since_their_release() {
         let programs: Vec<PathBuf> = entries(&release).into_iter().filter(is_program).collect();
         assert!(!programs.is_empty(), "{release:?} has no program");
         for program in programs {
-            let example =
-                examples.iter().find(|path| Path::new(path).file_name() == program.file_name());
-            let example = example.unwrap_or_else(|| panic!("{program:?} is no example any more"));
             let written = fs::read_to_string(&program).expect("it is a text");
-            assert!(written == page(example), "{program:?} is not {example}");
+            assert!(examples.map(page).contains(&written), "{program:?} is none of {examples:?}");
         }
     }
 }

@@ -9,6 +9,7 @@ use quorate_node::config::Engine;
 use quorate_protocol::{GroupId, Name, Role};
 use quorate_runtime::{CrashMode, Node, Stats};
 use quorate_sim::{Client, Options, Record, Recorded, World, for_each_seed, run, versioned};
+use quorate_test_support::size::sized;
 use tokio::{task::JoinHandle, time::timeout};
 
 const CRASHES: u64 = 200;
@@ -251,7 +252,7 @@ fn store_survives_overlapping_crashes_of_all_actor_kinds() {
 }
 
 fn all_kinds_crash(engine: Engine) {
-    for_each_seed(&format!("actors/{engine}/all"), 2, |seed| {
+    for_each_seed(&format!("actors/{engine}/all"), sized(1, 2), |seed| {
         run(seed, options(engine), async |world| {
             world.start_all(false);
             let load = Load::begin(&world);
@@ -272,7 +273,7 @@ fn all_kinds_crash(engine: Engine) {
 
 /// Kills servers at random times, sometimes all at once. Unsynced data is lost.
 fn servers_killed(engine: Engine, name: &str, unreliable: bool) {
-    for_each_seed(&format!("actors/{engine}/{name}"), 2, |seed| {
+    for_each_seed(&format!("actors/{engine}/{name}"), sized(1, 2), |seed| {
         run(seed, options(engine), async |world| {
             world.start_all(false);
             if unreliable {

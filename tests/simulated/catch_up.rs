@@ -67,6 +67,7 @@ fn options() -> Options {
 }
 
 #[test]
+#[ignore = "long"]
 fn replica_catches_up_with_one_checkpoint_under_steady_writes() {
     for_each_seed("spool", 1, |seed| {
         for engine in ENGINES {
@@ -129,6 +130,7 @@ fn crash(world: &World, node: NodeId, is_killed: bool) {
 
 #[cfg(debug_assertions)]
 #[test]
+#[ignore = "long"]
 fn replica_needs_further_checkpoints_if_the_log_is_not_spooled() {
     use quorate_protocol::planted_bugs::{Bug, plant};
     plant(Some(Bug::LogNotSpooled));
@@ -141,6 +143,7 @@ fn replica_needs_further_checkpoints_if_the_log_is_not_spooled() {
 }
 
 #[test]
+#[ignore = "long"]
 fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
     for_each_seed("cold halt", 1, |seed| {
         for engine in ENGINES {

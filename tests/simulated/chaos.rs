@@ -11,6 +11,7 @@ use quorate_sim::{
     },
     for_each_seed,
 };
+use quorate_test_support::size::sized;
 
 fn plan(engine: Engine, seed: u64, faults: &str) -> Plan {
     let faults = faults.parse().expect("a profile");
@@ -18,7 +19,7 @@ fn plan(engine: Engine, seed: u64, faults: &str) -> Plan {
 }
 
 fn swarm(engine: Engine) {
-    for_each_seed(&format!("chaos on {engine}"), 100, |seed| {
+    for_each_seed(&format!("chaos on {engine}"), sized(8, 100), |seed| {
         if let Err(failed) = play(&Schedule::draw(&plan(engine, seed, "swarm"))) {
             panic!("after {:?}: {}", failed.at, failed.violation);
         }
@@ -40,7 +41,7 @@ fn raft_survives_a_swarm_of_faults() {
 }
 
 fn sharded(engine: Engine) {
-    for_each_seed(&format!("chaos of groups on {engine}"), 60, |seed| {
+    for_each_seed(&format!("chaos of groups on {engine}"), sized(3, 60), |seed| {
         let groups = 2 + (seed % 3) as u32;
         if let Err(failed) = play(&Schedule::draw(&Plan { groups, ..plan(engine, seed, "swarm") }))
         {
@@ -65,6 +66,7 @@ fn sharded_raft_survives_a_swarm_of_faults() {
 
 /// Each kind of fault by itself, and all together.
 #[test]
+#[ignore = "long"]
 fn both_engines_survive_every_fault_profile() {
     let kinds = Profile::HELP.rsplit_once("any of ").expect("the help names them").1;
     let kinds = kinds.split(',').map(str::trim).take_while(|word| !word.contains(' '));

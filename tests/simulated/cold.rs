@@ -8,6 +8,7 @@ use quorate_protocol::{FeatureLevel, GroupId, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
 use quorate_runtime::Sender;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::time::{Instant, timeout};
 
 const NODE: NodeId = NodeId(1);
@@ -21,7 +22,7 @@ fn value(key: u64) -> String {
 
 /// Runs a test on three servers, with a client of the first. All values are cold there, and none is cached.
 fn with_cold_values(name: &str, test: impl AsyncFn(World, Client)) {
-    for_each_seed(name, 2, |seed| {
+    for_each_seed(name, sized(1, 2), |seed| {
         for engine in ENGINES {
             run(seed, Options { engine, ..Options::servers(3) }, async |world| {
                 world

@@ -11,6 +11,7 @@ use quorate_sim::{
     logs::{Command, Logs},
     run,
 };
+use quorate_test_support::size::sized;
 use tokio::time::{Instant, timeout};
 
 const N1: NodeId = NodeId(1);
@@ -24,7 +25,7 @@ const QUIET_PERIOD_MS: u64 = 2000;
 
 /// A scenario on three servers, with each engine.
 fn on_each_engine(name: &str, snapshots: bool, test: impl AsyncFn(Engine, Logs)) {
-    for_each_seed(name, 5, |seed| {
+    for_each_seed(name, sized(2, 5), |seed| {
         for engine in ENGINES {
             let options = Options { engine, ..Options::servers(3) };
             run(seed, options, async |world| {

@@ -12,13 +12,14 @@ use quorate_persistence::{Disk, WAITING_BYTES_MAX};
 use quorate_protocol::NodeId;
 use quorate_runtime::Stats;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::time::{Instant, timeout};
 
 /// The timeout for expected events.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn on_each_engine(name: &str, log_bytes_max: u64, test: impl AsyncFn(World)) {
-    with_seeds(5, name, log_bytes_max, test);
+    with_seeds(sized(2, 5), name, log_bytes_max, test);
 }
 
 fn with_seeds(seeds: u64, name: &str, log_bytes_max: u64, test: impl AsyncFn(World)) {

@@ -19,6 +19,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_raft::Message as ToRaft;
 use quorate_runtime::{Envelope, Transport};
 use quorate_sim::{ENGINES, Options, Recorded, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::{task::JoinHandle, time::timeout};
 
 /// How long a request must stay unanswered to count as blocked, as in the labs.
@@ -34,7 +35,7 @@ fn node(i: usize) -> NodeId {
 
 /// Runs a lab test on every engine.
 fn row(name: &str, few: u64, options: Options, test: impl AsyncFn(Disks)) {
-    for_each_seed(name, few, |seed| {
+    for_each_seed(name, sized(2, few), |seed| {
         for engine in ENGINES {
             run(seed, Options { engine, ..options }, async |world| {
                 world.start_all(false);
@@ -663,7 +664,7 @@ fn group_survives_losing_every_disk_in_turn() {
 #[test]
 fn raft_is_safe_when_a_voter_loses_its_disk_with_a_vote_in_flight() {
     let options = servers(3);
-    for_each_seed("vote under way", 10, |seed| {
+    for_each_seed("vote under way", sized(3, 10), |seed| {
         run(seed, Options { engine: Engine::Raft, ..options }, async |world| {
             world.start_all(false);
             crate::labs::judged(world, Edition::Sessions, async |lab| {

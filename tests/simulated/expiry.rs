@@ -12,6 +12,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, plant},
 };
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::time::Instant;
 
 const KEY: &str = "lease";
@@ -192,7 +193,7 @@ fn run_leases(seed: u64, engine: Engine) -> Result<(), Violation> {
 #[test]
 #[ignore = "long"]
 fn lease_never_expires_early_or_reappears() {
-    for_each_seed("leases", 8, |seed| {
+    for_each_seed("leases", sized(2, 8), |seed| {
         for engine in ENGINES {
             assert_eq!(run_leases(seed, engine), Ok(()), "{engine}");
         }
@@ -203,7 +204,7 @@ fn lease_never_expires_early_or_reappears() {
 #[test]
 fn ttl_keeps_running_through_partitions() {
     const TTL: Duration = Duration::from_secs(600);
-    for_each_seed("partitions", 4, |seed| {
+    for_each_seed("partitions", sized(1, 4), |seed| {
         for (engine, writes) in
             ENGINES.into_iter().flat_map(|engine| [(engine, false), (engine, true)])
         {

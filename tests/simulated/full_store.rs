@@ -14,6 +14,7 @@ use quorate_sim::{
     chaos::{Resize, resize},
     for_each_seed, run,
 };
+use quorate_test_support::size::sized;
 use tokio::time::timeout;
 
 /// The timeout for expected events.
@@ -59,7 +60,7 @@ async fn appends_once(world: &World, other: &Client) -> Option<String> {
 
 #[test]
 fn retry_of_the_write_that_filled_the_store_is_not_refused() {
-    for_each_seed("appends", 5, |seed| {
+    for_each_seed("appends", sized(2, 5), |seed| {
         for engine in ENGINES {
             assert_eq!(on(engine, seed, appends_once).flatten().as_deref(), Some("ab"), "{engine}");
         }
@@ -105,7 +106,7 @@ async fn evicts(world: &World, client: &Client) {
 
 #[test]
 fn evicted_key_never_shows_an_older_value() {
-    for_each_seed("evicts", 5, |seed| {
+    for_each_seed("evicts", sized(2, 5), |seed| {
         for engine in ENGINES {
             assert_eq!(on(engine, seed, evicts), Some(()), "{engine}");
         }
@@ -146,7 +147,7 @@ fn lost_to_growth(engine: Engine, seed: u64) -> usize {
 #[test]
 #[ignore = "long"]
 fn growing_and_shrinking_evicts_no_key() {
-    for_each_seed("growth", 2, |seed| {
+    for_each_seed("growth", sized(1, 2), |seed| {
         for engine in ENGINES {
             assert_eq!(lost_to_growth(engine, seed), 0, "{engine}");
         }

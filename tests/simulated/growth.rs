@@ -14,6 +14,7 @@ use quorate_sim::{
     },
     run, seeds,
 };
+use quorate_test_support::size::sized;
 
 fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
     let faults = faults.parse().expect("faults by their names");
@@ -31,8 +32,9 @@ fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
 #[test]
 #[ignore = "long"]
 fn groups_are_created_moved_and_removed_under_faults() {
-    for (engine, seed) in
-        ENGINES.into_iter().flat_map(|engine| seeds(3).into_iter().map(move |seed| (engine, seed)))
+    for (engine, seed) in ENGINES
+        .into_iter()
+        .flat_map(|engine| seeds(sized(1, 3)).into_iter().map(move |seed| (engine, seed)))
     {
         let schedule = draw(engine, seed, "network,crashes,kills,power,wipes,transfers");
         assert_eq!(Schedule::parse(&schedule.to_json()), Ok(schedule.clone()));
@@ -169,7 +171,7 @@ async fn slow_commands(world: World, seed: u64) -> Vec<String> {
 #[ignore = "long"]
 fn fault_free_placement_changes_cause_no_command_timeouts() {
     for engine in ENGINES {
-        for seed in seeds(if engine == Engine::Raft { 3 } else { 1 }) {
+        for seed in seeds(if engine == Engine::Raft { sized(1, 3) } else { 1 }) {
             let growth = Some(Growth { shards: 16 });
             let options = Options { engine, growth, expects_loss: false, ..Options::servers(6) };
             run(seed, options, async |world| {

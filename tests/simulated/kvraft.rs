@@ -273,6 +273,7 @@ fn test_speed_3a() {
 
 /// Ops complete fast enough, with snapshots (editions after 2020).
 #[test]
+#[ignore = "long"]
 fn test_speed_3b() {
     speed("TestSpeed3B", Some(MAXRAFTSTATE));
 }

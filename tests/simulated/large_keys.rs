@@ -7,6 +7,7 @@ use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
 use quorate_sim::{Client, Options, Sharding};
+use quorate_test_support::size::sized;
 
 use crate::shards::{Lab, key, row_with};
 
@@ -50,7 +51,7 @@ async fn shuffle(lab: &Lab, shards: [u16; 2], is_over: &Cell<bool>) {
 #[test]
 fn large_lists_stay_exact_while_they_are_edited_lent_and_moved() {
     let options = |_| Options { piece_bytes: 1024, ..Options::sharded(Sharding::LABS) };
-    row_with("large lists", 2, options, async |lab| {
+    row_with("large lists", sized(1, 2), options, async |lab| {
         let world = &lab.world;
         world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));
         world.restart_all().await;

@@ -13,6 +13,7 @@ mod disks;
 mod diskv_sim;
 mod expiry;
 mod full_store;
+mod gateway;
 mod growth;
 mod kvpaxos;
 mod kvraft;

@@ -12,6 +12,7 @@ use quorate_node::config::Engine;
 use quorate_protocol::{Address, Change, GroupId, Name, NodeId, Role, encode};
 use quorate_runtime::{Envelope, Message as _, Transport, WireMessage};
 use quorate_sim::{Options, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::time::timeout;
 
 const GROUP: GroupId = GroupId(1);
@@ -135,7 +136,7 @@ async fn come_and_go(lab: Lab) {
 #[test]
 #[ignore = "long"]
 fn store_stays_linearizable_through_membership_changes_and_crashes() {
-    for_each_seed("members come and go", 200, |seed| {
+    for_each_seed("members come and go", sized(6, 200), |seed| {
         for engine in Engine::ALL {
             let options = Options { engine, log_bytes_max: 16 * 1024, ..Options::servers(5) };
             run(seed, options, async |world| {
@@ -150,7 +151,7 @@ fn store_stays_linearizable_through_membership_changes_and_crashes() {
 /// of them are removed. The third then loses its disk, and the power fails.
 #[test]
 fn data_survives_faults_after_a_removed_member_has_stopped() {
-    for_each_seed("removed and not needed", 10, |seed| {
+    for_each_seed("removed and not needed", sized(3, 10), |seed| {
         for (engine, joined) in Engine::ALL.into_iter().flat_map(|e| [(e, false), (e, true)]) {
             let options = Options { engine, log_bytes_max: 1 << 20, ..Options::servers(5) };
             run(seed, options, async |world| {

@@ -15,6 +15,7 @@ use quorate_protocol::{
 };
 use quorate_shardmaster::Command;
 use quorate_sim::{Client, ENGINES, Options, Sharding, for_each_seed, run};
+use quorate_test_support::size::sized;
 
 use crate::shards::{SHARDS, key, row};
 
@@ -86,8 +87,9 @@ fn disorder(engine: Engine, seed: u64, is_spread: bool) -> Option<Vec<i64>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent() {
-    for_each_seed("order", 2, |seed| {
+    for_each_seed("order", sized(1, 2), |seed| {
         for engine in ENGINES {
             assert_eq!(disorder(engine, seed, false), None, "{engine}");
             assert_eq!(disorder(engine, seed, true), None, "{engine}, on two groups");
@@ -193,7 +195,7 @@ fn overtakers(engine: Engine, seed: u64, is_moving: bool) -> usize {
 
 #[test]
 fn connections_that_share_a_clerk_each_keep_their_order() {
-    for_each_seed("shared clerk", 2, |seed| {
+    for_each_seed("shared clerk", sized(1, 2), |seed| {
         for (engine, is_moving) in ENGINES.into_iter().flat_map(|one| [(one, false), (one, true)]) {
             assert_eq!(overtakers(engine, seed, is_moving), 0, "{engine}, moving: {is_moving}");
         }

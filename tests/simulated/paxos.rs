@@ -9,10 +9,11 @@ use bytes::Bytes;
 use quorate_learner::Fate;
 use quorate_protocol::NodeId;
 use quorate_sim::{Options, Partition, Peer, World, deciders, for_each_seed, run, wait_for};
+use quorate_test_support::size::sized;
 
 /// Runs a lab test with all peers up, on a reliable network.
 fn px(row: &str, servers: u32, test: impl AsyncFn(World, Vec<Peer>)) {
-    for_each_seed(row, 3, |seed| {
+    for_each_seed(row, sized(1, 3), |seed| {
         let options = Options { keep_trace: true, ..Options::servers(servers) };
         run(seed, options, async |world| {
             world.start_all(true);
@@ -337,7 +338,7 @@ fn px_11_many_instances() {
 /// Minority proposal ignored: a late peer adopts the majority's decision.
 #[test]
 fn px_12_minority_proposal_ignored() {
-    for_each_seed("PX-12", 3, |seed| {
+    for_each_seed("PX-12", sized(1, 3), |seed| {
         let options = Options { keep_trace: true, ..Options::servers(5) };
         run(seed, options, async |world| {
             let peer = |i| {

@@ -22,6 +22,7 @@ use quorate_sim::{
     chaos::{Failed, Plan, Profile, Schedule, play, play_traced, shrink, transcript},
     seeds,
 };
+use quorate_test_support::size::sized;
 
 /// Steps of one run: operations and faults together.
 const STEPS: usize = 300;
@@ -227,7 +228,7 @@ fn stored_schedules_match_the_planted_bugs() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_no_violation_without_a_planted_bug() {
-    for turn in seeds(CLEAN).into_iter().map(|seed| seed.saturating_sub(1)) {
+    for turn in seeds(sized(8, CLEAN)).into_iter().map(|seed| seed.saturating_sub(1)) {
         let groups = if turn % 4 == 3 { 2 } else { 0 };
         let faults = FAULTS.into_iter().chain(["loads"]).nth(turn as usize % (FAULTS.len() + 1));
         for engine in ENGINES {
@@ -271,7 +272,8 @@ fn simulator_finds_every_planted_bug() {
 #[test]
 #[ignore = "long"]
 fn shrunk_schedule_still_exposes_the_bug() {
-    for bug in [Bug::PromiseNotRecorded, Bug::VoteNotRecorded, Bug::DuplicatesApplied] {
+    let bugs = [Bug::VoteNotRecorded, Bug::PromiseNotRecorded, Bug::DuplicatesApplied];
+    for bug in bugs.into_iter().take(sized(1, bugs.len())) {
         let mut runs = draws(bug).filter(|run| run.engine == engines(bug)[0]);
         let long = runs.find(|run| finding(run, Some(bug)).is_some()).expect("some turn shows it");
         plant(Some(bug));

@@ -14,6 +14,7 @@ use quorate_protocol::NodeId;
 use quorate_rsm::{Answers, Message as ToRsm, Placing, Request, Status, Submit};
 use quorate_runtime::Sender;
 use quorate_sim::{Client, Options, World, for_each_seed, run};
+use quorate_test_support::size::sized;
 use tokio::sync::oneshot;
 
 /// Counts the operations of all disks, including reads.
@@ -39,7 +40,7 @@ async fn status(world: &World, node: NodeId) -> Status {
 /// partitions.
 #[test]
 fn an_idle_group_is_silent() {
-    for_each_seed("quiet/idle", 6, |seed| {
+    for_each_seed("quiet/idle", sized(2, 6), |seed| {
         let options = Options { log_bytes_max: 4096, keep_trace: true, ..Options::servers(5) };
         run(seed, options, async |world| {
             world.start_all(false);
@@ -92,7 +93,7 @@ fn an_idle_group_is_silent() {
 fn put_costs_one_round_trip_and_one_sync_per_replica() {
     const PUTS: u64 = 200;
     for servers in [3, 5] {
-        for_each_seed("quiet/put", 3, |seed| {
+        for_each_seed("quiet/put", sized(1, 3), |seed| {
             // Keep checkpoints out of the count.
             let log_bytes_max = 1 << 30;
             let options = Options { log_bytes_max, keep_trace: true, ..Options::servers(servers) };

@@ -14,6 +14,7 @@ use quorate_sim::{
     logs::{Command, Logs},
     run,
 };
+use quorate_test_support::size::sized;
 use tokio::time::{Instant, timeout};
 
 /// The timeout of one test, in virtual time.
@@ -21,7 +22,7 @@ const ROW_MAX: Duration = Duration::from_secs(120);
 
 /// Runs a lab test on `servers` connected servers.
 fn row(name: &str, servers: u32, snapshots: bool, test: impl AsyncFn(Logs)) {
-    for_each_seed(name, 2, |seed| {
+    for_each_seed(name, sized(1, 2), |seed| {
         let options = Options { engine: Engine::Raft, ..Options::servers(servers) };
         run(seed, options, async |world| {
             let logs = Logs::new(&world, snapshots);

@@ -23,6 +23,7 @@ use quorate_sim::{
     ENGINES, Options, for_each_seed,
     machine::{Replicas, run_machine_with},
 };
+use quorate_test_support::size::sized;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::JoinHandle,
@@ -165,7 +166,7 @@ impl Counting {
 
 /// Runs a lab test on a reliable network. `maxraftstate` is the snapshot threshold in bytes.
 fn row(name: &str, maxraftstate: Option<u64>, test: impl AsyncFn(Counting)) {
-    for_each_seed(name, 3, |seed| {
+    for_each_seed(name, sized(1, 3), |seed| {
         for engine in ENGINES {
             let log_bytes_max = maxraftstate.unwrap_or(u64::MAX);
             let options = Options { engine, log_bytes_max, ..Options::servers(SERVERS) };

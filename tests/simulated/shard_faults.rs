@@ -19,6 +19,7 @@ use quorate_rsm::Outcome;
 use quorate_runtime::CrashMode;
 use quorate_shardmaster::{Configuration, ShardId};
 use quorate_sim::{Client, Options, Recorded, Sharding};
+use quorate_test_support::size::sized;
 use tokio::time::timeout;
 
 use crate::shards::{Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, row_with};
@@ -46,7 +47,7 @@ fn scene(name: &str, test: impl AsyncFn(&Scene)) {
         reads_in_log: seed.is_multiple_of(2),
         ..Options::sharded(Sharding::LABS)
     };
-    row_with(name, 2, options, async |lab| {
+    row_with(name, sized(1, 2), options, async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         let mut pairs = vec![];
@@ -577,7 +578,7 @@ fn checkpoint_bytes(lab: &Lab, node: NodeId) -> usize {
 fn migrated_shard_disappears_from_the_source_checkpoints() {
     const LOG_BYTES_MAX: u64 = 10_000;
     let options = |_| Options { log_bytes_max: LOG_BYTES_MAX, ..Options::sharded(Sharding::LABS) };
-    row_with("given away", 2, options, async |lab| {
+    row_with("given away", sized(1, 2), options, async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         let mut pairs = vec![];

@@ -5,12 +5,17 @@
 
 use std::time::Duration;
 
-use crate::shards::{Lab, SHARDS, key, row, value};
-use quorate_sim::Recorded;
+use crate::shards::{Lab, SHARDS, key, row_through, value};
+use quorate_sim::{Options, Recorded, Sharding};
 use tokio::time::timeout;
 
 /// Small enough to trigger checkpoints during a test.
 const LOG_BYTES_MAX: u64 = 8192;
+
+fn row(name: &str, test: impl AsyncFn(Lab)) {
+    let options = |_| Options { log_bytes_max: LOG_BYTES_MAX, ..Options::sharded(Sharding::LABS) };
+    row_through(crate::labs::entrances, name, 2, options, test);
+}
 
 /// Ten random keys and their values.
 async fn ten_keys(lab: &Lab, clerk: &Recorded) -> Vec<(String, String)> {
@@ -35,7 +40,7 @@ async fn get_and_put(lab: &Lab, clerk: &Recorded, pairs: &mut [(String, String)]
 /// SK-01: Basic Join/Leave.
 #[test]
 fn sk_01_basic_join_leave() {
-    row("SK-01", LOG_BYTES_MAX, async |lab| {
+    row("SK-01", async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         clerk.put("a", "x").await;
@@ -59,7 +64,7 @@ fn sk_01_basic_join_leave() {
 /// available.
 #[test]
 fn sk_02_shards_really_move() {
-    row("SK-02", LOG_BYTES_MAX, async |lab| {
+    row("SK-02", async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         let keys: Vec<String> = (0..SHARDS).map(|shard| key(shard, "")).collect();
@@ -95,7 +100,7 @@ fn sk_02_shards_really_move() {
 /// new owner, which has two of three replicas.
 #[test]
 fn sk_03_reconfiguration_with_some_dead_replicas() {
-    row("SK-03", LOG_BYTES_MAX, async |lab| {
+    row("SK-03", async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         clerk.put("a", "b").await;
@@ -152,14 +157,14 @@ async fn concurrent(lab: &Lab) {
 /// SK-04: Concurrent Put/Get/Move.
 #[test]
 fn sk_04_concurrent_put_get_move() {
-    row("SK-04", LOG_BYTES_MAX, async |lab| concurrent(&lab).await);
+    row("SK-04", async |lab| concurrent(&lab).await);
 }
 
 /// SK-05: Concurrent Put/Get/Move (unreliable).
 #[test]
 #[ignore = "long"]
 fn sk_05_concurrent_put_get_move_unreliable() {
-    row("SK-05", LOG_BYTES_MAX, async |lab| {
+    row("SK-05", async |lab| {
         let masters = lab.servers(0);
         let servers = lab.world.servers().into_iter().filter(|server| !masters.contains(server));
         lab.world.net.set_unreliable(servers);

@@ -8,7 +8,9 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
-use crate::shards::{Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, row_with, value};
+use crate::shards::{
+    Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, row_through, value,
+};
 use quorate_kvserver::HashSlot;
 use quorate_protocol::GroupId;
 use quorate_shardmaster::ShardId;
@@ -30,7 +32,7 @@ fn row(name: &str, maxraftstate: u64, test: impl AsyncFn(Lab)) {
         reads_in_log: seed.is_multiple_of(2),
         ..Options::sharded(Sharding::LABS)
     };
-    row_with(name, 2, options, async |lab| {
+    row_through(crate::labs::entrances, name, 2, options, async |lab| {
         let (at_least, at_most) = DELAY_MS;
         lab.world.net.set_delay(Duration::from_millis(at_least), Duration::from_millis(at_most));
         test(lab.clone()).await;

@@ -16,6 +16,7 @@ use quorate_sim::{
     ENGINES, Options, for_each_seed,
     machine::{Replicas, run_machine_with},
 };
+use quorate_test_support::size::sized;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -31,7 +32,7 @@ struct Masters(Replicas<ShardMaster>);
 
 /// Runs a lab test on three servers, with every engine and seed.
 fn row(name: &str, test: impl AsyncFn(Masters)) {
-    for_each_seed(name, 2, |seed| {
+    for_each_seed(name, sized(1, 2), |seed| {
         for engine in ENGINES {
             let options = Options { engine, log_bytes_max: LOG_BYTES_MAX, ..Options::servers(3) };
             run_machine_with(seed, options, ShardMaster::default, async |replicas| {

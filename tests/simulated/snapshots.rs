@@ -20,6 +20,7 @@ use quorate_runtime::{CrashMode, Sender};
 use quorate_sim::{
     CHECKPOINTS, Client, ENGINES, Options, Record, Recorded, World, for_each_seed, run,
 };
+use quorate_test_support::size::sized;
 use tokio::{task::JoinHandle, time::timeout};
 
 /// The approximate log size limit of a replica, in bytes.
@@ -177,7 +178,7 @@ const N3: NodeId = NodeId(3);
 /// it catches up from a checkpoint under load.
 #[test]
 fn member_catches_up_from_a_checkpoint_after_a_long_outage() {
-    for_each_seed("snapshots/away", 5, |seed| {
+    for_each_seed("snapshots/away", sized(2, 5), |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
             if seed % 2 == 0 {
@@ -211,7 +212,7 @@ fn member_catches_up_from_a_checkpoint_after_a_long_outage() {
 #[test]
 #[ignore = "long"]
 fn checkpoint_transfer_survives_crashes_of_every_actor() {
-    for_each_seed("snapshots/crash", 4, |seed| {
+    for_each_seed("snapshots/crash", sized(1, 4), |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
             let roles = [
@@ -316,7 +317,7 @@ fn checkpoint_catch_up_survives_a_kill_at_every_disk_operation() {
 #[test]
 fn lagging_member_fetches_only_changed_images() {
     for engine in ENGINES {
-        for_each_seed("snapshots/changed", 3, |seed| {
+        for_each_seed("snapshots/changed", sized(1, 3), |seed| {
             run(seed, Options { engine, ..options() }, async |world| {
                 world.start_all(false);
                 let client = Client::new(&world, vec![N1, N2]);
@@ -368,7 +369,7 @@ fn lagging_member_fetches_only_changed_images() {
 /// after newer ones. Its state never moves backwards.
 #[test]
 fn late_and_older_checkpoints_have_no_effect() {
-    for_each_seed("snapshots/late", 4, |seed| {
+    for_each_seed("snapshots/late", sized(1, 4), |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
             world.net.set_duplicates(200);
@@ -398,7 +399,7 @@ fn late_and_older_checkpoints_have_no_effect() {
 /// after a full restart.
 #[test]
 fn log_stays_below_twice_a_tiny_size_limit() {
-    for_each_seed("snapshots/tiny", 3, |seed| {
+    for_each_seed("snapshots/tiny", sized(1, 3), |seed| {
         let options = Options { log_bytes_max: 1000, ..Options::servers(3) };
         run(seed, options, async |world| {
             world.start_all(false);
@@ -496,7 +497,7 @@ fn unlimited_log_size_triggers_no_checkpoint() {
 #[test]
 fn pending_command_covered_by_a_fetched_checkpoint_is_answered_once() {
     const TOKENS: u64 = 5;
-    for_each_seed("snapshots/own", 4, |seed| {
+    for_each_seed("snapshots/own", sized(1, 4), |seed| {
         run(seed, options(), async |world| {
             world.start_all(false);
             let others = Client::new(&world, vec![N1]);

@@ -57,6 +57,7 @@ fn blocked_clients_delay_no_put_while_a_node_is_down() {
 
 /// The duel depends on the exact timing, so the schedule is played with several seeds.
 #[test]
+#[ignore = "long"]
 fn simulator_detects_duelling_proposers_before_a_client_times_out() {
     let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
     let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };

@@ -3,7 +3,6 @@
 use std::{
     io,
     sync::{Arc, PoisonError, RwLock},
-    time::Duration,
 };
 
 use quorate_protocol::NodeId;
@@ -130,7 +129,7 @@ impl Settings {
         let key = PrivateKeyDer::from_pem_slice(&letters(key))
             .map_err(|error| TlsError::Unreadable("key", error))?;
         check(node, &certificates, &roots, &provider)?;
-        let expires = expires(node, &certificates, &roots, &provider);
+        let expires = expires(&certificates).ok();
         // A client that knows only the CA's fingerprint needs its certificate.
         let signer = signer(node, &certificates, authorities)?;
         let mut shown = certificates.clone();
@@ -251,25 +250,12 @@ fn check(
     }
 }
 
-/// Returns the expiry time of the first certificate in Unix seconds. rustls reveals it only in an
-/// expiry error.
-fn expires(
-    node: NodeId,
-    certificates: &[CertificateDer<'static>],
-    roots: &Arc<RootCertStore>,
-    provider: &Arc<CryptoProvider>,
-) -> Option<u64> {
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone())
-        .build()
-        .ok()?;
-    let (own, between) = certificates.split_first()?;
-    let late = UnixTime::since_unix_epoch(Duration::from_secs(u32::MAX.into()) * 100);
-    match verifier.verify_server_cert(own, between, &server_name(node), &[], late) {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(not_after.as_secs())
-        }
-        _ => None,
-    }
+/// Returns the expiry time of the first certificate in Unix seconds.
+fn expires(certificates: &[CertificateDer<'static>]) -> Result<u64, TlsError> {
+    let own = certificates.first().ok_or(TlsError::NoCertificate)?;
+    let (_, parsed) = x509_parser::parse_x509_certificate(own)
+        .map_err(|_| TlsError::Unusable("certificate", CertificateError::BadEncoding.into()))?;
+    Ok(parsed.validity().not_after.timestamp().try_into().unwrap_or(0))
 }
 
 /// Returns the name that peers expect in a node's certificate.
@@ -303,21 +289,9 @@ pub fn covers_host(certificate: &[u8], host: &str) -> Result<bool, TlsError> {
 ///
 /// # Errors
 /// Fails if the credentials are invalid.
-pub fn expiry_of(node: NodeId, credentials: &Credentials) -> Result<u64, TlsError> {
-    let certificates = certificates(&credentials.certificate, "certificate")?;
-    let (own, between) = certificates.split_first().ok_or(TlsError::NoCertificate)?;
-    let roots = roots(&credentials.authorities)?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build();
-    let verifier = verifier.map_err(TlsError::Authorities)?;
-    // Verify at the maximum time, so that rustls returns the expiry time in its error.
-    let end = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-    match verifier.verify_server_cert(own, between, &server_name(node), &[], end) {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Ok(not_after.as_secs())
-        }
-        Err(error) => Err(TlsError::Unusable("certificate", error)),
-        Ok(_) => Ok(u64::MAX),
-    }
+pub fn expiry_of(_node: NodeId, credentials: &Credentials) -> Result<u64, TlsError> {
+    let expiry = expires(&certificates(&credentials.certificate, "certificate")?)?;
+    roots(&credentials.authorities).map(|_| expiry)
 }
 
 /// Builds a client configuration that trusts these authorities.

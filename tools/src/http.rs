@@ -1,14 +1,19 @@
 //! An HTTP/1.1 client for the debug endpoints. It sends one request per connection, and buffers or
 //! streams the response.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+mod exchange;
+
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rustls::{ClientConfig, ClientConnection, StreamOwned, pki_types::ServerName};
 use serde::de::DeserializeOwned;
+use ureq_proto::http::Request;
 
+pub use self::exchange::Stream;
+use self::exchange::{Connection, Failure, exchange};
 use crate::tcp::connect;
 use crate::{encryption, login};
 
@@ -18,8 +23,6 @@ const NODE: &str = "quorate://";
 const LIMIT: Duration = Duration::from_secs(3);
 /// The read timeout of a stream.
 const STREAM_LIMIT: Duration = Duration::from_secs(30);
-/// The maximum size of a response head, or of an error body sent instead of a stream.
-const HEAD_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum size of a buffered response.
 const ANSWER_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
@@ -89,11 +92,6 @@ pub struct Server {
     pub(crate) authorization: Option<String>,
 }
 
-/// A connection, with or without TLS.
-trait Connection: Read + Write + Send {}
-
-impl<T: Read + Write + Send> Connection for T {}
-
 impl Server {
     /// The server at `base`, which is `http://host:port`, `host:port`, or made by [`of_node`].
     fn at(base: &str) -> Result<Server, Error> {
@@ -114,12 +112,12 @@ impl Server {
         Server { host: host.into(), tls: None, authorization }
     }
 
-    fn send(&self, method: &str, path: &str, limit: Duration) -> io::Result<Box<dyn Connection>> {
-        let Server { host, tls, authorization } = self;
+    fn connect(&self, limit: Duration) -> io::Result<Box<dyn Connection>> {
+        let Server { host, tls, .. } = self;
         let stream = connect(host, LIMIT)?;
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(LIMIT))?;
-        let mut stream: Box<dyn Connection> = match tls {
+        Ok(match tls {
             None => Box::new(stream),
             Some(config) => {
                 let name = host.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
@@ -128,23 +126,46 @@ impl Server {
                     ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
                 Box::new(StreamOwned::new(session, stream))
             }
-        };
-        let authorization = authorization.as_ref().map(|it| format!("Authorization: {it}\r\n"));
-        let head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\
-             Accept: application/json\r\nContent-Length: 0\r\n{}\r\n",
-            authorization.unwrap_or_default()
-        );
-        stream.write_all(head.as_bytes()).and_then(|()| stream.flush())?;
-        Ok(stream)
+        })
+    }
+
+    /// Sends a request. Returns the status and the body.
+    fn send(&self, method: &str, path: &str, limit: Duration) -> Result<(u16, Stream), Error> {
+        let head =
+            [("host", &self.host[..]), ("connection", "close"), ("accept", "application/json")];
+        let head =
+            head.into_iter().chain(self.authorization.as_deref().map(|it| ("authorization", it)));
+        let head = head.chain((method != "GET").then_some(("content-length", "0")));
+        let request = Request::builder().method(method).uri(path);
+        let request = head.fold(request, |request, (name, value)| request.header(name, value));
+        let request = request.body(()).map_err(|error| {
+            Error::Refused(self.host.clone(), format!("cannot request {path:?}: {error}"))
+        })?;
+        let connection = self.connect(limit).map_err(|error| self.unreachable(error))?;
+        exchange(connection, request).map_err(|failure| match failure {
+            Failure::Io(error) => self.unreachable(error),
+            Failure::NotHttp(answer) => not_http(&self.host, &answer),
+        })
+    }
+
+    fn unreachable(&self, error: io::Error) -> Error {
+        // Unix reports the timeout of a socket in this way.
+        let is_late = error.kind() == io::ErrorKind::WouldBlock;
+        Error::Unreachable(
+            self.host.clone(),
+            if is_late { io::ErrorKind::TimedOut.into() } else { error },
+        )
     }
 
     fn request(&self, method: &str, path: &str) -> Result<Answer, Error> {
-        let mut bytes = Vec::new();
-        self.send(method, path, LIMIT)
-            .and_then(|stream| stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes))
-            .map_err(|error| Error::Unreachable(self.host.clone(), error))?;
-        parse(&bytes).ok_or_else(|| not_http(&self.host, &bytes))
+        let (status, body) = self.send(method, path, LIMIT)?;
+        match io::read_to_string(body.take(ANSWER_BYTES_MAX)) {
+            Ok(body) => Ok(Answer { status, body }),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(Error::NotHttp(self.host.clone()))
+            }
+            Err(error) => Err(self.unreachable(error)),
+        }
     }
 
     /// Fetches the JSON at `path`. Any status but 200 is an error.
@@ -188,81 +209,17 @@ pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
 pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
     let server = Server::at(base)?;
     let host = server.host.as_str();
-    let fail = |error| Error::Unreachable(host.into(), error);
-    let stream = server.send("GET", path, STREAM_LIMIT).map_err(fail)?;
-    let mut input = BufReader::with_capacity(256 * 1024, stream);
-    let mut head = vec![];
-    while !head.ends_with(b"\r\n\r\n") {
-        let before = head.len();
-        let room = HEAD_BYTES_MAX - before as u64;
-        input.by_ref().take(room).read_until(b'\n', &mut head).map_err(fail)?;
-        if head.len() == before {
-            return Err(not_http(host, &head));
-        }
+    let (status, body) = server.send("GET", path, STREAM_LIMIT)?;
+    if status == 200 && body.is_chunked() {
+        return Ok(body);
     }
-    let (status, is_chunked) = parse_head(&head).ok_or_else(|| Error::NotHttp(host.into()))?;
-    if status == 200 && is_chunked {
-        return Ok(Stream { input, left: 0, is_first: true, ended: false });
-    }
-    let mut body = String::new();
     // Report the HTTP error even if its body is unreadable.
-    let _ = input.take(HEAD_BYTES_MAX).read_to_string(&mut body);
+    let body = io::read_to_string(body.take(ANSWER_BYTES_MAX)).unwrap_or_default();
     let reason = Answer { status, body }.reason();
     Err(match status {
         401 | 403 => Error::Status(host.into(), status, reason),
         _ => Error::Refused(host.into(), reason),
     })
-}
-
-/// A chunked response body. A truncated body is an error.
-pub struct Stream {
-    input: BufReader<Box<dyn Connection>>,
-    /// The bytes left in the current chunk.
-    left: u64,
-    is_first: bool,
-    ended: bool,
-}
-
-impl Stream {
-    /// Reads the end of the previous chunk and the size line of the next.
-    fn begin_chunk(&mut self) -> io::Result<()> {
-        let bad = || io::Error::new(io::ErrorKind::InvalidData, "invalid chunked encoding");
-        let mut line = vec![];
-        if !std::mem::replace(&mut self.is_first, false) {
-            self.input.by_ref().take(2).read_to_end(&mut line)?;
-            match &line[..] {
-                b"\r\n" => line.clear(),
-                _ => return Err(io::ErrorKind::UnexpectedEof.into()),
-            }
-        }
-        self.input.by_ref().take(64).read_until(b'\n', &mut line)?;
-        if line.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        let text = std::str::from_utf8(&line).map_err(|_| bad())?;
-        let size = text.split(';').next().unwrap_or_default().trim();
-        self.left = u64::from_str_radix(size, 16).map_err(|_| bad())?;
-        self.ended = self.left == 0;
-        Ok(())
-    }
-}
-
-impl Read for Stream {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        if self.left == 0 && !self.ended {
-            self.begin_chunk()?;
-        }
-        if self.ended || bytes.is_empty() {
-            return Ok(0);
-        }
-        let room = bytes.len().min(usize::try_from(self.left).unwrap_or(usize::MAX));
-        let read = self.input.read(&mut bytes[..room])?;
-        if read == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.left -= read as u64;
-        Ok(read)
-    }
 }
 
 /// The `host:port` of a debug URL.
@@ -275,45 +232,35 @@ fn host(base: &str) -> Result<&str, Error> {
     }
 }
 
-/// Returns the status and whether the body is chunked.
-fn parse_head(head: &[u8]) -> Option<(u16, bool)> {
-    let head = std::str::from_utf8(head).ok()?;
-    let mut lines = head.split("\r\n");
-    let status = lines.next()?.strip_prefix("HTTP/1.")?.split(' ').nth(1)?.parse().ok()?;
-    let is_chunked = lines.any(|line| {
-        let line = line.to_ascii_lowercase();
-        line.starts_with("transfer-encoding:") && line.contains("chunked")
-    });
-    Some((status, is_chunked))
-}
-
-fn parse(bytes: &[u8]) -> Option<Answer> {
-    let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
-    let (status, is_chunked) = parse_head(&bytes[..end])?;
-    let body = &bytes[end + 4..];
-    let body = if is_chunked { join(body)? } else { body.to_vec() };
-    Some(Answer { status, body: String::from_utf8(body).ok()? })
-}
-
-/// Decodes a chunked body.
-fn join(mut rest: &[u8]) -> Option<Vec<u8>> {
-    let mut body = Vec::new();
-    loop {
-        let end = rest.windows(2).position(|two| two == b"\r\n")?;
-        let size = std::str::from_utf8(&rest[..end]).ok()?.split(';').next()?.trim();
-        let size = usize::from_str_radix(size, 16).ok()?;
-        rest = &rest[end + 2..];
-        if size == 0 {
-            return Some(body);
-        }
-        body.extend_from_slice(rest.get(..size)?);
-        rest = rest.get(size..)?.strip_prefix(b"\r\n")?;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A server that answers one byte at a time.
+    struct Trickle(&'static [u8]);
+
+    impl Read for Trickle {
+        fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+            self.0.read(&mut bytes[..1])
+        }
+    }
+
+    impl io::Write for Trickle {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn parse(response: &'static [u8]) -> Option<Answer> {
+        let request = Request::post("/").header("host", "a:1").header("content-length", "0");
+        let (status, body) =
+            exchange(Box::new(Trickle(response)), request.body(()).unwrap()).ok()?;
+        Some(Answer { status, body: io::read_to_string(body).ok()? })
+    }
 
     #[test]
     fn only_complete_http_responses_are_parsed() {
@@ -325,6 +272,7 @@ mod tests {
                 Some((200, "abc")),
             ),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nab\r\n", None),
+            ("HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n{}", None),
             ("-ERR unknown command\r\n", None),
             ("", None),
         ] {

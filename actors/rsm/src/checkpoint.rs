@@ -121,7 +121,7 @@ pub(crate) struct Metadata<R> {
 }
 
 fn framed(what: &impl Serialize) -> Bytes {
-    let encoded = rmp_serde::to_vec(what).expect("replies are plain data, which always encodes");
+    let encoded = quorate_protocol::encode(what);
     let mut bytes = Vec::with_capacity(4 + encoded.len());
     bytes.extend_from_slice(&(encoded.len() as u32).to_le_bytes());
     bytes.extend_from_slice(&encoded);

@@ -247,13 +247,10 @@ impl StateMachine for ShardMaster {
     fn snapshot(&self) -> Writer {
         let plain: Vec<&Configuration> =
             self.configurations.iter().map(|configuration| &**configuration).collect();
-        let bytes = match self.plan.number {
-            0 => rmp_serde::to_vec(&plain),
-            _ => {
-                rmp_serde::to_vec(&(plain, &self.plan)).map(|rest| [vec![HAS_PLAN], rest].concat())
-            }
-        };
-        Writer::of(bytes.expect("configurations are plain data, which always encodes"))
+        Writer::of(match self.plan.number {
+            0 => quorate_protocol::encode(&plain).into(),
+            _ => [&[HAS_PLAN], &quorate_protocol::encode(&(plain, &self.plan))[..]].concat(),
+        })
     }
 
     fn restore() -> Restore<Self> {

@@ -2,7 +2,7 @@
 //!
 //! A process without free descriptors cannot open its journal, so clients never get the last ones.
 
-use std::io;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::error::{FileLimitError, NodeError};
 
@@ -18,12 +18,13 @@ const CLIENTS_MIN: u64 = 16;
 /// The limit is too low to run a node.
 pub(crate) fn clients_max(wanted: usize) -> Result<(usize, Option<String>), NodeError> {
     let needed = wanted as u64 + RESERVED;
-    let limit = match rlimit::increase_nofile_limit(needed) {
-        Ok(limit) => limit,
-        // This platform has no limit.
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok((wanted, None)),
-        Err(error) => return Err(NodeError::FileLimit(error)),
-    };
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let (mut limit, allowed) =
+        (current.unwrap_or(u64::MAX), needed.min(maximum.unwrap_or(u64::MAX)));
+    if limit < allowed {
+        let raised = setrlimit(Resource::Nofile, Rlimit { current: Some(allowed), maximum });
+        limit = raised.map(|()| allowed).map_err(|error| NodeError::FileLimit(error.into()))?;
+    }
     Ok(clients_within(wanted, limit)?)
 }
 

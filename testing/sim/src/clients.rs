@@ -24,6 +24,8 @@ use tokio::{
 };
 
 use crate::{
+    connection::{Calls, Retrier},
+    gateways::Entrance,
     layout::{GROUP, MASTERS},
     world::{World, ask},
 };
@@ -58,6 +60,8 @@ pub struct Client {
     ctx: Node,
     clerk: Mailbox<ToClerk>,
     abort: AbortHandle,
+    /// If the servers have gateways, single operations go through them instead.
+    retrier: Option<Calls>,
 }
 
 /// The memory of a clerk beside values on disk. Most operations are large, and now and then there is no room.
@@ -98,6 +102,8 @@ impl Client {
             clerk.send(name, ToClerk::Nodes(MASTERS, world.shuffled()));
         }
         let takes_turns = sessions && !world.budgets.borrow().is_empty();
+        let retrier = (world.entrance.get() == Entrance::Gateway)
+            .then(|| Retrier::spawn(world, me, &servers, sessions));
         let abort = pending.spawn(move |ctx| {
             let layout = match masters.is_empty() {
                 true if grows => Layout::Divisible {
@@ -120,7 +126,7 @@ impl Client {
             Clerk::new(config, servers, ctx)
                 .within(takes_turns.then(|| small_budget(ctx.node().clone())))
         });
-        Client { ctx, clerk, abort }
+        Client { ctx, clerk, abort, retrier }
     }
 
     /// Tells the clerk the families, as a node's placement actor does.
@@ -166,6 +172,10 @@ impl Client {
     /// unknown.
     pub async fn attempt(&self, op: Op) -> Option<Outcome> {
         let (done, outcome) = oneshot::channel();
+        if let Some(retrier) = &self.retrier {
+            retrier.send((op, done)).ok()?;
+            return outcome.await.ok();
+        }
         let done = Mutex::new(Some(done));
         let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
             let done = done.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();

@@ -5,6 +5,7 @@
 use std::{cell::Cell, rc::Rc, time::Duration};
 
 use crate::{
+    gateways::Entrance,
     options::Options,
     seeds::for_each_seed,
     world::{ENGINES, World, run},
@@ -45,8 +46,16 @@ impl Row {
     /// Runs `test` for this row in a new world for every engine and seed. With odd seeds, reads use
     /// barriers. With even seeds they go through the log, as in the labs.
     pub fn run(self, test: impl AsyncFn(World)) {
+        self.run_through(|_| &[Entrance::Clerk], test);
+    }
+
+    /// Like [`Row::run`], with the entrances that each seed selects.
+    #[doc(hidden)]
+    pub fn run_through(self, entrances: fn(u64) -> &'static [Entrance], test: impl AsyncFn(World)) {
         for_each_seed(self.name, 2, |seed| {
-            for engine in ENGINES {
+            for (entrance, engine) in
+                entrances(seed).iter().flat_map(|it| ENGINES.map(|engine| (it, engine)))
+            {
                 let log_bytes_max = self.maxraftstate.unwrap_or(u64::MAX);
                 let options = Options {
                     engine,
@@ -59,7 +68,7 @@ impl Row {
                     let ms = Duration::from_millis;
                     world.net.set_delay(ms(at_least), ms(at_most));
                     world.net.set_lossy(self.is_unreliable);
-                    world.start_all(false);
+                    entrance.start_all(&world).await;
                     test(world.clone()).await;
                     assert!(world.elapsed() < ROW_MAX, "{}: {:?}", self.name, world.elapsed());
                 });

@@ -31,7 +31,8 @@ pub mod archive;
 pub mod chaos;
 mod checkers;
 mod clients;
-
+mod connection;
+mod gateways;
 pub mod kv_scenario;
 mod layout;
 pub mod logs;
@@ -58,3 +59,9 @@ pub use seeds::{for_each_seed, seeds};
 pub use server::SimNode;
 pub use trace::{Line, Trace, trace_file};
 pub use world::{CHECKPOINTS, ENGINES, World, run};
+
+/// What only Quorate's own tests need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{connection::Connection, gateways::Entrance};
+}

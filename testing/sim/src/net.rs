@@ -196,6 +196,21 @@ impl Net {
         state.inboxes.extend(inboxes);
     }
 
+    /// Whether two servers can keep a connection.
+    pub(crate) fn links(&self, one: NodeId, other: NodeId) -> bool {
+        let state = self.state();
+        !state.is_cut(one, other) && !state.is_cut(other, one)
+    }
+
+    /// Waits as long as a message between a client and a gateway takes. Returns `None` if it is lost.
+    pub(crate) async fn cross(&self, from: NodeId, to: NodeId, class: Class) -> Option<()> {
+        let (at_least, at_most) = self.state().delay;
+        let delay = self.state().rng.within(at_least, at_most);
+        tokio::time::sleep(delay).await;
+        let mut state = self.state();
+        (!state.is_cut(from, to) && !state.drops(from, to, class)).then_some(())
+    }
+
     /// Carries this clock with a node's messages.
     pub(crate) fn carry(&self, node: NodeId, clock: Arc<HybridClock>) {
         self.state().clocks.insert(node, clock);
@@ -354,30 +369,33 @@ impl Net {
 impl State {
     fn lost(&mut self, envelope: &Envelope) -> bool {
         let (from, to) = (envelope.from.node.machine(), envelope.to.node.machine());
-        let between_servers = self.servers.contains(&from) && self.servers.contains(&to);
         let spoken = self.protocols.get(&to).copied().unwrap_or(Protocol::OLDEST);
         if self.servers.contains(&to) && envelope.protocol > spoken {
             return true;
         }
-        if self.cut.contains(&(from, to)) || self.refused.contains(&(from, to)) {
-            return true;
-        }
+        self.is_cut(from, to) || self.drops(from, to, envelope.class)
+    }
+
+    fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        let between_servers = self.servers.contains(&from) && self.servers.contains(&to);
         let is_away = |node| self.disconnected.contains(node);
-        if between_servers && (is_away(&from) || is_away(&to)) {
-            return true;
-        }
-        if let (true, Some(sets)) = (between_servers, &self.partition)
-            && !sets.iter().any(|set| set.contains(&from) && set.contains(&to))
-        {
-            return true;
-        }
+        let parts =
+            |sets: &Partition| !sets.iter().any(|set| set.contains(&from) && set.contains(&to));
+        self.cut.contains(&(from, to))
+            || self.refused.contains(&(from, to))
+            || between_servers
+                && (is_away(&from) || is_away(&to) || self.partition.as_ref().is_some_and(parts))
+    }
+
+    /// Draws whether a link that is not cut loses a message.
+    fn drops(&mut self, from: NodeId, to: NodeId, class: Class) -> bool {
         if self.is_lossy && self.rng.permille(LOSS) {
             return true;
         }
         if self.loss_permille > 0 && self.rng.permille(self.loss_permille) {
             return true;
         }
-        match envelope.class {
+        match class {
             Class::Request => {
                 self.deaf.contains(&to)
                     || (self.unreliable.contains(&to) && self.rng.permille(REQUEST_LOSS))

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 use quorate_node::{
     Directories, Group, GroupConfig, HostingError, KvGroup, Library, NamedInboxes, Services,
     hosting::{self, Hosted, HostingConfig},
+    internal::{self, Frontend},
 };
 use quorate_persistence::{
     ColdTier, Disk, FilesActor, FilesMessage, JournalActor, JournalMessage, JournalOptions,
@@ -25,6 +26,7 @@ use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
 use crate::{
+    gateways::Entrance,
     layout::{DATA, GROUP, MASTERS, checkpoints, group_dir},
     world::{World, lock},
 };
@@ -39,6 +41,8 @@ pub struct SimNode {
     pub owners: JournalSubscribers,
     /// `None` if only the library runs.
     pub(crate) hosted: Option<Hosted>,
+    /// `None` unless clients enter through gateways.
+    pub(crate) frontend: Option<Frontend>,
     aborts: Vec<AbortHandle>,
 }
 
@@ -281,10 +285,12 @@ impl World {
                 Some(Services { node: ctx, transport, journal, files, clerk: None, directories });
         }
         self.net.plug_in(Some(node), inboxes);
-        let hosted = services.and_then(|services| self.host(services, cold, &mut aborts));
+        let (hosted, frontend) =
+            services.and_then(|services| self.host(services, cold, &mut aborts)).unzip();
+        let frontend = frontend.flatten();
         self.nodes
             .borrow_mut()
-            .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, aborts }));
+            .insert(node, Rc::new(SimNode { ctx, library, owners, hosted, frontend, aborts }));
     }
 
     /// Starts a server's replicas, each as soon as it is admitted. A failure is fatal to the server.
@@ -293,7 +299,7 @@ impl World {
         services: Services,
         cold: Option<ColdTier>,
         aborts: &mut Vec<AbortHandle>,
-    ) -> Option<Hosted> {
+    ) -> Option<(Hosted, Option<Frontend>)> {
         let node = services.node.id();
         let (world, net, closing, trace) =
             (self.clone(), self.net.clone(), self.net.clone(), self.trace.clone());
@@ -321,12 +327,24 @@ impl World {
         let archiving = self.archiving.borrow().clone();
         let archiver = archiving.map(|it| (it, PendingActor::new(&ctx, Name::archiver(node))));
         let follower = archiver.as_ref().map(|(_, actor)| actor.mailbox());
-        let hosted =
-            hosting::spawn_followed(site, follower, cold, services, config).map_err(fail).ok()?;
+        let started = match self.entrance.get() {
+            Entrance::Clerk => {
+                hosting::spawn_followed(site, follower, cold, services, config).map(|it| (it, None))
+            }
+            Entrance::Gateway => {
+                internal::spawn(self.settings(node), site, follower, cold, services, config)
+                    .map(|(hosted, frontend)| (hosted, Some(frontend)))
+            }
+        };
+        let (hosted, frontend) = started.map_err(fail).ok()?;
+        if let Some(frontend) = &frontend {
+            let links = self.spawn(self.clone().watch_links(node, frontend.peer_events.clone()));
+            aborts.extend(frontend.aborts.iter().cloned().chain([links.abort_handle()]));
+        }
         if let Some((archiving, actor)) = archiver {
             aborts.extend(archiving.spawn(self, actor, &hosted.replicas));
         }
-        Some(hosted)
+        Some((hosted, frontend))
     }
 
     /// Starts every server.

@@ -25,6 +25,7 @@ use tokio::{
 use crate::{
     archive::Archiving,
     checkers::Violation,
+    gateways::Entrance,
     layout::{GROUP, checkpoints, members},
     net::{Net, Partition},
     options::Options,
@@ -70,6 +71,7 @@ pub struct World {
     pub(crate) left: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Set if the servers run archivers.
     pub(crate) archiving: Rc<RefCell<Option<Archiving>>>,
+    pub(crate) entrance: Rc<Cell<Entrance>>,
     clients: Rc<RefCell<u32>>,
     epoch: tokio::time::Instant,
     members: Rc<BTreeMap<GroupId, Vec<NodeId>>>,
@@ -191,6 +193,7 @@ impl World {
             sites: Rc::default(),
             budgets: Rc::default(),
             archiving: Rc::default(),
+            entrance: Rc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),
             members: Rc::new(members),

@@ -158,7 +158,6 @@ fn raft_world(engine: Raft, timers: u32, inputs: Vec<(NodeId, Input)>) -> World<
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_with_one_proposer_that_writes_and_reads() {
     let goals = [CHOSEN, ALL_CHOSEN, READ, APPLIED];
     let world = || world(paxos(&[1], 1), vec![put(1, 1), read(1, 2)]);
@@ -176,14 +175,12 @@ fn paxos_is_safe_with_two_proposers_competing_for_one_slot() {
 
 /// Always explored exhaustively. Each message arrives at any time, at most once.
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_with_two_proposers_and_no_duplicate_messages() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), put(2, 1)]);
     explore_whole("two proposers, once", World { copies: Some(1), ..world }, &[CHOSEN]);
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_with_two_proposers_partitioned_from_each_other() {
     let world = world(paxos(&[1, 2], 2), vec![put(1, 1), put(2, 1)]);
     let engine = Paxos { timers: vec![Timer::Proposer(ProposerTimer::Retry)], ..world.engine };
@@ -192,14 +189,12 @@ fn paxos_is_safe_with_two_proposers_partitioned_from_each_other() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_with_a_read_and_a_write_at_different_nodes() {
     let world = world(paxos(&[1, 2], 1), vec![put(1, 1), read(2, 2)]);
     explore("a put and a read", world, &[CHOSEN, APPLIED, READ]);
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_the_leader_crashes_and_leads_again() {
     let engine = Paxos { parts: vec![Part::Node], ..paxos(&[1], 2) };
     let world = World {
@@ -212,7 +207,6 @@ fn paxos_is_safe_when_the_leader_crashes_and_leads_again() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_an_acceptor_crashes_during_competing_proposals() {
     let engine = Paxos { parts: vec![Part::Node], ..paxos(&[1, 2], 1) };
     let world = World {
@@ -225,7 +219,6 @@ fn paxos_is_safe_when_an_acceptor_crashes_during_competing_proposals() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_any_single_actor_crashes() {
     let engine =
         Paxos { parts: vec![Part::Acceptor, Part::Proposer, Part::Learner], ..paxos(&[1], 2) };
@@ -239,7 +232,6 @@ fn paxos_is_safe_when_any_single_actor_crashes() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_a_proposer_replaces_an_unresponsive_leader() {
     let engine = Paxos { timers: vec![Timer::Proposer(ProposerTimer::Retry)], ..paxos(&[1, 2], 2) };
     let world = World { timers: 2, ..world(engine, vec![put(1, 1), put(2, 1)]) };
@@ -247,7 +239,6 @@ fn paxos_is_safe_when_a_proposer_replaces_an_unresponsive_leader() {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_a_learner_fetches_missing_slots() {
     let timers = vec![Timer::Proposer(ProposerTimer::Linger), Timer::Learner(LearnerTimer::Fetch)];
     let engine = Paxos { timers, ..paxos(&[1, 2], 1) };
@@ -256,7 +247,6 @@ fn paxos_is_safe_when_a_learner_fetches_missing_slots() {
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_an_acceptor_that_forgets_its_promise() {
     let planted = Some(Planted::PromisesForgotten);
     let engine = Paxos { parts: vec![Part::Node], planted, ..paxos(&[1, 2], 1) };
@@ -281,7 +271,6 @@ fn model_detects_a_paxos_vote_counted_twice() {
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_promise_counted_twice() {
     let engine = Paxos { planted: Some(Planted::PromiseCountedTwice), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1)]));
@@ -289,7 +278,6 @@ fn model_detects_a_promise_counted_twice() {
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_phase_1_that_overlooks_votes() {
     let engine = Paxos { planted: Some(Planted::VotesOverlooked), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1)]));
@@ -297,7 +285,6 @@ fn model_detects_a_phase_1_that_overlooks_votes() {
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_read_without_quorum_confirmation() {
     let engine = Paxos { planted: Some(Planted::ReadUnconfirmed), ..paxos(&[1, 2], 1) };
     let broken = find(world(engine, vec![put(1, 1), put(2, 1), read(1, 2)]));
@@ -323,7 +310,6 @@ fn wiped(naive: bool) -> World<Wiped> {
 /// Always explored exhaustively. Messages from the old generation may arrive at any time, and
 /// messages to it also reach the new one.
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_a_wiped_node_rejoins_as_a_new_generation() {
     let goals = [wiped::CHOSEN, wiped::CHOSEN_AFTER];
     explore_whole("a lost disk", wiped(false), &goals);
@@ -340,28 +326,24 @@ fn carried(carries: Carries) -> World<Wiped> {
 }
 
 #[test]
-#[ignore = "long"]
 fn paxos_is_safe_when_one_of_two_partitioned_survivors_leads_alone() {
     let goals = [wiped::CHOSEN, wiped::CHOSEN_AFTER];
     explore("going on alone", carried(Carries::All), &goals);
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_testimony_that_omits_its_votes() {
     let broken = find(carried(Carries::NoVotes));
     assert!(broken.contains("two values"), "{broken}");
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_wiped_acceptor_that_recovers_promises_from_peers() {
     let broken = find(wiped(true));
     assert!(broken.contains("two values"), "{broken}");
 }
 
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_with_one_leader_that_writes_and_reads() {
     let world = raft_world(raft(&[1], 1), 1, vec![put(1, 1), read(1, 2)]);
     explore("a Raft leader", world, &[raft::COMMITTED, raft::READ]);
@@ -369,7 +351,6 @@ fn raft_is_safe_with_one_leader_that_writes_and_reads() {
 
 /// Always explored exhaustively: every order of two campaigns in one term, with any message loss.
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_when_two_peers_campaign_in_one_term() {
     let engine = Raft { places_max: 1, ..raft(&[1, 2], 1) };
     let world = World { copies: Some(1), ..raft_world(engine, 2, vec![]) };
@@ -386,21 +367,18 @@ fn raft_is_safe_in_every_run_of_a_single_commit() {
 }
 
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_when_two_peers_campaign_over_two_terms() {
     let world = raft_world(raft(&[1, 2], 2), 3, vec![put(1, 1)]);
     explore("two campaigns", world, &[raft::COMMITTED]);
 }
 
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_across_a_leader_change() {
     let world = World { cut: cut(1, 2), ..raft_world(raft(&[1, 2], 2), 3, vec![put(2, 1)]) };
     explore("elections", world, &[raft::NEXT_LEADER, raft::COMMITTED]);
 }
 
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_when_a_follower_crashes() {
     let world = World {
         crashes: 1,
@@ -421,13 +399,11 @@ fn lost_raft_disk(planted: Option<RaftPlanted>) -> World<Raft> {
 /// Messages from the old generation may arrive at any time, and messages to it also reach the new
 /// one.
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_when_a_wiped_node_rejoins_as_a_new_generation() {
     explore_whole("a lost disk on Raft", lost_raft_disk(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_wiped_raft_peer_that_keeps_its_id() {
     let broken = find(lost_raft_disk(Some(RaftPlanted::LostDiskKeepsItsName)));
     assert!(broken.contains("votes for"), "{broken}");
@@ -444,13 +420,11 @@ fn carried_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
 }
 
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_when_one_of_two_partitioned_survivors_leads_alone() {
     explore("going on alone on Raft", carried_on_raft(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_testimony_that_omits_the_log() {
     let broken = find(carried_on_raft(Some(RaftPlanted::LogNotTestified)));
     assert!(broken.contains("committed"), "{broken}");
@@ -467,13 +441,11 @@ fn unsynced_on_raft(planted: Option<RaftPlanted>) -> World<Raft> {
 /// Acknowledging unsynced entries is safe if a node loses its membership after a power loss. That
 /// cost is why Quorate syncs before it replies. See docs/internals/decisions.md.
 #[test]
-#[ignore = "long"]
 fn raft_is_safe_if_a_peer_that_lost_unsynced_entries_gets_a_new_id() {
     explore_whole("unsynced entries count", unsynced_on_raft(None), &[raft::LED_AFTER]);
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_raft_peer_that_loses_entries_and_keeps_its_id() {
     let broken = find(unsynced_on_raft(Some(RaftPlanted::LostEntriesKeepTheName)));
     assert!(broken.contains("committed"), "{broken}");
@@ -484,7 +456,6 @@ fn planted(planted: RaftPlanted, campaigns: &[u32]) -> Raft {
 }
 
 #[test]
-#[ignore = "long"]
 fn model_detects_a_raft_peer_that_forgets_its_vote() {
     let engine = planted(RaftPlanted::VotesForgotten, &[1, 2]);
     let world = World { crashes: 1, mortal: set([3]), ..raft_world(engine, 2, vec![]) };

@@ -11,6 +11,7 @@ use std::{
 use quorate_archive::Place as _;
 use quorate_kvserver::backup::Decoder;
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 use quorate_tools::clock::wall_ms;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde_json::json;
@@ -149,7 +150,8 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
         "destroyed at {destroyed_ms}: {verdict}"
     );
     let mut rng = StdRng::seed_from_u64(1);
-    (0..MOMENTS).for_each(|_| judge(place, rng.random_range(begun_ms..=newest_ms), &transfers));
+    (0..sized(8, MOMENTS))
+        .for_each(|_| judge(place, rng.random_range(begun_ms..=newest_ms), &transfers));
     // The store has several groups by now, and the log finds a key in any of them.
     let early = |it: &&Transfer| it.acknowledged_ms.is_some_and(|ms| ms + 1000 < newest_ms);
     let acknowledged = Vec::from_iter(transfers.iter().filter(early));
@@ -178,15 +180,13 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
 }
 
 #[test]
-#[ignore = "long"]
 fn directory_has_every_moment_of_a_store_that_grew_and_was_destroyed() {
     let dir = TempDir::new().unwrap();
     story(Engine::Paxos, &Place::at(dir.path()), || {});
 }
 
 #[test]
-#[ignore = "long"]
-fn s3_has_every_moment_although_it_stops_for_a_minute_and_answers_with_errors() {
+fn s3_has_every_moment_although_it_stops_and_answers_with_errors() {
     let Some(mut service) = Service::started() else { return };
     let (dir, files) = (TempDir::new().unwrap(), service.client());
     // A list of S3 has pages of 1,000 names.
@@ -204,7 +204,7 @@ fn s3_has_every_moment_although_it_stops_for_a_minute_and_answers_with_errors() 
         pause(8000);
         assert!(service.set_failing(false) > 0);
         service.stop();
-        pause(60_000);
+        pause(sized(15_000, 60_000));
         service.start();
     });
     service.set_failing(true);

@@ -5,6 +5,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use quorate_test_support::servers::Version;
+use quorate_test_support::size::sized;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 use redis::{Connection, FromRedisValue, Value};
@@ -190,10 +191,12 @@ fn is_imported_and_exported(version: Version) {
 }
 
 #[test]
-#[ignore = "long"]
 fn results_of_all_commands_of_each_version_are_imported_and_exported() {
     let only = std::env::var("QUORATE_VERSION").ok();
-    let is_wanted = |version: &Version| only.as_ref().is_none_or(|only| only == version.number);
+    let usual = sized(&[Version::REDIS, Version::VALKEY][..], &Version::ALL);
+    let is_wanted = |version: &Version| {
+        only.as_ref().map_or(usual.contains(version), |only| only == version.number)
+    };
     assert!(Version::ALL.iter().any(is_wanted), "no server has the version {only:?}");
     for version in Version::ALL.into_iter().filter(is_wanted) {
         println!("{version:?}");

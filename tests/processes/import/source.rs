@@ -58,7 +58,6 @@ fn assert_fenced(redis: &Redis) {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_refuses_to_switch_during_a_failover_and_finds_the_new_master() {
     let Some((mut master, replica)) = pair() else { return };
     let (cluster, (sentinel, mut orders)) = (Cluster::started(1), watch(&master));
@@ -85,7 +84,6 @@ fn import_refuses_to_switch_during_a_failover_and_finds_the_new_master() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_switch_needs_a_responsive_sentinel_and_survives_a_failover() {
     let Some((master, replica)) = pair() else { return };
     let (cluster, (_sentinel, mut orders)) = (Cluster::started(1), watch(&master));
@@ -98,7 +96,6 @@ fn import_switch_needs_a_responsive_sentinel_and_survives_a_failover() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_follows_manual_failovers_and_refuses_to_switch_with_two_masters() {
     let Some((first, second)) = pair() else { return };
     let cluster = Cluster::started(1);
@@ -131,7 +128,6 @@ fn assert_keys(cluster: &Cluster, expected: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_reloads_a_restarted_redis_unless_it_may_have_lost_writes() {
     let Some(mut redis) = Redis::with(&["--repl-diskless-sync", "no"]) else { return };
     let cluster = Cluster::started(1);
@@ -170,7 +166,6 @@ fn import_reloads_a_restarted_redis_unless_it_may_have_lost_writes() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_neither_causes_nor_copies_evictions_at_the_source() {
     let options = ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"];
     let Some(redis) = Redis::with(&options) else { return };

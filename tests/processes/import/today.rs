@@ -69,7 +69,6 @@ fn repeated(connection: &mut Connection) -> String {
 }
 
 #[test]
-#[ignore = "long"]
 fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
     let (cluster, options) = (started(), ["--appendonly", "yes", "--appendfsync", "no"]);
     let clear =
@@ -162,7 +161,6 @@ fn group_of(connection: &mut Connection, key: &str) -> (Vec<(String, String, u64
 }
 
 #[test]
-#[ignore = "long"]
 fn switch_keeps_the_changes_to_consumer_groups_that_redis_does_not_replicate() {
     // Several pages of pending entries.
     const LONG: usize = 18_000;
@@ -234,7 +232,6 @@ fn write_until(stop: &AtomicBool, mut connection: Connection, writes: &[&str]) {
 }
 
 #[test]
-#[ignore = "long"]
 fn hosted_server_is_imported_with_ordinary_commands() {
     let cluster = started();
     for (version, rights, way) in [
@@ -287,7 +284,6 @@ impl Drop for Stops<'_> {
 }
 
 #[test]
-#[ignore = "long"]
 fn check_names_what_would_go_wrong_and_changes_nothing() {
     let Some(redis) = Redis::of(Version::REDIS, &["--databases", "32"]) else { return };
     let (cluster, source) = (started(), &mut redis.connect());
@@ -330,7 +326,6 @@ fn check_names_what_would_go_wrong_and_changes_nothing() {
 }
 
 #[test]
-#[ignore = "long"]
 fn export_refuses_a_library_on_which_its_server_would_abort() {
     let Some(mut valkey) = Redis::of(Version::VALKEY, &[]) else { return };
     let cluster = started();
@@ -347,7 +342,6 @@ fn export_refuses_a_library_on_which_its_server_would_abort() {
 }
 
 #[test]
-#[ignore = "long"]
 fn users_of_valkey_arrive_unless_they_are_limited_to_databases() {
     let Some(valkey) = Redis::of(Version::VALKEY, &[]) else { return };
     let (cluster, source) = (started(), &mut valkey.connect());
@@ -360,7 +354,6 @@ fn users_of_valkey_arrive_unless_they_are_limited_to_databases() {
 }
 
 #[test]
-#[ignore = "long"]
 fn import_follows_an_atomic_migration_of_hash_slots() {
     for version in [Version::REDIS, Version::VALKEY] {
         let (ip, buses) =

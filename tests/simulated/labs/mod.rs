@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use quorate_protocol::NodeId;
-use quorate_sim::{Client, Record, Recorded, World, kv_scenario::Row};
+use quorate_sim::{Client, Record, Recorded, World, internal::Entrance, kv_scenario::Row};
+use quorate_test_support::size::sized;
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -58,9 +59,15 @@ pub async fn judged(world: World, edition: Edition, test: impl AsyncFn(Lab)) {
     lab.record.check();
 }
 
-/// Runs a lab test with every engine and seed, and checks its history.
+/// Odd seeds go through the gateways, and even ones use the labs' clerks. In a soak, each seed does both.
+pub fn entrances(seed: u64) -> &'static [Entrance] {
+    let both = &[Entrance::Clerk, Entrance::Gateway];
+    sized(&both[seed as usize % 2..][..1], both)
+}
+
+/// Runs a lab test with every entrance, engine and seed, and checks its history.
 pub fn row(row: Row, edition: Edition, test: impl AsyncFn(Lab)) {
-    row.run(async |world| judged(world, edition, &test).await);
+    row.run_through(entrances, async |world| judged(world, edition, &test).await);
 }
 
 impl Lab {

@@ -9,7 +9,8 @@ use quorate_kvserver::{HashSlot, View};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 use quorate_sim::{
-    Client, ENGINES, Options, Record, Recorded, Sharding, World, for_each_seed, run,
+    Client, ENGINES, Options, Record, Recorded, Sharding, World, for_each_seed, internal::Entrance,
+    run,
 };
 use tokio::{task::JoinHandle, time::timeout};
 
@@ -39,18 +40,31 @@ pub fn row(name: &str, log_bytes_max: u64, test: impl AsyncFn(Lab)) {
 
 /// Like `row`, with `few` seeds and per-seed options.
 pub fn row_with(name: &str, few: u64, options: impl Fn(u64) -> Options, test: impl AsyncFn(Lab)) {
+    row_through(|_| &[Entrance::Clerk], name, few, options, test);
+}
+
+/// Like `row_with`, with the entrances that each seed selects.
+pub fn row_through(
+    entrances: fn(u64) -> &'static [Entrance],
+    name: &str,
+    few: u64,
+    options: impl Fn(u64) -> Options,
+    test: impl AsyncFn(Lab),
+) {
     for_each_seed(name, few, |seed| {
-        for engine in ENGINES {
-            let options = Options { engine, ..options(seed) };
-            run(seed, options, async |world| {
-                world.start_all(false);
-                let admin = Client::new(&world, vec![]);
-                let lab = Lab { record: Record::new(&world), world, admin };
-                let formed = lab.admin.administer(Command::Form { shards: SHARDS }).await;
-                assert_eq!(formed, Reply::Done { number: 0 });
-                test(lab.clone()).await;
-                lab.record.check();
-            });
+        for entrance in entrances(seed) {
+            for engine in ENGINES {
+                let options = Options { engine, ..options(seed) };
+                run(seed, options, async |world| {
+                    entrance.start_all(&world).await;
+                    let admin = Client::new(&world, vec![]);
+                    let lab = Lab { record: Record::new(&world), world, admin };
+                    let formed = lab.admin.administer(Command::Form { shards: SHARDS }).await;
+                    assert_eq!(formed, Reply::Done { number: 0 });
+                    test(lab.clone()).await;
+                    lab.record.check();
+                });
+            }
         }
     });
 }

@@ -5,6 +5,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_gateway::resp::client::{AnswerDecoder, AnswerError, encode_command};
 use quorate_gateway::resp::request::{ANNOUNCED_BYTES_MAX, BULK_BYTES_MAX, REQUEST_BYTES_MAX};
 use quorate_gateway::resp::{Decoder, Protocol, ProtocolError, Value, encode};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -170,7 +171,7 @@ fn random_input_gets_the_same_replies_however_it_is_fragmented() {
         "COMMAND\r\n",
         "COMMAND GETKEYS ",
     ];
-    for seed in 0..4000 {
+    for seed in 0..sized(1000, 4000) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let sent: String =
             (0..rng.random_range(1..40)).map(|_| words[rng.random_range(0..words.len())]).collect();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_kvserver::{Value, commands, commands::StoreCommand};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -62,6 +63,7 @@ fn asking(command: &StoreCommand, has_one_score: bool, rng: &mut ChaCha8Rng) -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn keyspace_events_of_random_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let is_tried = |command: &&StoreCommand| {
@@ -84,7 +86,7 @@ fn keyspace_events_of_random_commands_match_redis() {
     };
     // Some commands rarely have an effect, and need more seeds.
     for seed in 0..200 {
-        if seed >= 30 && silent(&told).is_empty() {
+        if seed >= sized(4, 30) && silent(&told).is_empty() {
             break;
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);

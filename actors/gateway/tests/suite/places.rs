@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -37,7 +38,7 @@ fn random_geo_and_hyperloglog_commands_match_redis() {
     let Some(mut redis) = Redis::start() else { return };
     let table: Vec<_> = commands::all().filter(|one| PLACES.contains(&one.group)).collect();
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
-    for seed in 0..20 {
+    for seed in 0..sized(4, 20) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut ours = Ours::as_redis_7();
         let mut begin = request(&["flushall"]);

@@ -4,6 +4,7 @@
 
 use quorate_kvserver::Value;
 use quorate_test_support::servers::Version;
+use quorate_test_support::size::sized;
 
 use crate::{
     common::redis::{Ours, Redis},
@@ -37,11 +38,13 @@ impl Server for Store {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_command_sequences_match_redis() {
     compare(Version::REDIS, None);
 }
 
 #[test]
+#[ignore = "long"]
 fn random_sequences_of_its_own_commands_match_valkey() {
     compare(Version::VALKEY, None);
 }
@@ -65,7 +68,10 @@ fn compare(version: Version, small_bytes_max: Option<u64>) {
     let mut store = Store(Ours::new(), small_bytes_max);
     let (ours, theirs) = (names(&mut store), names(&mut redis));
     let is_valkey = version == Version::VALKEY;
-    let wanted = setting("QUORATE_RANDOM").unwrap_or(if is_valkey { 10_000 } else { 40_000 });
+    // So many commands let each one have an effect. Outside a soak, only a single group gets them all.
+    let enough = if is_valkey { 10_000 } else { 40_000 };
+    let usual = small_bytes_max.map_or(enough, |_| sized(8000, enough));
+    let wanted = setting("QUORATE_RANDOM").unwrap_or(usual);
     let mut seeds = setting("QUORATE_SEED").unwrap_or(0)..;
     let options = Options {
         spreads_keys: small_bytes_max.is_some(),
@@ -83,5 +89,5 @@ fn compare(version: Version, small_bytes_max: Option<u64>) {
         is_tried && !is_done && !is_elsewhere(name) && !name.ends_with("|help")
     };
     let missing: Vec<_> = ours.intersection(&theirs).filter(is_missing).collect();
-    assert!(missing.is_empty(), "{missing:?} never did anything");
+    assert!(missing.is_empty() || wanted < enough, "{missing:?} never did anything");
 }

@@ -1,5 +1,6 @@
 //! Compares scripts with Redis, byte for byte. Redis runs the reference Lua implementation.
 
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -139,10 +140,11 @@ fn format_program(rng: &mut ChaCha8Rng) -> String {
 #[test]
 fn random_lua_programs_match_redis() {
     let mut rng = ChaCha8Rng::seed_from_u64(1);
-    let scripts = (0..9000).map(|number| match number % 3 {
+    let count = sized(1500, 9000);
+    let scripts = (0..count).map(|number| match number % 3 {
         0 => table_program(&mut rng),
         1 => pattern_program(&mut rng),
         _ => format_program(&mut rng),
     });
-    check(differences(scripts, &[]), 9000);
+    check(differences(scripts, &[]), count);
 }

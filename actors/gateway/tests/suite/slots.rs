@@ -7,6 +7,7 @@ use quorate_gateway::resp::{Value, client::AnswerDecoder};
 use quorate_gateway::{ClusterStatus, GroupSummary, NodeInfo, SlotRange};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Configuration, ShardId};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -236,10 +237,10 @@ impl Walk {
 
 #[test]
 fn slot_map_always_covers_all_slots() {
-    let mut sharded = 0;
-    for seed in 0..60 {
+    let (mut sharded, seeds) = (0, sized(12, 60));
+    for seed in 0..seeds {
         let mut walk = Walk::new(seed);
-        sharded += u32::from(walk.node.is_sharded());
+        sharded += u64::from(walk.node.is_sharded());
         for _ in 0..12 {
             let before = walk.node.clone();
             walk.step();
@@ -247,7 +248,7 @@ fn slot_map_always_covers_all_slots() {
         }
         check_answers(Server::of(walk.node), seed);
     }
-    assert!((20..60).contains(&sharded), "both kinds are tried: {sharded}");
+    assert!((seeds / 3..seeds).contains(&sharded), "both kinds are tried: {sharded}");
 }
 
 fn decoded(server: &mut Server, words: &[&str]) -> Value {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_gateway::resp::client::AnswerDecoder;
 use quorate_kvserver::{Value, commands};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -38,7 +39,7 @@ fn random_stream_commands_match_redis() {
     let (mut asked, mut differences) = (BTreeMap::<&str, (u32, u32)>::new(), vec![]);
     let split =
         |line: &str| -> Words { line.split(' ').map(|word| word.as_bytes().to_vec()).collect() };
-    for seed in 0..20 {
+    for seed in 0..sized(4, 20) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut ours = Ours::as_redis_7();
         let begin = [request(&["flushall"]), request(&["set", "{t}string", "x"])].concat();

@@ -62,9 +62,8 @@ impl Machine {
         let rounds: Rounds = (self.rounds.clone(), dirty.collect());
         // Encoded lazily, on the file I/O thread.
         let head = std::iter::once_with(move || {
-            let table = table.map(|table| rmp_serde::to_vec(&table));
-            let table = table.map(|encoded| encoded.expect("a table is plain data"));
-            let table = table.unwrap_or_default();
+            let table =
+                table.map(|table| Vec::from(quorate_protocol::encode(&table))).unwrap_or_default();
             let rounds = (!rounds.0.is_empty()).then(|| quorate_protocol::encode(&rounds));
             let has_sizes = rounds.is_some() || table.len() >= HAS_SIZES as usize;
             let rounds = rounds.unwrap_or_default();

@@ -11,11 +11,12 @@ use quorate_sim::{
     ENGINES, Options, for_each_seed,
     machine::{Replicas, run_machine_with},
 };
+use quorate_test_support::size::sized;
 use tokio::task::JoinHandle;
 
 // The released example implements `StateMachine`, so these tests also cover its adapter.
 #[expect(dead_code, reason = "the example's own main")]
-#[path = "../../../tests/released/78ae6e7/counter.rs"]
+#[path = "../../../../tests/released/78ae6e7/counter.rs"]
 mod counter;
 
 use counter::{Command, Counter};
@@ -50,7 +51,7 @@ async fn all_end(replicas: &Replicas<Counter>, clients: &[JoinHandle<()>]) -> bo
 #[test]
 fn commands_complete_after_a_learner_crash() {
     for engine in ENGINES {
-        for_each_seed("crashes", 150, |seed| {
+        for_each_seed("crashes", sized(15, 150), |seed| {
             let options = Options { engine, log_bytes_max: 700, ..Options::servers(3) };
             run_machine_with(seed, options, Counter::default, async |replicas| {
                 let (world, net) = (replicas.world(), &replicas.world().net);
@@ -114,7 +115,7 @@ fn ends_behind_a_snapshot(engine: Engine, seed: u64) -> bool {
 #[test]
 fn commands_complete_after_a_snapshot_is_installed() {
     for engine in ENGINES {
-        for_each_seed("snapshots", 200, |seed| {
+        for_each_seed("snapshots", sized(20, 200), |seed| {
             assert!(ends_behind_a_snapshot(engine, seed), "{engine}, seed {seed}");
         });
     }

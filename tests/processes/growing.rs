@@ -2,22 +2,11 @@
 //! docs/operate/growing.md.
 //!
 //! The nodes use the default deadline, and no client may get an error. A node that is starved of
-//! CPU cannot meet that deadline, so these tests run one at a time, in their own binary.
+//! CPU cannot meet that deadline, so these tests run alone.
 //!
 //! `QUORATE_GROWTH_KEYS=1000000` runs the scenario at full size. `--nocapture` shows its figures.
 
-#[path = "processes/common/mod.rs"]
-mod common;
-#[path = "processes/growth.rs"]
-mod growth;
-
-use std::{
-    collections::BTreeMap,
-    env,
-    net::SocketAddr,
-    sync::{Mutex, PoisonError, atomic::Ordering::SeqCst},
-    thread,
-};
+use std::{collections::BTreeMap, env, net::SocketAddr, sync::atomic::Ordering::SeqCst, thread};
 
 use quorate_history::Outcome;
 use quorate_node::config::Engine;
@@ -77,8 +66,6 @@ fn check_even(now: &Progress) {
 }
 
 fn story(cluster: Cluster, name: &str) {
-    static MACHINE: Mutex<()> = Mutex::new(());
-    let _alone = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
     let mut cluster = with_default_deadline(cluster);
     let keys = env::var("QUORATE_GROWTH_KEYS").map_or(20_000, |keys| keys.parse().unwrap());
     let home = cluster.resp(2);
@@ -151,13 +138,11 @@ fn story(cluster: Cluster, name: &str) {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_store_grows_from_three_nodes_to_six_and_back_on_paxos() {
     story(Cluster::of(Engine::Paxos, 3).fixed("growth"), "paxos");
 }
 
 #[test]
-#[ignore = "long"]
 fn upgraded_store_grows_from_three_nodes_to_six_and_back_on_raft() {
     story(copy_of("008dd5c", "raft"), "raft, from 008dd5c");
 }

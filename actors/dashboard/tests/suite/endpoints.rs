@@ -1,10 +1,8 @@
 //! Tests the endpoints over a real socket.
 
-mod common;
-
 use std::collections::BTreeSet;
 
-use common::{Plan, ToyMessage, build, eventually, metrics, name, parse, raw, scene};
+use crate::common::{Plan, ToyMessage, build, eventually, metrics, name, parse, raw, scene};
 use quorate_dashboard::BACKUPS_MAX;
 use quorate_kvserver::backup::Decoder;
 use quorate_protocol::{FeatureLevel, NodeId, Protocol, Role};

@@ -8,10 +8,10 @@ use quorate_sim::{
 };
 
 #[expect(dead_code, reason = "the example's own main")]
-#[path = "../examples/counter.rs"]
-mod counter;
+#[path = "../../examples/counter.rs"]
+mod example;
 
-use counter::{Command, Counter};
+use example::{Command, Counter};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

@@ -1,12 +1,6 @@
 //! A leader stays in office while a value takes many election timeouts to cross its links.
 //!
-//! A node that is starved of CPU causes elections too, so this test runs alone, in its own binary.
-
-#[path = "processes/common/mod.rs"]
-mod common;
-#[path = "processes/growth.rs"]
-#[allow(dead_code, reason = "`common` uses only a part of it")]
-mod growth;
+//! A node that is starved of CPU causes elections too, so this test runs alone.
 
 use std::{
     io::{self, Read, Write},
@@ -65,7 +59,6 @@ fn copy_slowly(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
 fn large_values_on_slow_links_do_not_depose_the_leader() {
     for engine in ENGINES {
         let mut cluster = Cluster::of(*engine, 3).fixed("the links of named nodes");
