@@ -12,7 +12,7 @@ use std::{
 
 use quorate_protocol::FeatureLevel;
 
-use crate::common::{Cluster, released::store};
+use crate::common::{Cluster, ask, quorate, released::store, run};
 
 /// Returns the value that `stores.sh` left under a key.
 fn expected(key: u64, name: &str) -> Option<String> {
@@ -26,6 +26,10 @@ fn answers(node: SocketAddr, lines: &str) -> String {
     stream.write_all(lines.as_bytes()).expect("it takes them");
     let mut answers = vec![];
     stream.read_to_end(&mut answers).expect("it answers");
+    as_text(&answers)
+}
+
+fn as_text(answers: &[u8]) -> String {
     answers.escape_ascii().to_string().replace("\\r\\n", "\n")
 }
 
@@ -58,8 +62,7 @@ fn every_release_opens(name: &str) {
             if let Ok(lines) = fs::read_to_string(release.join("reads")) {
                 asked += 1;
                 let former = fs::read(release.join(name).join("answers")).unwrap();
-                let former = former.escape_ascii().to_string().replace("\\r\\n", "\n");
-                assert_eq!(answers(cluster.resp(via), &lines), former, "at n{}", via + 1);
+                assert_eq!(answers(cluster.resp(via), &lines), as_text(&former), "at n{}", via + 1);
             }
         }
     }
@@ -78,20 +81,50 @@ fn raft_data_directories_of_every_release_open() {
 }
 
 #[test]
-#[ignore = "long"]
 fn sharded_data_directories_of_every_release_open() {
     every_release_opens("divided");
 }
 
 #[test]
-#[ignore = "long"]
 fn grown_store_data_directories_of_every_release_open() {
     every_release_opens("grown");
 }
 
+#[test]
+fn data_directories_with_values_on_disk_of_every_release_open() {
+    every_release_opens("cold");
+}
+
+#[test]
+fn archives_and_backups_of_every_release_are_restored() {
+    let releases =
+        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")).unwrap();
+    let sources =
+        releases.flatten().flat_map(|it| ["archive", "backup"].map(|name| it.path().join(name)));
+    let sources = Vec::from_iter(sources.filter(|source| source.exists()));
+    assert!(sources.len() >= 2, "{sources:?}");
+    for source in sources {
+        let cluster = Cluster::started(1);
+        let restored =
+            run(quorate().arg("restore").arg(&source).arg(format!("--node={}", cluster.resp(0))));
+        assert_eq!(restored.0, Some(0), "{restored:?}");
+        let keys = Vec::from_iter((0..400).map(|key| format!("key:{key}")));
+        let found: Vec<Option<String>> =
+            redis::cmd("MGET").arg(keys).query(&mut cluster.connect(0)).unwrap();
+        assert_eq!(found, Vec::from_iter((0..400).map(|key| expected(key, "grown"))), "{source:?}");
+        // A restored store has no sessions, so the reads count this key up again.
+        assert_eq!(ask::<u64>(&cluster, 0, &["GETDEL", "once"]), 1);
+        let lines = fs::read_to_string(source.with_file_name("reads")).unwrap();
+        let former = fs::read(source.with_file_name("grown/answers")).unwrap();
+        // A restore resets each user first, which sets a flag without an effect.
+        let found = answers(cluster.resp(0), &lines)
+            .replace("$131\nuser reader on sanitize-payload", "$114\nuser reader on");
+        assert_eq!(found, as_text(&former), "{source:?}");
+    }
+}
+
 /// A cluster that is held at the first feature level has only strings, and `TYPE` says so.
 #[test]
-#[ignore = "long"]
 fn type_command_works_at_feature_level_1() {
     let mut cluster = Cluster::new(3).fixed("the first feature level");
     for config in &mut cluster.configs {

@@ -8,27 +8,8 @@
 
 use std::marker::PhantomData;
 
-/// Checks that a pattern is still exhaustive for a type. The first rules exempt types that have
-/// gained variants or fields since a release. That breaks such patterns, so the changelog must name
-/// those types.
+/// Checks that a pattern is still exhaustive for a type.
 macro_rules! exhaustive {
-    (acceptor, Answer, $check:expr) => {};
-    (acceptor, Message, $check:expr) => {};
-    (gateway, GroupSummary, $check:expr) => {};
-    (gateway, Manage, $check:expr) => {};
-    (gateway, Message, $check:expr) => {};
-    (kvserver, Command, $check:expr) => {};
-    (kvserver, Holdings, $check:expr) => {};
-    (kvserver, PieceExtras, $check:expr) => {};
-    (membership, Inbound, $check:expr) => {};
-    (placement, Outbound, $check:expr) => {};
-    (placement, Progress, $check:expr) => {};
-    (placement, Report, $check:expr) => {};
-    (placement, ShardsReport, $check:expr) => {};
-    (protocol, Bug, $check:expr) => {};
-    (protocol, Change, $check:expr) => {};
-    (shardmaster, Plan, $check:expr) => {};
-    (sim, Schedule, $check:expr) => {};
     ($library:ident, $($name:ident)::+, $check:expr) => {
         $check
     };
@@ -133,6 +114,36 @@ fn any<T>() -> T {
 }
 
 // Only debug builds have the switch for planted bugs.
+#[cfg(debug_assertions)]
+#[path = "../released/ea86677/api/mod.rs"]
+#[rustfmt::skip]
+mod release_ea86677;
+
+/// Replaces the check for the release below. These types gained variants or fields between it and `ea86677`. Add none: a type
+/// that must grow gets a successor.
+macro_rules! exhaustive {
+    (acceptor, Answer, $check:expr) => {};
+    (acceptor, Message, $check:expr) => {};
+    (gateway, GroupSummary, $check:expr) => {};
+    (gateway, Manage, $check:expr) => {};
+    (gateway, Message, $check:expr) => {};
+    (kvserver, Command, $check:expr) => {};
+    (kvserver, Holdings, $check:expr) => {};
+    (kvserver, PieceExtras, $check:expr) => {};
+    (membership, Inbound, $check:expr) => {};
+    (placement, Outbound, $check:expr) => {};
+    (placement, Progress, $check:expr) => {};
+    (placement, Report, $check:expr) => {};
+    (placement, ShardsReport, $check:expr) => {};
+    (protocol, Bug, $check:expr) => {};
+    (protocol, Change, $check:expr) => {};
+    (shardmaster, Plan, $check:expr) => {};
+    (sim, Schedule, $check:expr) => {};
+    ($library:ident, $($name:ident)::+, $check:expr) => {
+        $check
+    };
+}
+
 #[cfg(debug_assertions)]
 #[path = "../released/78ae6e7/api/mod.rs"]
 #[rustfmt::skip]

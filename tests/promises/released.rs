@@ -4,7 +4,7 @@
 //! message, record, command and reply. If a variant is renamed or a field is moved, the test names
 //! it.
 //!
-//! To freeze another release, run this in its checkout: `QUORATE_RELEASE=<commit> cargo test --test
+//! To freeze another release, run this in its checkout: `QUORATE_RELEASE=<commit> cargo test --workspace --test
 //! promises released`.
 
 use std::{
@@ -52,6 +52,7 @@ macro_rules! forms {
 forms! {
     // Messages between nodes.
     "acceptor::Message": quorate_acceptor::Message,
+    "archiver::Message": quorate_archiver::Message,
     "clerk::Message": quorate_clerk::Message,
     "courier::Message": quorate_snapshots::Message,
     "kvserver::Message": quorate_kvserver::Message,

@@ -38,6 +38,12 @@ FOREIGN_MODULES = {
     "serde_core::de": "serde::de",
     "serde_core": "serde",
     "tokio::sync::mpsc": "tokio::sync::mpsc",
+    "clap_builder": "clap",
+    "rand_core": "rand::rand_core",
+    "rmp_serde::decode": "rmp_serde::decode",
+    "tracing_subscriber::filter": "tracing_subscriber::filter",
+    "rustls::webpki": "rustls::client",
+    "rustls_pki_types::pem": "rustls::pki_types::pem",
     "rustls_pki_types": "rustls::pki_types",
 }
 
@@ -399,14 +405,19 @@ class Module:
         values = [(item["name"], item) for item in items if "assoc_type" not in item["inner"]]
         self.values("This", f"<This as {bound}>", self.syntax("This"), generics, values)
         if it["is_dyn_compatible"] and len(values) == len(items):
-            self.traits[f"dyn {bound}", self.syntax().generics(it["generics"])].append(bound)
-        required = []
+            own = self.syntax().generics(it["generics"])
+            if {"outlives": "'static"} in it["bounds"]:
+                own += Generics(bounds=tuple(f"{each}: 'static" for each in own.types))
+            self.traits[f"dyn {bound}", own].append(bound)
+        required, assumed = [], []
         for item in items:
             kind, member = variant(item["inner"])
             if kind == "assoc_type":
                 required.append(f"type {item['name']} = This::{item['name']};")
                 if member["bounds"]:
                     self.traits[f"This::{item['name']}", generics].append(self.syntax("This").bounds(member["bounds"]))
+                    if "<Self>" in (bounds := self.syntax().bounds(member["bounds"])):
+                        assumed.append(f"This::{item['name']}: {bounds}")
             elif kind == "assoc_const" and member["value"] is None:
                 required.append(f"const {item['name']}: {self.syntax().type(member['type'])} = This::{item['name']};")
             elif kind == "function" and not member["has_body"]:
@@ -416,7 +427,8 @@ class Module:
                 required.append(f"fn {item['name']}{own.parameters()}({parameters}){output}{own.where()} {{ loop {{}} }}")
         if it["bounds"]:
             self.traits["This", generics].append(self.syntax("This").bounds(it["bounds"]))
-            generics += Generics(bounds=(f"Self: {self.syntax().bounds(it['bounds'])}",))
+            assumed.append(f"Self: {self.syntax().bounds(it['bounds']).replace('Self::', 'This::')}")
+        generics += Generics(bounds=tuple(assumed))
         self.lines.append(f"struct Own{name}<This>(This);")
         self.lines.append(
             "\n    ".join([f"impl{generics.parameters()} {bound} for Own{name}<This>{generics.where()} {{", *required]) + " }"

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use quorate_node::config::NodeConfig;
+use quorate_node::config::{NodeConfig, NodeFile};
 
 use super::{Cluster, REQUEST_DEADLINE_MS, free_address};
 
@@ -27,10 +27,13 @@ pub fn copy_of(commit: &str, name: &str) -> Cluster {
 /// Copies a release's store to this test's directories and addresses. Starts no node.
 pub fn store(release: &Path, name: &str) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory of our own");
+    let mut memory_bytes = None;
     let read = |node: u32| {
         let home = release.join(name).join(format!("n{node}"));
         let text = fs::read_to_string(home.join("node.toml")).expect("its configuration is there");
-        let config = NodeConfig::of_toml(&text).expect("a configuration of a release is read");
+        let NodeFile { config, extras, .. } =
+            NodeFile::of_toml(&text).expect("a configuration of a release is read");
+        memory_bytes = extras.memory_bytes.filter(|_| extras.values_on_disk);
         let data = dir.path().join(format!("n{node}"));
         copy(&home.join("data"), &data);
         NodeConfig { dir: data, request_deadline_ms: REQUEST_DEADLINE_MS, ..config }
@@ -44,5 +47,6 @@ pub fn store(release: &Path, name: &str) -> Cluster {
             (config.nodes[at].peer, config.nodes[at].resp) = (peer.to_string(), resp.to_string());
         }
     }
-    Cluster::configured(dir, configs).fixed("the store of a release")
+    let cluster = Cluster::configured(dir, configs).fixed("the store of a release");
+    memory_bytes.into_iter().fold(cluster, Cluster::with_values_on_disk)
 }
