@@ -104,12 +104,13 @@ impl SlotMap {
         });
         let rows: BTreeMap<GroupId, Row> = rows.collect();
         let unserved = |slots: RangeInclusive<u16>| {
-            let stays = move |slot: u16| {
-                let last = former.row(slot).first;
-                let first = if view.is_alive(last) { last } else { 0 };
-                (slot..=slot, Row { first, ..Row::default() })
+            let (start, end) = slots.into_inner();
+            let stays = |SlotRange { slots, row }: &SlotRange| {
+                let first = if view.is_alive(row.first) { row.first } else { 0 };
+                (start.max(*slots.start())..=end.min(*slots.end()), Row { first, ..Row::default() })
             };
-            slots.map(stays).collect::<Vec<_>>()
+            let place = |slot: u16| usize::from(former.places[usize::from(slot)]);
+            former.ranges[place(start)..=place(end)].iter().map(stays).collect::<Vec<_>>()
         };
         let shards = configuration.shards();
         if shards == 0 {

@@ -174,8 +174,7 @@ impl ByKey {
                     .for_each(Entry::read_ahead);
                 return Some(entry);
             }
-            let slot = self.slots.next()?;
-            self.entries = slot.map(|slot| slot.by_key()).unwrap_or_default().into_iter();
+            self.entries = self.slots.find_map(|slot| slot)?.by_key().into_iter();
             self.entries.as_slice().iter().take(VALUES_AHEAD).for_each(Entry::read_ahead);
         }
     }
