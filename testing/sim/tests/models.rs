@@ -51,7 +51,7 @@ fn explore<E: Engine>(name: &str, world: World<E>, goals: &[&'static str]) -> us
 /// Explores a world exhaustively. It must be small enough for every test run.
 fn explore_whole<E: Engine>(name: &str, world: World<E>, goals: &[&'static str]) -> usize {
     let max = STATES_PLANTED;
-    let checker = world.checker().target_state_count(max).threads(2).spawn_dfs().join();
+    let checker = world.checker().target_state_count(max).spawn_dfs().join();
     let steps = checker.state_count();
     assert!(steps < max, "{name}: {steps} steps, and that was not all");
     judge(name, checker, goals, max)
@@ -128,7 +128,18 @@ fn world(engine: Paxos, inputs: Vec<(NodeId, Input)>) -> World<Paxos> {
     let nodes = engine.nodes.clone();
     let (mortal, slow_disks) = (set([]), set([]));
     let (cut, copies) = (BTreeSet::new(), None);
-    World { nodes, engine, inputs, timers: 0, crashes: 0, copies, cut, mortal, slow_disks }
+    World {
+        nodes,
+        engine,
+        inputs,
+        timers: 0,
+        crashes: 0,
+        copies,
+        cut,
+        mortal,
+        slow_disks,
+        outcomes: Default::default(),
+    }
 }
 
 /// Three peers. The election timer may fire on the peers in `campaigns`, within the world's timer
@@ -154,7 +165,18 @@ fn raft_world(engine: Raft, timers: u32, inputs: Vec<(NodeId, Input)>) -> World<
     // Limit the deliveries per message. Each duplicate reply may start a new numbered round, which
     // adds states.
     let (cut, copies) = (BTreeSet::new(), Some(2));
-    World { nodes, engine, inputs, timers, crashes: 0, copies, cut, mortal, slow_disks }
+    World {
+        nodes,
+        engine,
+        inputs,
+        timers,
+        crashes: 0,
+        copies,
+        cut,
+        mortal,
+        slow_disks,
+        outcomes: Default::default(),
+    }
 }
 
 #[test]
@@ -304,6 +326,7 @@ fn wiped(naive: bool) -> World<Wiped> {
         cut: cut(1, 2),
         mortal: set([3]),
         slow_disks: set([]),
+        outcomes: Default::default(),
     }
 }
 

@@ -6,12 +6,12 @@
 //! timers and crashes, and the engine bounds ballots or terms.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt::{self, Debug, Write as _},
     hash::{DefaultHasher, Hash, Hasher},
     ops::Deref,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use quorate_protocol::NodeId;
@@ -209,8 +209,7 @@ impl<E: Engine> State<E> {
         self.crashes_left < world.crashes
     }
 
-    fn send(&mut self, sent: Sent<E::Wire>) {
-        let sent = HashedCow::new(sent);
+    fn send(&mut self, sent: HashedCow<Sent<E::Wire>>) {
         let place = self.network.binary_search_by_key(&sent.print(), |(known, _)| known.print());
         if let Err(place) = place {
             self.network.insert(place, (sent, 0));
@@ -248,7 +247,8 @@ impl<E: Engine> Hash for State<E> {
             hasher.write_u8(*arrived);
         }
         hasher.write_u64(self.judge.print());
-        (self.asked, self.timers_left, self.crashes_left).hash(hasher);
+        // Without `broken`, the search would take a state whose step has panicked for its predecessor.
+        (self.asked, self.timers_left, self.crashes_left, &self.broken).hash(hasher);
     }
 }
 
@@ -294,52 +294,82 @@ pub struct World<E: Engine> {
     pub mortal: BTreeSet<NodeId>,
     /// Nodes whose syncs are separate events. Other nodes sync within the step that requests it.
     pub slow_disks: BTreeSet<NodeId>,
+    /// Many states share a node and a checker, so each of their steps is computed once.
+    pub outcomes: Mutex<BTreeMap<Cause, Arc<Outcome<E>>>>,
+}
+
+/// All that a step depends on: the node's index, and the hashes of the node, the checker and the event.
+type Cause = (usize, [u64; 3]);
+
+/// The result of a step, or the invariant that it breaks.
+type Outcome<E> = Result<Stepped<E>, Arc<str>>;
+
+/// What a step changes.
+pub struct Stepped<E: Engine> {
+    node: HashedCow<E::Node>,
+    judge: HashedCow<E::Judge>,
+    sent: Vec<HashedCow<Sent<E::Wire>>>,
 }
 
 /// Cores and checks panic when an invariant breaks. Returns the message of such a panic.
-fn violation(run: impl FnOnce()) -> Option<Arc<str>> {
-    let panic = catch_unwind(AssertUnwindSafe(run)).err()?;
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    Some(text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default().into())
+fn checked<T>(run: impl FnOnce() -> T) -> Result<T, Arc<str>> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default().into()
+    })
 }
 
 impl<E: Engine> World<E> {
-    /// Runs one step on a node and applies its effects.
+    /// Runs one step on a node and applies its effects. `event` is the hash of what `step` does.
     fn step(
+        &self,
+        state: &State<E>,
+        (place, event): (usize, u64),
+        step: impl FnOnce(&mut E::Node, &mut Effects<E>),
+    ) -> State<E> {
+        let cause = (place, [state.nodes[place].print(), state.judge.print(), event]);
+        let compute = || Arc::new(checked(|| self.compute(state, place, step)));
+        let outcome = self
+            .outcomes
+            .lock()
+            .expect("steps catch their panics")
+            .entry(cause)
+            .or_insert_with(compute)
+            .clone();
+        let mut next = state.clone();
+        match &*outcome {
+            Ok(Stepped { node, judge, sent }) => {
+                (next.nodes[place], next.judge) = (node.clone(), judge.clone());
+                sent.iter().for_each(|sent| next.send(sent.clone()));
+            }
+            Err(broken) => next.broken = Some(broken.clone()),
+        }
+        next
+    }
+
+    fn compute(
         &self,
         state: &State<E>,
         place: usize,
         step: impl FnOnce(&mut E::Node, &mut Effects<E>),
-    ) -> State<E> {
+    ) -> Stepped<E> {
         let me = self.nodes[place];
-        let mut next = state.clone();
-        let mut node = state.nodes[place].clone();
+        let (mut node, mut judge) = (state.nodes[place].clone(), state.judge.clone());
         let mut fx = Effects::default();
-        next.broken = violation(|| {
-            let node = node.change();
-            step(node, &mut fx);
-            while !self.slow_disks.contains(&me) && self.engine.unsynced(node) > 0 {
-                self.engine.sync(node, &mut fx);
-            }
-            self.engine.settle(node);
-        });
-        if next.broken.is_some() {
-            return next;
+        step(node.change(), &mut fx);
+        while !self.slow_disks.contains(&me) && self.engine.unsynced(&node) > 0 {
+            self.engine.sync(node.change(), &mut fx);
         }
-        let arrives = |to: NodeId| !self.cut.contains(&(me, to));
-        for (to, wire) in fx.sends.into_iter().filter(|(to, _)| arrives(*to)) {
-            next.send(Sent { from: me, to, wire });
-        }
+        self.engine.settle(node.change());
         node.settle();
-        next.broken = violation(|| {
-            for news in fx.news {
-                self.engine.learn(next.judge.change(), me, news);
-            }
-            self.engine.judge(&next.judge, me, &node);
-        });
-        next.judge.settle();
-        next.nodes[place] = node;
-        next
+        for news in fx.news {
+            self.engine.learn(judge.change(), me, news);
+        }
+        self.engine.judge(&judge, me, &node);
+        judge.settle();
+        let arriving = fx.sends.into_iter().filter(|(to, _)| !self.cut.contains(&(me, *to)));
+        let sent = arriving.map(|(to, wire)| HashedCow::new(Sent { from: me, to, wire })).collect();
+        Stepped { node, judge, sent }
     }
 
     fn place(&self, node: NodeId) -> usize {
@@ -370,7 +400,7 @@ impl<E: Engine> Model for World<E> {
             judge: HashedCow::new(E::Judge::default()),
             broken: None,
         };
-        sent.into_iter().for_each(|sent| state.send(sent));
+        sent.into_iter().for_each(|sent| state.send(HashedCow::new(sent)));
         vec![state]
     }
 
@@ -403,10 +433,15 @@ impl<E: Engine> Model for World<E> {
 
     fn next_state(&self, state: &State<E>, action: Self::Action) -> Option<State<E>> {
         let engine = &self.engine;
+        let event = match &action {
+            // A message's index differs between states.
+            Step::Deliver(message) => state.network[*message].0.print(),
+            other => HashedCow::new(other).print(),
+        };
         let next = match action {
             Step::Deliver(message) => {
                 let sent = &state.network[message].0;
-                let mut next = self.step(state, self.place(sent.to), |node, fx| {
+                let mut next = self.step(state, (self.place(sent.to), event), |node, fx| {
                     engine.deliver(node, sent.from, &sent.wire, fx);
                 });
                 // A delivery that changes nothing is not counted.
@@ -425,17 +460,20 @@ impl<E: Engine> Model for World<E> {
                 before.asked |= 1 << input;
                 engine.asked(before.judge.change(), what);
                 before.judge.settle();
-                self.step(&before, self.place(*node), |node, fx| engine.ask(node, what, fx))
+                self.step(&before, (self.place(*node), event), |node, fx| {
+                    engine.ask(node, what, fx)
+                })
             }
             Step::Fire(place, timer) => {
-                let mut next = self.step(state, place, |node, fx| engine.fire(node, &timer, fx));
+                let mut next =
+                    self.step(state, (place, event), |node, fx| engine.fire(node, &timer, fx));
                 next.timers_left -= 1;
                 next
             }
-            Step::Sync(place) => self.step(state, place, |node, fx| engine.sync(node, fx)),
+            Step::Sync(place) => self.step(state, (place, event), |node, fx| engine.sync(node, fx)),
             Step::Crash(place, part, survive) => {
-                let mut next =
-                    self.step(state, place, |node, fx| engine.crash(node, &part, survive, fx));
+                let mut next = self
+                    .step(state, (place, event), |node, fx| engine.crash(node, &part, survive, fx));
                 next.crashes_left -= 1;
                 next
             }
