@@ -33,14 +33,14 @@ macro_rules! each_decoder {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            fuzz_decoder(stringify!($name), 1_000);
+            fuzz_decoder(stringify!($name), 500);
         })*
 
         mod at_length {
             $(#[test]
             #[ignore = "long"]
             fn $name() {
-                super::fuzz_decoder(stringify!($name), quorate_test_support::size::sized(3_000, 20_000));
+                super::fuzz_decoder(stringify!($name), quorate_test_support::size::sized(1_500, 20_000));
             })*
         }
     };

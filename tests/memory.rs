@@ -14,7 +14,7 @@ use quorate_persistence::Scratch;
 use quorate_protocol::{FeatureLevel, NodeId, log::Index};
 use quorate_rsm::{At, StateMachine, machine::ColdValues};
 use quorate_sim::{Client, ENGINES, Options, Peer, PutError, World, for_each_seed, run, wait_for};
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample, sized};
 
 #[global_allocator]
 static HEAP: PeakAlloc = PeakAlloc;
@@ -139,10 +139,10 @@ fn kv_03_server_frees_log_memory() {
 #[test]
 #[ignore = "long"]
 fn test_mem_put_many_clients_reliable() {
-    const CLERKS: u64 = 20_000;
+    let clerks: u64 = sized(10_000, 20_000);
     let _alone = alone();
     for_each_seed("TestMemPutManyClientsReliable", 1, |seed| {
-        for engine in ENGINES {
+        for &engine in sample(&ENGINES) {
             // Keep the in-memory log small, so that it cannot mask per-client memory.
             let options = Options { engine, log_bytes_max: 16 * 1024, ..Options::servers(1) };
             run(seed, options, async |world| {
@@ -156,17 +156,17 @@ fn test_mem_put_many_clients_reliable() {
                 };
                 // Warm up with the same number of clerks and failing puts, so that buffers reach
                 // their final size.
-                for _ in 0..CLERKS {
+                for _ in 0..clerks {
                     assert_eq!(put(1).await, Err(PutError::NoKey));
                 }
                 world.sleep_ms(1000).await;
                 let before = heap(&world);
-                for version in 0..CLERKS {
+                for version in 0..clerks {
                     assert_eq!(put(version).await, Ok(()));
                 }
                 world.sleep_ms(1000).await;
                 let after = heap(&world);
-                let allowed = before + 10 * CLERKS;
+                let allowed = before + 10 * clerks;
                 assert!(after <= allowed, "{before} to {after} bytes, {allowed} are allowed");
             });
         }

@@ -5,9 +5,10 @@ use std::{thread, time::Duration};
 use quorate_kvserver::HashSlot;
 use quorate_node::config::{Engine, GroupSpec, Sharding};
 use quorate_protocol::FeatureLevel;
+use quorate_test_support::size::sized;
 use redis::{Commands, Connection};
 
-use crate::common::{Cluster, ask, now, on_each_engine, tellers::is_at_rest, wait_until};
+use crate::common::{Cluster, ask, now, on_either_engine, tellers::is_at_rest, wait_until};
 
 /// Configures three shards and three groups. Each group has one node to itself.
 fn apart(engine: Engine) -> Cluster {
@@ -43,7 +44,7 @@ fn append_to(key: &str, named: &str, connection: &mut Connection) -> redis::Redi
 
 #[test]
 fn unresponsive_group_delays_only_the_commands_that_need_its_keys() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = apart(engine);
         let keys = start(&mut cluster);
         wait_until("the groups lend keys", || is_at_rest(&cluster).then_some(()));
@@ -167,16 +168,18 @@ fn small_commands_on_two_groups_take_about_as_long_with_large_keys() {
             all
         }
     };
+    let turns: u64 = sized(31, 99);
     let sizes = [commands(100), commands(items)];
     for (kind, name) in ["SMOVE", "LMOVE", "ZREM and ZADD", "a script"].into_iter().enumerate() {
         let mut times = [vec![], vec![]];
         // The sizes take turns, so that other load slows both alike.
-        for (turn, size) in (0..99).flat_map(|turn| [(turn, 0), (turn, 1)]) {
+        for (turn, size) in (0..turns).flat_map(|turn| [(turn, 0), (turn, 1)]) {
             let (command, begun) = (&sizes[size](turn)[kind], now());
             command.exec(&mut connection).unwrap();
             times[size].push(begun.elapsed());
         }
-        let [small, large] = times.map(|mut times| *times.select_nth_unstable(49).1);
+        let [small, large] =
+            times.map(|mut times| *times.select_nth_unstable(turns as usize / 2).1);
         println!("{name}: {small:?} with 100 items, {large:?} with {items}");
         assert!(large < 4 * small, "{name}");
     }

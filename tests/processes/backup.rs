@@ -159,6 +159,7 @@ fn backup_and_restore_keep_every_key_on_paxos() {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn backup_and_restore_keep_every_key_on_raft() {
     a_round_trip_keeps_every_pair(Engine::Raft);
 }
@@ -425,6 +426,7 @@ fn a_sharded_store_is_saved_once_while_its_shards_move(engine: Engine) {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn backup_holds_each_key_once_while_shards_move_on_paxos() {
     a_sharded_store_is_saved_once_while_its_shards_move(Engine::Paxos);
 }
@@ -713,6 +715,7 @@ fn restore_completes_despite_killed_processes_on_paxos() {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn restore_completes_despite_killed_processes_on_raft() {
     a_restore_ends_whole_whatever_dies_meanwhile(Engine::Raft);
 }

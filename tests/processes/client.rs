@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    common::{Cluster, PATIENCE, on_each_engine, wait_until},
+    common::{Cluster, PATIENCE, on_either_engine, wait_until},
     encryption::encrypted_node,
     redis_cluster::started,
 };
@@ -66,7 +66,7 @@ fn every_client_library_command_works() {
 /// Each group has one shard, and the two accounts are in different ones.
 #[test]
 fn client_library_transactions_span_groups() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(3, 3);
         cluster.start_all();
         run(async { transactions(&connected(&nodes(&cluster)).await).await.unwrap() });
@@ -301,7 +301,7 @@ fn retry_after_a_lost_reply_executes_once() {
 
 #[test]
 fn client_loses_and_repeats_no_command_while_nodes_restart() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
         let nodes = nodes(&cluster);
         let (stop, counted) = (AtomicBool::new(false), AtomicU64::new(0));

@@ -57,7 +57,7 @@ on_each_engine!(
 /// Crashes every kind of actor again and again under load, including the kinds that the simulator lacks.
 /// No acknowledged write is lost, none is applied twice, and every address keeps working.
 fn cluster_survives_many_crashes_of_each_actor_kind_under_load(engine: Engine) {
-    let crashes = sized(40, 200);
+    let crashes = sized(20, 200);
     let cluster = Cluster::of(engine, 3).fixed("one group's actors").ready();
     let load = Load::new();
     let threads = clients(&load, 8, &addresses(&cluster), 7, 64);
@@ -74,7 +74,7 @@ fn cluster_survives_many_crashes_of_each_actor_kind_under_load(engine: Engine) {
         // next message.
         let mut injected = 0;
         while restarts(&cluster, kind) < crashes {
-            for _ in 0..60 {
+            for _ in 0..sized(27, 60) {
                 let node = injected % 3;
                 let mode = modes[injected / 3 % 3];
                 let path = format!("/debug/actors/n{}/{kind}/crash?mode={mode}", node + 1);
@@ -154,7 +154,7 @@ fn acknowledged_writes_survive_killing_all_nodes(engine: Engine) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut cluster = Cluster::started_on(engine, 3);
     let load = Load::new();
-    for round in 0..20 {
+    for round in 0..sized(5, 20) {
         load.stop.store(false, SeqCst);
         let threads = clients(&load, 16, &addresses(&cluster), seed * 1000 + round, 16);
         wait_for_writes(&cluster, &load, 50);

@@ -3,15 +3,21 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, path::PathBuf};
 
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 
 use crate::common::{
     Cluster, ask, ask_many, connect, http_get, http_post, is_whole, joiner::Joiner, metric,
-    on_each_engine, quorate, run, scrape, wait_until,
+    on_either_engine, quorate, run, scrape, wait_until,
 };
 
 const MEMORY_BYTES: u64 = 2 << 20;
-/// Strings and as many hashes, of together ten times the memory. A large sorted set has as many members.
-const KEYS: u64 = 2600;
+/// The size of a large sorted set, which has a member for each string.
+const BOARD_BYTES: u64 = 1_300_000;
+
+/// Strings and as many hashes, of together four or ten times the memory.
+fn key_count() -> u64 {
+    sized(1000, 2600)
+}
 
 fn value(key: u64, round: u64) -> String {
     format!("{round}.{key:04000}.")
@@ -23,7 +29,11 @@ fn write(cluster: &Cluster, keys: impl Iterator<Item = u64>, round: u64) {
         [
             redis::Cmd::set(format!("s{key}"), &value),
             redis::Cmd::hset(format!("h{key}"), round, &value),
-            redis::Cmd::zadd("board", format!("{key:0500}"), key + round),
+            redis::Cmd::zadd(
+                "board",
+                format!("{key:00$}", (BOARD_BYTES / key_count()) as usize),
+                key + round,
+            ),
         ]
     });
     ask_many::<redis::Value>(&mut cluster.connect(0), commands).unwrap();
@@ -36,13 +46,19 @@ fn check(node: SocketAddr) {
         (|key| redis::Cmd::get(format!("s{key}")), |key| redis::Cmd::hgetall(format!("h{key}")));
     let (strings, hashes) = wait_until("all values", || {
         let connection = &mut connect(node).ok()?;
-        let strings = ask_many::<String>(connection, (0..KEYS).map(gets)).ok()?;
-        Some((strings, ask_many::<BTreeMap<u64, String>>(connection, (0..KEYS).map(getalls)).ok()?))
+        let strings = ask_many::<String>(connection, (0..key_count()).map(gets)).ok()?;
+        Some((
+            strings,
+            ask_many::<BTreeMap<u64, String>>(connection, (0..key_count()).map(getalls)).ok()?,
+        ))
     });
     let board: BTreeMap<u64, u64> = wait_until("the large collection", || {
         redis::Cmd::zrange_withscores("board", 0, -1).query(&mut connect(node).ok()?).ok()
     });
-    assert!(board == (0..KEYS).map(|key| (key, key + rounds(key).end())).collect(), "at {node}");
+    assert!(
+        board == (0..key_count()).map(|key| (key, key + rounds(key).end())).collect(),
+        "at {node}"
+    );
     for (key, (string, hash)) in (0..).zip(strings.into_iter().zip(hashes)) {
         assert!(string == value(key, *rounds(key).end()), "s{key} at {node}");
         assert!(
@@ -68,18 +84,18 @@ fn await_cold(debug: SocketAddr) {
 fn filled(engine: Engine) -> Cluster {
     let cluster =
         Cluster::of(engine, 3).fixed("values on disk").with_values_on_disk(MEMORY_BYTES).ready();
-    write(&cluster, 0..KEYS, 1);
-    write(&cluster, (0..KEYS).step_by(10), 2);
+    write(&cluster, 0..key_count(), 1);
+    write(&cluster, (0..key_count()).step_by(10), 2);
     (0..3).for_each(|node| await_cold(cluster.debug(node)));
     cluster
 }
 
 #[test]
 fn values_on_disk_survive_the_death_of_all_nodes_a_lost_disk_and_a_fourth_node() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = filled(engine);
         check(cluster.resp(1));
-        assert!(figure(cluster.debug(1), "cache_misses_total") >= KEYS);
+        assert!(figure(cluster.debug(1), "cache_misses_total") >= key_count());
         assert!((1..=MEMORY_BYTES / 2).contains(&figure(cluster.debug(1), "cache_bytes")));
         (0..3).for_each(|node| cluster.kill(node));
         (0..3).for_each(|node| cluster.start(node));
@@ -119,7 +135,7 @@ fn restart_turns_values_on_disk_off_and_on() {
             metric(&metrics, "quorate_store_cold_keys", "") > 0.0,
             !cluster.settings.is_empty()
         );
-        write(&cluster, (0..KEYS).step_by(10), 2);
+        write(&cluster, (0..key_count()).step_by(10), 2);
     }
     check(cluster.resp(1));
 }
@@ -178,8 +194,8 @@ fn maxmemory_bounds_the_store_only_once_no_node_keeps_values_on_disk() {
             .filter(|()| (1..1000).contains(&figure(cluster.debug(1), "memory_bytes")))
     });
     ask::<()>(&cluster, 0, &["CONFIG", "SET", "maxmemory", &LIMIT.to_string()]);
-    write(&cluster, 0..KEYS, 1);
-    write(&cluster, (0..KEYS).step_by(10), 2);
+    write(&cluster, 0..key_count(), 1);
+    write(&cluster, (0..key_count()).step_by(10), 2);
     check(cluster.resp(1));
     assert!((1..=LIMIT).contains(&figure(cluster.debug(1), "cache_bytes")));
     let on = std::mem::take(&mut cluster.settings);
@@ -206,7 +222,7 @@ fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
     let (mut writer, mut reader) = (cluster.connect(0), cluster.connect(1));
     std::thread::scope(|scope| {
         let reads = scope.spawn(move || {
-            for key in 0..30 {
+            for key in 0..sized(10, 30) {
                 // The first read waits for a cold value, and then sees the newest counter.
                 let ((_, before), board, after): ((String, Option<u64>), Vec<String>, u64) =
                     redis::pipe()
@@ -215,7 +231,7 @@ fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
                         .zcard("board")
                         .query(&mut reader)
                         .unwrap();
-                assert!([KEYS + before.unwrap_or(0), board.len() as u64, after].is_sorted());
+                assert!([key_count() + before.unwrap_or(0), board.len() as u64, after].is_sorted());
             }
         });
         for member in (0..).take_while(|_| !reads.is_finished()) {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 use quorate_persistence::{DataDir, Numbered};
 use quorate_runtime::Rng;
 
-use crate::common::{Cluster, ask, ask_many, is_whole, on_each_engine, wait_until};
+use crate::common::{Cluster, ask, ask_many, is_whole, on_either_engine, wait_until};
 
 /// With a hash tag, this little data fills a region.
 const KEYS: u64 = 3000;
@@ -23,7 +23,7 @@ fn has_deltas(cluster: &Cluster, node: usize) -> bool {
 
 #[test]
 fn keys_and_fields_in_deltas_survive_an_outage_and_the_death_of_all_nodes() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("the files of one group");
         cluster.configs.iter_mut().for_each(|config| config.log_bytes_max = 1 << 20);
         let (mut cluster, mut rng, mut model) = (cluster.ready(), Rng::new(1), BTreeMap::new());

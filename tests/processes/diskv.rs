@@ -16,10 +16,11 @@ use std::{
 };
 
 use crate::common::{
-    Cluster, ask, connect, http_get, is_whole, load::certainly_not, metric, on_each_engine, pause,
-    set_unreliable, wait_until,
+    Cluster, ask, connect, http_get, is_whole, load::certainly_not, metric, on_either_engine,
+    pause, set_unreliable, wait_until,
 };
 use quorate_node::config::{Engine, NodeConfig};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 /// How long a request must stay unanswered to count as blocked, as in the labs.
@@ -362,7 +363,7 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
         })
         .collect();
     for loses_disk in [false, true] {
-        for turn in 0..3 {
+        for turn in 0..sized(2, 3) {
             let other = (turn + 1) % 3;
             match loses_disk {
                 true => disks.cluster.wipe(turn),
@@ -389,7 +390,7 @@ fn concurrent_append_and_crash(engine: Engine, unreliable: bool) {
         assert!(elements.acknowledged.len() > 20, "{}", elements.acknowledged.len());
         elements.check(&last);
     }
-    for turn in 0..3 {
+    for turn in 0..sized(1, 3) {
         disks.cluster.kill(turn);
         assert_eq!(disks.get((turn + 1) % 3, "k"), last);
         disks.cluster.start(turn);
@@ -404,8 +405,8 @@ fn simultaneous_append_and_crash(engine: Engine) {
     // The labs and the simulated test run 50 rounds on one cluster. The rounds mostly wait, so
     // spread them over three clusters.
     thread::scope(|scope| {
-        for cluster in 0..3 {
-            scope.spawn(move || append_and_crash(engine, cluster, 17));
+        for cluster in 0..sized(1, 3) {
+            scope.spawn(move || append_and_crash(engine, cluster, sized(8, 17)));
         }
     });
 }
@@ -585,65 +586,66 @@ fn old_directory_comes_back(engine: Engine) {
 
 #[test]
 fn dk_06_basic_persistence() {
-    on_each_engine(basic_persistence);
+    on_either_engine(basic_persistence);
 }
 
 #[test]
 fn dk_07_one_server_restarts() {
-    on_each_engine(|engine| one_server_restarts(engine, false));
+    on_either_engine(|engine| one_server_restarts(engine, false));
 }
 
 #[test]
 fn dk_08_servers_do_not_use_too_much_disk_space() {
-    on_each_engine(|engine| disk_space(engine, false));
+    on_either_engine(|engine| disk_space(engine, false));
 }
 
 #[test]
 fn dk_09_servers_do_not_use_too_much_disk_space_for_appends() {
-    on_each_engine(|engine| disk_space(engine, true));
+    on_either_engine(|engine| disk_space(engine, true));
 }
 
 #[test]
 fn dk_10_one_server_loses_disk_and_restarts() {
-    on_each_engine(|engine| one_server_restarts(engine, true));
+    on_either_engine(|engine| one_server_restarts(engine, true));
 }
 
 #[test]
 fn dk_11_one_server_down_another_loses_disk() {
-    on_each_engine(one_down_another_loses_disk);
+    on_either_engine(one_down_another_loses_disk);
 }
 
 #[test]
 fn dk_12_concurrent_append_and_crash() {
-    on_each_engine(|engine| concurrent_append_and_crash(engine, false));
+    on_either_engine(|engine| concurrent_append_and_crash(engine, false));
 }
 
 #[test]
 fn dk_13_simultaneous_append_and_crash() {
-    on_each_engine(simultaneous_append_and_crash);
+    on_either_engine(simultaneous_append_and_crash);
 }
 
 #[test]
 fn dk_14_replica_waits_correctly_after_disk_loss() {
-    on_each_engine(waits_correctly_after_disk_loss);
+    on_either_engine(waits_correctly_after_disk_loss);
 }
 
 #[test]
 fn dk_15_replica_resumes_correctly_after_disk_loss() {
-    on_each_engine(resumes_correctly_after_disk_loss);
+    on_either_engine(resumes_correctly_after_disk_loss);
 }
 
 #[test]
+#[ignore = "soak: it repeats a simulated test in real time"]
 fn withdrawn_concurrent_append_and_crash_unreliable() {
-    on_each_engine(|engine| concurrent_append_and_crash(engine, true));
+    on_either_engine(|engine| concurrent_append_and_crash(engine, true));
 }
 
 #[test]
 fn withdrawn_replica_continues_correctly_after_disk_loss() {
-    on_each_engine(continues_correctly_after_disk_loss);
+    on_either_engine(continues_correctly_after_disk_loss);
 }
 
 #[test]
 fn node_on_a_replaced_directory_learns_of_its_replacement_and_stops() {
-    on_each_engine(old_directory_comes_back);
+    on_either_engine(old_directory_comes_back);
 }

@@ -1,10 +1,10 @@
 //! The sharded store on disks: 6.824 2015, Lab 5, DK-01 to DK-05. These are the Lab 4 tests with
-//! real processes, on both engines. There are three groups of three nodes. Clients connect to the
+//! real processes. There are three groups of three nodes. Clients connect to the
 //! three shardmaster nodes.
 
 use std::{thread, time::Duration};
 
-use crate::common::{Cluster, ask, now, pause, set_unreliable, wait_until};
+use crate::common::{Cluster, ask, now, on_either_engine, pause, set_unreliable, wait_until};
 use quorate_kvserver::HashSlot;
 use quorate_node::config::{Engine, GroupSpec, Sharding};
 use quorate_shardmaster::ShardId;
@@ -196,37 +196,27 @@ fn concurrent_put_get_move(engine: Engine, lossy: bool) {
     assert!(begin.elapsed() < Duration::from_secs(60), "it took {:?}", begin.elapsed());
 }
 
-macro_rules! rows {
-    ($($engine:ident => $kind:expr),*) => { $(
-        mod $engine {
-            use super::*;
-
-            #[test]
-            fn dk_01_basic_join_leave() {
-                basic_join_leave($kind);
-            }
-
-            #[test]
-            fn dk_02_shards_really_move() {
-                shards_really_move($kind);
-            }
-
-            #[test]
-            fn dk_03_reconfiguration_with_some_dead_replicas() {
-                reconfiguration_with_some_dead_replicas($kind);
-            }
-
-            #[test]
-            fn dk_04_concurrent_put_get_move() {
-                concurrent_put_get_move($kind, false);
-            }
-
-            #[test]
-            fn dk_05_concurrent_put_get_move_unreliable() {
-                concurrent_put_get_move($kind, true);
-            }
-        }
-    )* };
+#[test]
+fn dk_01_basic_join_leave() {
+    on_either_engine(basic_join_leave);
 }
 
-rows!(paxos => Engine::Paxos, raft => Engine::Raft);
+#[test]
+fn dk_02_shards_really_move() {
+    on_either_engine(shards_really_move);
+}
+
+#[test]
+fn dk_03_reconfiguration_with_some_dead_replicas() {
+    on_either_engine(reconfiguration_with_some_dead_replicas);
+}
+
+#[test]
+fn dk_04_concurrent_put_get_move() {
+    on_either_engine(|engine| concurrent_put_get_move(engine, false));
+}
+
+#[test]
+fn dk_05_concurrent_put_get_move_unreliable() {
+    on_either_engine(|engine| concurrent_put_get_move(engine, true));
+}

@@ -6,7 +6,7 @@ use quorate_node::config::Engine;
 use redis::Commands;
 
 use crate::{
-    common::{Cluster, ask, http_post_json, on_each_engine, wait_until},
+    common::{Cluster, ask, http_post_json, on_either_engine, wait_until},
     groups::settled,
 };
 
@@ -69,7 +69,7 @@ fn subscription_is_confirmed_while_the_relaying_node_is_frozen() {
 
 #[test]
 fn restarted_node_repeats_no_old_keyspace_events() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = with_keys_on_three(engine, 4);
         let (mut writer, mut listener) = (cluster.connect(3), cluster.connect(3));
         let mut listener = listener.as_pubsub();

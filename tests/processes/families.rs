@@ -88,6 +88,7 @@ fn story(engine: Engine) {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn queue_loses_no_job_while_its_family_gathers_and_spreads_on_raft() {
     story(Engine::Raft);
 }

@@ -42,7 +42,7 @@ fn keys() -> u64 {
 }
 
 fn seconds() -> u64 {
-    env::var(SECONDS).map_or(15, |text| text.parse().expect("a number of seconds"))
+    env::var(SECONDS).map_or(sized(8, 15), |text| text.parse().expect("a number of seconds"))
 }
 
 /// Writes every key once, in batches. The history records each write as a separate client.
@@ -342,6 +342,7 @@ fn restarted_node_reaches_a_group_that_has_left_but_still_serves() {
 
 mod paxos {
     #[test]
+    #[ignore = "soak: it repeats a test of the other engine"]
     fn groups_join_and_leave_under_load_while_nodes_are_killed() {
         super::groups_join_and_leave_under_load_while_nodes_are_killed(super::Engine::Paxos);
     }

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, env, net::SocketAddr, sync::atomic::Ordering::S
 use quorate_history::Outcome;
 use quorate_node::config::Engine;
 use quorate_placement::Progress;
+use quorate_test_support::size::sized;
 
 use crate::{
     common::{
@@ -67,7 +68,8 @@ fn check_even(now: &Progress) {
 
 fn story(cluster: Cluster, name: &str) {
     let mut cluster = with_default_deadline(cluster);
-    let keys = env::var("QUORATE_GROWTH_KEYS").map_or(20_000, |keys| keys.parse().unwrap());
+    let keys =
+        env::var("QUORATE_GROWTH_KEYS").map_or(sized(8000, 20_000), |keys| keys.parse().unwrap());
     let home = cluster.resp(2);
     await_level(cluster.debug(2));
     fill(home, keys);
@@ -138,6 +140,7 @@ fn story(cluster: Cluster, name: &str) {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn a_store_grows_from_three_nodes_to_six_and_back_on_paxos() {
     story(Cluster::of(Engine::Paxos, 3).fixed("growth"), "paxos");
 }

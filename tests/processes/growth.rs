@@ -44,7 +44,7 @@ pub(crate) fn settled(via: SocketAddr, nodes: usize) -> Progress {
             }
             seen => assert!(begun.elapsed() < CHANGE, "{nodes} nodes do not settle: {seen:#?}"),
         }
-        pause(50);
+        pause(150);
     }
 }
 

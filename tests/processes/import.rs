@@ -23,7 +23,7 @@ use redis::{Cmd, Connection, ConnectionLike, FromRedisValue, Value};
 use serde_json::Value as Json;
 
 use crate::common::{
-    Cluster, NodeProcess, PATIENCE, ask, ask_many, connect, free_address, on_each_engine, pause,
+    Cluster, NodeProcess, PATIENCE, ask, ask_many, connect, free_address, on_either_engine, pause,
     quorate, redis_server::Redis, run, wait_until,
 };
 
@@ -310,7 +310,7 @@ fn await_writes(cluster: &Cluster) {
 
 #[test]
 fn import_from_a_busy_redis_survives_link_importer_and_node_failures() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let Some(redis) = Redis::with(&["--repl-backlog-size", "64mb"]) else { return };
         let (mut cluster, source) = (Cluster::started_on(engine, 3), &mut redis.connect());
         fill(source, ACROSS_SLOTS);

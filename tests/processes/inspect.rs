@@ -22,7 +22,7 @@ use serde_json::Value;
 use crate::common::{
     Cluster, ask, fetch, http_get, http_post,
     load::{Load, clients},
-    now, on_each_engine, quorate, run, run_within, wait_until,
+    now, on_either_engine, quorate, run, run_within, wait_until,
 };
 
 /// Waits until every node answers a query, and returns the answers.
@@ -73,7 +73,7 @@ impl Stream {
 
 #[test]
 fn any_node_shows_the_logs_and_mailboxes_of_all_nodes() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("one group's log").ready();
         let (leader, via) = (cluster.leader(), cluster.debug(0));
         let behind = (leader + 1) % 3;
@@ -172,7 +172,7 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
 
 #[test]
 fn trace_follows_a_write_from_the_socket_to_a_majority_and_back() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         let via = cluster.leader();
         let mut stream = Stream::open(cluster.debug((via + 1) % 3), "rate=20000").unwrap().begun();
@@ -317,7 +317,7 @@ fn bad_requests_are_refused_with_advice() {
 
 #[test]
 fn demo_runs_to_completion() {
-    on_each_engine(|engine: Engine| {
+    on_either_engine(|engine: Engine| {
         let begun = now();
         let (code, out, err) = run_within(
             Duration::from_secs(240),

@@ -6,7 +6,7 @@ use quorate_protocol::FeatureLevel;
 
 use crate::{
     common::{
-        Cluster, ask, free_address, joiner::Joiner, on_each_engine, quorate, run, wait_until,
+        Cluster, ask, free_address, joiner::Joiner, on_either_engine, quorate, run, wait_until,
     },
     growth::{await_level, check_stock, fill, join, operate, progress, settled},
 };
@@ -84,7 +84,7 @@ fn two_nodes_can_swap_their_addresses() {
 
 #[test]
 fn same_join_command_readmits_a_node_after_disk_loss() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("joining").ready();
         let home = cluster.resp(0);
         await_level(cluster.debug(0));

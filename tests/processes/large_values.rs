@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 
 use quorate_node::config::Engine;
 
-use crate::common::{Cluster, connect, now, on_each_engine};
+use crate::common::{Cluster, connect, now, on_either_engine};
 
 const CLIENTS: usize = 12;
 const WRITES: usize = 3;
@@ -47,5 +47,5 @@ fn large_values_are_stored(engine: Engine) {
 
 #[test]
 fn large_values_from_many_clients_are_stored() {
-    on_each_engine(large_values_are_stored);
+    on_either_engine(large_values_are_stored);
 }

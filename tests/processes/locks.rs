@@ -11,6 +11,7 @@ use std::{
 };
 
 use quorate_node::config::Engine;
+use quorate_test_support::size::sample;
 
 use crate::common::{
     Cluster,
@@ -71,6 +72,7 @@ fn harm(cluster: &mut Cluster, seconds: u64, clock: &std::path::Path) {
 }
 
 #[test]
+#[ignore = "soak: it repeats the next test on one group"]
 fn lock_has_one_holder_despite_node_faults() {
     has_one_holder(false);
 }
@@ -86,7 +88,7 @@ fn has_one_holder(is_sharded: bool) {
     };
     let seconds = std::env::var("QUORATE_LOCK_SECONDS").ok().and_then(|text| text.parse().ok());
     let seconds: u64 = seconds.unwrap_or(SECONDS);
-    for engine in Engine::ALL {
+    for &engine in sample(&Engine::ALL) {
         let mut cluster = Cluster::of(engine, 3).fixed("three nodes with wrong clocks");
         if is_sharded {
             cluster = cluster.sharded(3, groups::SHARDS);

@@ -520,20 +520,20 @@ fn node_confirms_a_request_for_its_own_removal(engine: Engine) {
 }
 
 /// A test for each engine.
-macro_rules! on_each_engine {
+macro_rules! on_either_engine {
     ($($name:ident)*) => {
         $(
             mod $name {
                 #[test]
-                fn on_each_engine() {
-                    crate::common::ENGINES.iter().for_each(|engine| super::$name(*engine));
+                fn on_either_engine() {
+                    crate::common::on_either_engine(super::$name);
                 }
             }
         )*
     };
 }
 
-on_each_engine! {
+on_either_engine! {
     a_group_grows_from_three_to_five_and_back_under_load
     restarted_node_finds_members_that_joined_while_it_was_down
     node_killed_while_joining_completes_its_join

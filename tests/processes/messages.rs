@@ -8,14 +8,14 @@ use std::{
 };
 
 use crate::{
-    common::{Cluster, ask, on_each_engine, wait_until},
+    common::{Cluster, ask, on_either_engine, wait_until},
     growth::{await_level, join, settled},
 };
 
 #[test]
 fn published_messages_reach_subscribers_on_all_nodes_in_order() {
     const MESSAGES: usize = 2000;
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         let mut publisher = cluster.connect(1);
         let publish = |publisher: &mut redis::Connection, channel: &str, message: &str| -> u64 {
@@ -126,7 +126,7 @@ impl Raw {
 
 #[test]
 fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::started_on(engine, 3);
         ask::<String>(&cluster, 0, &["SET", "cached", "1"]);
         let (mut cache, mut listener) = (Raw::new(&cluster, 0), Raw::new(&cluster, 2));

@@ -2,10 +2,11 @@
 
 use std::{env, thread, time::Duration};
 
+use quorate_test_support::size::sized;
 use serde_json::Value;
 
 use crate::{
-    common::{Cluster, ask, http_get, now, on_each_engine, pause, wait_until},
+    common::{Cluster, ask, http_get, now, on_either_engine, pause, wait_until},
     groups::settled,
     growth::await_level,
 };
@@ -27,7 +28,7 @@ fn bytes_copied(cluster: &Cluster) -> Option<u64> {
 
 #[test]
 fn a_shard_is_served_while_it_is_copied_and_keeps_every_change() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(2, 1);
         cluster.start_all();
         // Only a group of the newest feature level copies in rounds.
@@ -83,8 +84,9 @@ fn add(kind: &str, items: std::ops::Range<u64>) -> redis::Pipeline {
 fn large_collections_move_once_while_they_are_written() {
     const KINDS: [(&str, &str); 4] =
         [("list", "LLEN"), ("hash", "HLEN"), ("ranks", "ZCARD"), ("stream", "XLEN")];
-    let items = env::var("QUORATE_ITEMS").map_or(20_000, |items| items.parse().unwrap());
-    on_each_engine(|engine| {
+    let items =
+        env::var("QUORATE_ITEMS").map_or(sized(10_000, 20_000), |items| items.parse().unwrap());
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(2, 1);
         cluster.start_all();
         await_level(cluster.debug(0));

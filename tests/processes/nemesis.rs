@@ -281,11 +281,13 @@ fn transfers_stay_atomic_under_random_faults_on_paxos() {
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn transfers_stay_atomic_under_random_faults_on_raft() {
     everything_befalls_transfers(Engine::Raft, false);
 }
 
 #[test]
+#[ignore = "soak: it repeats a test of the other engine"]
 fn transfers_stay_atomic_while_families_change_under_random_faults_on_paxos() {
     everything_befalls_transfers(Engine::Paxos, true);
 }

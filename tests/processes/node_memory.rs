@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use quorate_node::config::Engine;
+use quorate_test_support::size::sized;
 
 use crate::{
     common::{Cluster, ask, connect, metric, quorate, run, scrape, wait_until},
@@ -56,7 +57,7 @@ fn a_grown_cache_evicts_down_to_the_limit_of_each_node() {
     let home = cluster.resp(2);
     let _four = join(&cluster, home, &["four"]);
     settled(home, 4);
-    fill(home, 3 * KEYS);
+    fill(home, sized(2, 3) * KEYS);
     wait_until("each node is within its limit", || {
         (0..3).all(|node| used(cluster.debug(node)) <= LIMIT).then_some(())
     });

@@ -1,6 +1,6 @@
 //! Everyday programs run unchanged on a store of three groups while shards move and leaders die.
 //!
-//! Python runs on Paxos and Node.js on Raft. `QUORATE_PROGRAMS=all` runs each on both engines.
+//! Python runs on Paxos and Node.js on Raft. A soak, or `QUORATE_PROGRAMS=all`, runs each on both engines.
 //!
 //! The programs' node is never killed, so after a few kills it leads every group. Each batch of
 //! programs therefore gets a new store.
@@ -15,6 +15,7 @@ use std::{
 };
 
 use quorate_node::config::{Engine, Redirect};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -57,8 +58,14 @@ const PYTHON_BATCHES: [&[&str]; 7] = [
 const NODE_JS_BATCHES: [&[&str]; 3] =
     [&["bullmq"], &["bull"], &["beeQueue", "socketIo", "reliableQueue"]];
 
+/// Outside a soak, all programs share one store, so the later ones meet moves but no kill.
+fn batches<'a>(all: &[&[&'a str]]) -> Vec<Vec<&'a str>> {
+    sized(vec![all.concat()], all.iter().map(|batch| batch.to_vec()).collect())
+}
+
 fn engines(default: Engine) -> Vec<Engine> {
-    let is_full_run = env::var("QUORATE_PROGRAMS").is_ok_and(|value| value == "all");
+    let is_full_run =
+        env::var("QUORATE_PROGRAMS").is_ok_and(|value| value == "all") || sized(false, true);
     if is_full_run { Engine::ALL.to_vec() } else { vec![default] }
 }
 
@@ -259,7 +266,7 @@ fn python_libraries_survive_shard_moves_and_node_kills() {
 fn python_applications_survive_shard_moves_and_node_kills() {
     let Some(python) = python() else { return };
     for engine in engines(Engine::Paxos) {
-        for batch in PYTHON_BATCHES {
+        for batch in batches(&PYTHON_BATCHES) {
             let mut script = Command::new(&python);
             script.arg(format!("{SCRIPTS}/programs.py")).arg(arq(&python)).arg(batch.join(","));
             passes_during_faults(engine, &mut script, batch.len(), "");
@@ -281,7 +288,7 @@ fn javascript_libraries_survive_shard_moves_and_node_kills() {
 fn javascript_applications_survive_shard_moves_and_node_kills() {
     let Some(modules) = node_js() else { return };
     for engine in engines(Engine::Raft) {
-        for batch in NODE_JS_BATCHES {
+        for batch in batches(&NODE_JS_BATCHES) {
             let mut script = Command::new("node");
             script.arg(format!("{SCRIPTS}/programs.mjs")).arg(&modules).arg(batch.join(","));
             passes_during_faults(engine, &mut script, batch.len(), "");

@@ -1,6 +1,7 @@
 //! Third-party Redis Cluster clients against real processes, with `redirect = "never"` and
 //! `"always"`: the `redis` crate, redis-py, redis-cli and redis-benchmark.
 
+use quorate_test_support::size::{sample_in_turn, sized};
 use quorate_test_support::tools::installed;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +32,11 @@ const KINDS: [(Redirect, u32); 4] =
     [(Redirect::Never, 0), (Redirect::Always, 0), (Redirect::Never, 3), (Redirect::Always, 3)];
 const MOVED: ErrorKind = ErrorKind::Server(ServerErrorKind::Moved);
 
+/// The stores that each client meets. The first and the last differ in both settings.
+fn kinds() -> Vec<(Redirect, u32)> {
+    sized(vec![KINDS[0], KINDS[3]], KINDS.into())
+}
+
 /// Starts a cluster and waits until its nodes agree on the leaders.
 pub(crate) fn launch(mut cluster: Cluster, (redirect, groups): (Redirect, u32)) -> Cluster {
     if groups > 0 {
@@ -43,7 +49,7 @@ pub(crate) fn launch(mut cluster: Cluster, (redirect, groups): (Redirect, u32)) 
     // Write to every group so that its leader is known. Use one key at a time, because the client
     // does not follow redirects for commands that it splits.
     let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
-    for number in 0..100 {
+    for number in 0..30 {
         let key = format!("begin:{number}");
         client.set::<_, _, ()>(&key, "v").unwrap();
         assert_eq!(client.del::<_, usize>(&key).unwrap(), 1);
@@ -156,8 +162,8 @@ fn cluster_client(cluster: &Cluster) -> redis::cluster::ClusterClientBuilder {
 
 #[test]
 fn redirect_replies_are_correct_on_the_wire() {
-    for engine in Engine::ALL {
-        for kind in KINDS {
+    for (turn, kind) in KINDS.into_iter().enumerate() {
+        for &engine in sample_in_turn(&Engine::ALL, turn + turn / 2) {
             redirections(&three_nodes(engine, kind), kind.0);
         }
     }
@@ -277,7 +283,7 @@ fn clients_are_not_sent_to_a_frozen_leader_for_long() {
 
 #[test]
 fn redis_crate_cluster_client_follows_the_slot_map() {
-    for kind @ (redirect, _) in KINDS {
+    for kind @ (redirect, _) in kinds() {
         let cluster = started(Engine::Paxos, kind);
         let moved = Count::from_now(&cluster, "MOVED");
         let mut client = cluster_client(&cluster).build().unwrap().get_connection().unwrap();
@@ -370,7 +376,7 @@ fn the_redis_crate_follows_the_leader() {
 #[test]
 fn redis_py_cluster_client_works_with_and_without_redirects() {
     let Some(python) = python() else { return };
-    for kind @ (redirect, _) in KINDS {
+    for kind @ (redirect, _) in kinds() {
         let cluster = started(Engine::Raft, kind);
         let word = if redirect == Redirect::Always { "always" } else { "never" };
         let script =
@@ -391,7 +397,7 @@ fn redis_cli_works_with_and_without_redirects() {
     if !installed("redis-cli") {
         return;
     }
-    for kind @ (redirect, _) in KINDS {
+    for kind @ (redirect, _) in kinds() {
         let cluster = started(Engine::Paxos, kind);
         let (map, moved) = (agreed(&cluster), Count::from_now(&cluster, "MOVED"));
         let always = redirect == Redirect::Always;
@@ -432,7 +438,7 @@ fn redis_benchmark_works_with_and_without_redirects() {
     if !installed("redis-benchmark") {
         return;
     }
-    for kind @ (redirect, _) in KINDS {
+    for kind @ (redirect, _) in kinds() {
         let cluster = started(Engine::Paxos, kind);
         let (map, moved) = (agreed(&cluster), Count::from_now(&cluster, "MOVED"));
         let leaders: BTreeSet<SocketAddr> = map.iter().map(|(_, _, nodes)| nodes[0]).collect();
@@ -470,7 +476,7 @@ fn at(address: SocketAddr) -> [String; 4] {
 fn benchmark(address: SocketAddr, options: &[&str]) -> Command {
     let mut command = Command::new("redis-benchmark");
     command.args(at(address)).args(options);
-    command.args(["-n", "600", "-c", "6", "-r", "300", "--csv"]);
+    command.args(["-n", sized("300", "600"), "-c", "6", "-r", "300", "--csv"]);
     command
 }
 

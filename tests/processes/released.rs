@@ -12,7 +12,7 @@ use std::{
 
 use quorate_protocol::FeatureLevel;
 
-use crate::common::{Cluster, ask, quorate, released::store, run};
+use crate::common::{Cluster, ask, ask_many, quorate, released::store, run};
 
 /// Returns the value that `stores.sh` left under a key.
 fn expected(key: u64, name: &str) -> Option<String> {
@@ -46,9 +46,10 @@ fn every_release_opens(name: &str) {
         cluster.start_all();
         for via in 0..3 {
             let mut connection = cluster.connect(via);
-            for key in 0..400 {
-                let found: Option<String> =
-                    redis::cmd("GET").arg(format!("key:{key}")).query(&mut connection).unwrap();
+            let gets = (0..400).map(|key| redis::Cmd::get(format!("key:{key}")));
+            for (key, found) in
+                (0..).zip(ask_many::<Option<String>>(&mut connection, gets).unwrap())
+            {
                 assert_eq!(found, expected(key, name), "key:{key} at n{}", via + 1);
             }
             let counter: u64 = redis::cmd("INCR").arg("counter").query(&mut connection).unwrap();

@@ -19,7 +19,7 @@ use quorate_node::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::common::{Cluster, NodeProcess, PATIENCE, free_address, on_each_engine};
+use crate::common::{Cluster, NodeProcess, PATIENCE, free_address, on_either_engine};
 
 /// The environment variable that passes the engine, directory and addresses to a child node.
 const CHILD: &str = "QUORATE_SERVICE_NODE";
@@ -147,7 +147,7 @@ fn every_command_is_applied_once() {
     if let Ok(told) = env::var(CHILD) {
         return block_on(push_until_killed(Nodes::told(&told)));
     }
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let dir = tempfile::tempdir().unwrap();
         block_on(crash_stop_and_lose_a_disk(&Nodes::new(engine, dir.path())));
     });

@@ -2,6 +2,8 @@
 
 use std::{env, process::Command, time::Duration};
 
+use quorate_test_support::size::sized;
+
 use crate::{
     common::{
         Cluster, run_within,
@@ -12,8 +14,9 @@ use crate::{
 };
 
 /// Runs some of this binary's tests in a child process, because the variable applies to a whole
-/// process.
-fn run_on((variable, shape): (&str, &str), tests: &[&str]) {
+/// process. Outside a soak, only the `small` first ones run.
+fn run_on((variable, shape): (&str, &str), small: usize, tests: &[&str]) {
+    let tests = sized(&tests[..small], tests);
     let mut program = Command::new(env::current_exe().unwrap());
     program
         .env(variable, shape)
@@ -44,10 +47,11 @@ fn store_has_the_selected_shape() {
 fn sample_of_the_tests_passes_on_a_grown_store() {
     run_on(
         (SWITCH, "grown"),
+        2,
         &[
             "shapes::store_has_the_selected_shape",
-            "differential::replies_to_two_clients_match_redis_on_paxos",
             "client::every_client_library_command_works",
+            "differential::replies_to_two_clients_match_redis_on_paxos",
             "messages::loaded_script_is_available_after_its_client_switches_nodes",
             "backup::backup_keeps_databases_ttls_and_functions",
         ],
@@ -58,6 +62,7 @@ fn sample_of_the_tests_passes_on_a_grown_store() {
 fn sample_of_the_tests_passes_on_a_growing_store() {
     run_on(
         (SWITCH, "growing"),
+        1,
         &[
             "differential::replies_to_two_clients_match_redis_on_raft",
             "client::retry_after_a_lost_reply_executes_once",
@@ -70,6 +75,7 @@ fn sample_of_the_tests_passes_on_a_growing_store() {
 fn client_libraries_work_while_the_nodes_cache_no_value() {
     run_on(
         ("QUORATE_SETTINGS", "values_on_disk = true\nmemory_bytes = 1"),
+        1,
         &["libraries::node_js_libraries_work_against_the_store"],
     );
 }

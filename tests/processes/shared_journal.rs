@@ -3,7 +3,7 @@
 
 use std::{path::Path, thread};
 
-use crate::common::{Cluster, ask_many, on_each_engine, wait_until};
+use crate::common::{Cluster, ask_many, on_either_engine, wait_until};
 use quorate_node::recover::{Survivor, recover_store};
 use quorate_persistence::{DataDir, RealDisk, journal, look_group};
 use quorate_protocol::GroupId;
@@ -23,7 +23,7 @@ fn has_tail(dir: &Path, group: u32) -> bool {
 
 #[test]
 fn shared_journal_records_are_recovered_by_restart_and_from_survivors() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(GROUPS, 64);
         cluster.start_all();
         let dirs: Vec<_> = cluster.configs.iter().map(|config| config.dir.clone()).collect();

@@ -7,7 +7,7 @@ use quorate_protocol::FeatureLevel;
 use redis::{Connection, RedisResult, Value};
 
 use crate::{
-    common::{Cluster, ask, now, on_each_engine, wait_until},
+    common::{Cluster, ask, now, on_either_engine, wait_until},
     groups::settled,
 };
 
@@ -33,7 +33,7 @@ fn await_common_level(cluster: &Cluster) {
 
 #[test]
 fn acl_function_and_config_changes_apply_once_across_1024_shards() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).sharded(3, 1024);
         start(&mut cluster);
         await_common_level(&cluster);

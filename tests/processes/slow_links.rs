@@ -12,6 +12,8 @@ use std::{
     thread,
 };
 
+use quorate_test_support::size::sample;
+
 use crate::common::{Cluster, ENGINES, connect, free_address, pause, wait_until};
 
 /// The speed of each connection, which is 8 MiB a second.
@@ -60,7 +62,7 @@ fn copy_slowly(mut from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
 
 #[test]
 fn large_values_on_slow_links_do_not_depose_the_leader() {
-    for engine in ENGINES {
+    for engine in sample(ENGINES) {
         let mut cluster = Cluster::of(*engine, 3).fixed("the links of named nodes");
         let links: Vec<_> =
             cluster.configs.iter().map(|config| SlowLink::to(config.listen_peer)).collect();

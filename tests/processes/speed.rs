@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::common::{Cluster, ENGINES, now};
 use quorate_node::config::Engine;
+use quorate_test_support::size::sample;
 
 /// As many as in the labs.
 const PUTS: u64 = 1000;
@@ -37,7 +38,7 @@ fn puts(engine: Engine, log_bytes_max: u64) -> (Duration, Duration) {
 }
 
 fn speed(row: &str, log_bytes_max: u64) {
-    for engine in ENGINES {
+    for engine in sample(ENGINES) {
         let (mean, worst) = puts(*engine, log_bytes_max);
         println!(
             "{row} on {engine}: 1000 puts, mean {:.3} ms, longest {:.1} ms",

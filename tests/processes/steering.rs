@@ -4,7 +4,7 @@ use crate::{
     common::{
         Cluster, connect, fetch, http_post,
         joiner::{REMOVED, status},
-        on_each_engine, quorate,
+        on_either_engine, quorate,
         released::copy_of,
         run, wait_until,
     },
@@ -44,7 +44,7 @@ fn upgraded_sharded_store_adds_and_removes_a_node() {
 /// meanwhile.
 #[test]
 fn operator_can_shard_a_store_and_pause_and_tune_its_placement() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let mut cluster = Cluster::of(engine, 3).fixed("growth").ready();
         let (home, debug) = (cluster.resp(0), cluster.debug(0));
         await_level(debug);

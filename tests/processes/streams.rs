@@ -7,7 +7,7 @@ use std::{
 
 use quorate_test_support::size::sized;
 
-use crate::common::{Cluster, PATIENCE, ask, on_each_engine};
+use crate::common::{Cluster, PATIENCE, ask, on_either_engine};
 
 fn jobs() -> usize {
     sized(250, 1000)
@@ -29,7 +29,7 @@ fn read(connection: &mut redis::Connection, words: &[&str]) -> Vec<(String, Stri
 
 #[test]
 fn xread_delivers_to_every_reader_and_xreadgroup_to_exactly_one() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         ask::<String>(&cluster, 0, &["XGROUP", "CREATE", "jobs", "workers", "$", "MKSTREAM"]);
         let heard = [const { AtomicBool::new(false) }; 6];

@@ -7,10 +7,11 @@ use std::{
 };
 
 use quorate_node::config::Engine;
+use quorate_test_support::size::sample;
 
 use crate::{
     common::redis_server::Redis,
-    common::{Cluster, http_post_json, now, on_each_engine, quorate, run, wait_until},
+    common::{Cluster, http_post_json, now, on_either_engine, quorate, run, wait_until},
 };
 
 fn ask(
@@ -32,7 +33,7 @@ fn code(result: redis::RedisResult<redis::Value>) -> String {
 /// A user change applies on all nodes, and survives restarts and disk loss.
 #[test]
 fn acl_changes_reach_all_nodes_and_survive_restarts_and_disk_loss() {
-    for engine in Engine::ALL {
+    for &engine in sample(&Engine::ALL) {
         let mut cluster = Cluster::started_on(engine, 3);
         let nodes: Vec<SocketAddr> = (0..3).map(|i| cluster.resp(i)).collect();
         ask(nodes[0], None, &["SET", "shop:a", "1"]).expect("there is no password yet");
@@ -207,7 +208,7 @@ fn deleted_user_is_disconnected_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
     let theirs = who_goes_on(redis.address, redis.address);
     assert!(theirs.iter().any(|line| line.ends_with("true")), "{theirs:#?}");
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         for (changed_at, waiting_at) in [(0, 0), (0, 1), (2, 1)] {
             let ours = who_goes_on(cluster.resp(changed_at), cluster.resp(waiting_at));
@@ -225,7 +226,7 @@ fn deleted_user_is_disconnected_as_in_redis() {
 /// After the acknowledgement, no node applies the old rules.
 #[test]
 fn acknowledged_acl_change_is_enforced_on_every_node() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::started_on(engine, 3);
         let mut slow = 0;
         for round in 0..60 {
@@ -255,7 +256,7 @@ fn acknowledged_acl_change_is_enforced_on_every_node() {
 /// refreshed its users.
 #[test]
 fn node_with_stale_acls_serves_no_client() {
-    on_each_engine(|engine| {
+    on_either_engine(|engine| {
         let cluster = Cluster::of(engine, 3).fixed("the links between three nodes").ready();
         let (mut admin, late) = (Client::new(cluster.resp(0)), cluster.resp(2));
         let faults = |body: &str| {

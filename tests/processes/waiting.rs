@@ -2,8 +2,10 @@
 
 use std::{collections::BTreeMap, io::Write, net::TcpStream, thread, time::Duration};
 
+use quorate_test_support::size::sized;
+
 use crate::common::{
-    Cluster, ask, http_get, http_post, metric, now, on_each_engine, pause, wait_until,
+    Cluster, ask, http_get, http_post, metric, now, on_either_engine, pause, wait_until,
 };
 
 fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<String>> {
@@ -12,8 +14,8 @@ fn waits(connection: &mut redis::Connection, words: &[&str]) -> Option<Vec<Strin
 
 #[test]
 fn blocking_pops_deliver_each_element_exactly_once() {
-    const ELEMENTS: usize = 1500;
-    on_each_engine(|engine| {
+    let elements: usize = sized(400, 1500);
+    on_either_engine(|engine| {
         let mut taken = thread::scope(|scope| {
             // A failure drops the cluster first, which ends the consumers.
             let cluster = Cluster::started_on(engine, 3);
@@ -41,7 +43,7 @@ fn blocking_pops_deliver_each_element_exactly_once() {
                 .map(|node| {
                     let mut connection = cluster.connect(node);
                     scope.spawn(move || {
-                        for number in (node..ELEMENTS).step_by(3) {
+                        for number in (node..elements).step_by(3) {
                             let key = ["{q}1", "{q}2"][number % 2];
                             let push =
                                 redis::cmd("RPUSH").arg(key).arg(number).query(&mut connection);
@@ -61,7 +63,7 @@ fn blocking_pops_deliver_each_element_exactly_once() {
             taken.collect::<Vec<String>>()
         });
         taken.sort_by_key(|element| element.parse::<usize>().expect("a number"));
-        let all: Vec<String> = (0..ELEMENTS).map(|number| number.to_string()).collect();
+        let all: Vec<String> = (0..elements).map(|number| number.to_string()).collect();
         assert!(taken == all, "{} taken", taken.len());
     });
 }

@@ -279,7 +279,9 @@ fn every_ignored_test_is_long_or_manual() {
     }
     for name in files(&root(), ".rs").iter().map(|path| short(path)) {
         let is_right = |line: &str| match name.starts_with("tests/processes/") {
-            true => line.starts_with("#[ignore = \"manual: "),
+            true => ["manual", "soak"]
+                .iter()
+                .any(|tier| line.starts_with(&format!("#[ignore = \"{tier}: "))),
             false => line == "#[ignore = \"long\"]" && !name.starts_with("testing/sim/tests/"),
         };
         let source = text(&name);
@@ -288,7 +290,7 @@ fn every_ignored_test_is_long_or_manual() {
     }
     none(
         offences,
-        "A long test has the reason \"long\". The process tests and the models are all long, and need no mark. A process\ntest with the reason \"manual: ..\" runs only in .ci/soak.",
+        "A long test has the reason \"long\". The process tests and the models are all long, and need no mark. A process\ntest with the reason \"manual: ..\" or \"soak: ..\" runs only in .ci/soak.",
     );
 }
 

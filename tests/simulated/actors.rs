@@ -12,7 +12,10 @@ use quorate_sim::{Client, Options, Record, Recorded, World, for_each_seed, run, 
 use quorate_test_support::size::sized;
 use tokio::{task::JoinHandle, time::timeout};
 
-const CRASHES: u64 = 200;
+fn crashes() -> u64 {
+    sized(50, 200)
+}
+
 const CLIENTS: usize = 4;
 const KEY: &str = "tokens";
 
@@ -158,7 +161,7 @@ fn crashed(engine: Engine, role: Role) {
             let mailbox = |ctx: &Node| ctx.mailbox(name(ctx)).expect("it lives here");
             let before: Vec<Arc<Stats>> = stages.iter().map(mailbox).collect();
             // Start at once, so that crashes also hit the first messages.
-            while restarts(&before) < CRASHES {
+            while restarts(&before) < crashes() {
                 let ctx = &stages[world.below(stages.len() as u64) as usize];
                 let modes = [CrashMode::Now, CrashMode::BeforeNext, CrashMode::AfterNext];
                 ctx.crash(name(ctx), modes[world.below(3) as usize]).expect("it lives here");
@@ -183,64 +186,64 @@ fn on_both(test: impl Fn(Engine)) {
     test(Engine::Raft);
 }
 
-/// 200 crashes of acceptors.
+/// Crashes of acceptors.
 #[test]
-fn store_survives_200_acceptor_crashes() {
+fn store_survives_many_acceptor_crashes() {
     crashed(Engine::Paxos, Role::Acceptor);
 }
 
-/// 200 crashes of proposers.
+/// Crashes of proposers.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_proposer_crashes() {
+fn store_survives_many_proposer_crashes() {
     crashed(Engine::Paxos, Role::Proposer);
 }
 
-/// 200 crashes of learners.
+/// Crashes of learners.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_learner_crashes() {
+fn store_survives_many_learner_crashes() {
     crashed(Engine::Paxos, Role::Learner);
 }
 
-/// 200 crashes of Raft peers.
+/// Crashes of Raft peers.
 #[test]
-fn store_survives_200_raft_peer_crashes() {
+fn store_survives_many_raft_peer_crashes() {
     crashed(Engine::Raft, Role::Raft);
 }
 
-/// 200 crashes of replicated state machines.
+/// Crashes of replicated state machines.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_rsm_crashes() {
+fn store_survives_many_rsm_crashes() {
     on_both(|engine| crashed(engine, Role::Rsm));
 }
 
-/// 200 crashes of key/value servers.
+/// Crashes of key/value servers.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_kvserver_crashes() {
+fn store_survives_many_kvserver_crashes() {
     on_both(|engine| crashed(engine, Role::KvServer));
 }
 
-/// 200 crashes of journals.
+/// Crashes of journals.
 #[test]
-fn store_survives_200_journal_crashes() {
+fn store_survives_many_journal_crashes() {
     on_both(|engine| crashed(engine, Role::Journal));
 }
 
-/// 200 crashes of files actors.
+/// Crashes of files actors.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_files_actor_crashes() {
+fn store_survives_many_files_actor_crashes() {
     on_both(|engine| crashed(engine, Role::Files));
 }
 
-/// 200 crashes of clerks. A crashed clerk's pending operations have unknown outcomes but are never
+/// Crashes of clerks. A crashed clerk's pending operations have unknown outcomes but are never
 /// applied twice.
 #[test]
 #[ignore = "long"]
-fn store_survives_200_clerk_crashes() {
+fn store_survives_many_clerk_crashes() {
     on_both(|engine| crashed(engine, Role::Clerk));
 }
 
@@ -256,7 +259,7 @@ fn all_kinds_crash(engine: Engine) {
         run(seed, options(engine), async |world| {
             world.start_all(false);
             let load = Load::begin(&world);
-            for _ in 0..CRASHES {
+            for _ in 0..crashes() {
                 let servers = world.servers();
                 let node = servers[world.below(servers.len() as u64) as usize];
                 let ctx = world.node(node).ctx.clone();
@@ -281,7 +284,7 @@ fn servers_killed(engine: Engine, name: &str, unreliable: bool) {
                 world.net.set_duplicates(50);
             }
             let load = Load::begin(&world);
-            for _ in 0..40 {
+            for _ in 0..sized(12, 40) {
                 world.sleep_ms(world.below(600)).await;
                 let mut victims = world.shuffled();
                 victims.truncate(1 + world.below(3) as usize);

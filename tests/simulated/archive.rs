@@ -1,12 +1,13 @@
 //! A growing store archives itself under faults, and its moments are restored.
 
 use quorate_sim::{ENGINES, archive::play, seeds};
+use quorate_test_support::size::{sample, sized};
 
 #[test]
 #[ignore = "long"]
 fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
     // In the further seeds, a timeline ends while a server still has entries of a dissolved group.
-    for seed in seeds(4).into_iter().chain([23, 47, 78]) {
+    for seed in seeds(sized(1, 4)).into_iter().chain(sized(vec![78], vec![23, 47, 78])) {
         let engine = ENGINES[(seed / 4 + seed) as usize % 2];
         let summary = play(engine, seed)
             .unwrap_or_else(|violation| panic!("{engine}, seed {seed}: {violation}"));
@@ -20,7 +21,7 @@ fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
 #[test]
 #[ignore = "long"]
 fn restart_of_all_servers_leaves_no_gap() {
-    for (engine, seed) in ENGINES.into_iter().zip([19, 11]) {
+    for &(engine, seed) in sample(&[(ENGINES[0], 19), (ENGINES[1], 11)]) {
         let summary =
             play(engine, seed).unwrap_or_else(|violation| panic!("{engine}: {violation}"));
         assert_eq!((summary.gaps, summary.bridges), (0, 1), "{engine}");

@@ -7,6 +7,7 @@ use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_rsm::{Message as ToRsm, Status};
 use quorate_runtime::CrashMode;
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
+use quorate_test_support::size::sample_in_turn;
 
 const LATE: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
@@ -70,8 +71,8 @@ fn options() -> Options {
 #[ignore = "long"]
 fn replica_catches_up_with_one_checkpoint_under_steady_writes() {
     for_each_seed("spool", 1, |seed| {
-        for engine in ENGINES {
-            for cold in [&[LATE, PEER, NodeId(3)][..], &[PEER, NodeId(3)]] {
+        for (turn, engine) in ENGINES.into_iter().enumerate() {
+            for cold in sample_in_turn(&[&[LATE, PEER, NodeId(3)][..], &[PEER, NodeId(3)]], turn) {
                 let installed = run(seed, Options { engine, ..options() }, async |world| {
                     replace_disk(world, cold).await
                 });

@@ -11,7 +11,7 @@ use quorate_sim::{
     },
     for_each_seed,
 };
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample_in_turn, sized};
 
 fn plan(engine: Engine, seed: u64, faults: &str) -> Plan {
     let faults = faults.parse().expect("a profile");
@@ -19,7 +19,7 @@ fn plan(engine: Engine, seed: u64, faults: &str) -> Plan {
 }
 
 fn swarm(engine: Engine) {
-    for_each_seed(&format!("chaos on {engine}"), sized(8, 100), |seed| {
+    for_each_seed(&format!("chaos on {engine}"), sized(4, 100), |seed| {
         if let Err(failed) = play(&Schedule::draw(&plan(engine, seed, "swarm"))) {
             panic!("after {:?}: {}", failed.at, failed.violation);
         }
@@ -41,7 +41,7 @@ fn raft_survives_a_swarm_of_faults() {
 }
 
 fn sharded(engine: Engine) {
-    for_each_seed(&format!("chaos of groups on {engine}"), sized(3, 60), |seed| {
+    for_each_seed(&format!("chaos of groups on {engine}"), sized(2, 60), |seed| {
         let groups = 2 + (seed % 3) as u32;
         if let Err(failed) = play(&Schedule::draw(&Plan { groups, ..plan(engine, seed, "swarm") }))
         {
@@ -73,8 +73,8 @@ fn both_engines_survive_every_fault_profile() {
     let mut profiles: Vec<&str> = kinds.collect();
     assert!(profiles.len() >= 18, "{profiles:?}");
     profiles.extend(["all", "none", "network", "process", "disk"]);
-    for engine in Engine::ALL {
-        for profile in &profiles {
+    for (turn, profile) in profiles.iter().enumerate() {
+        for &engine in sample_in_turn(&Engine::ALL, turn) {
             // Clients without sessions never retry, so pick a schedule in which all have one.
             let mut drawn = (1..).map(|seed| Schedule::draw(&plan(engine, seed, profile)));
             let all = |schedule: &Schedule| schedule.clients.iter().all(|session| *session);

@@ -14,7 +14,7 @@ use quorate_sim::{
     },
     run, seeds,
 };
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample, sized};
 
 fn draw(engine: Engine, seed: u64, faults: &str) -> Schedule {
     let faults = faults.parse().expect("faults by their names");
@@ -87,10 +87,13 @@ fn messages(engine: Engine, servers: u32) -> (u64, u64) {
 #[test]
 #[ignore = "long"]
 fn busiest_server_gets_fewer_messages_with_nine_servers_than_with_three() {
-    for engine in ENGINES {
-        let [three, six, nine] = [3, 6, 9].map(|servers| messages(engine, servers));
-        println!("{engine}, (busiest, all) for 3, 6 and 9 servers: {three:?} {six:?} {nine:?}");
-        assert!(six.0 < three.0 && nine.0 < three.0, "{engine}: {three:?} {six:?} {nine:?}");
+    for &engine in sample(&ENGINES) {
+        let three = messages(engine, 3);
+        for servers in sized(&[9][..], &[6, 9]) {
+            let more = messages(engine, *servers);
+            println!("{engine}, (busiest, all) for 3 and {servers} servers: {three:?} {more:?}");
+            assert!(more.0 < three.0, "{engine}: {three:?}, and {more:?} with {servers} servers");
+        }
     }
 }
 
@@ -170,7 +173,7 @@ async fn slow_commands(world: World, seed: u64) -> Vec<String> {
 #[test]
 #[ignore = "long"]
 fn fault_free_placement_changes_cause_no_command_timeouts() {
-    for engine in ENGINES {
+    for &engine in sample(&ENGINES) {
         for seed in seeds(if engine == Engine::Raft { sized(1, 3) } else { 1 }) {
             let growth = Some(Growth { shards: 16 });
             let options = Options { engine, growth, expects_loss: false, ..Options::servers(6) };
@@ -187,7 +190,7 @@ fn fault_free_placement_changes_cause_no_command_timeouts() {
 #[ignore = "long"]
 fn six_and_seven_servers_in_three_zones_lose_each_zone_in_turn() {
     const CUT_MS: u64 = 8000;
-    for (engine, servers) in ENGINES.into_iter().zip([6, 7]) {
+    for &(engine, servers) in sample(&[(Engine::Paxos, 6), (Engine::Raft, 7)]) {
         let nodes = || (1..=servers).map(NodeId);
         let resize = |at_ms, change| Step { at_ms, action: Action::Resize(change) };
         let cut = |zone: u32| {

@@ -7,17 +7,17 @@
 
 use std::{cell::Cell, rc::Rc};
 
-use crate::labs::{Edition, Lab, check, entrances, value};
+use crate::labs::{Edition, Lab, check, entrances_of_seed, value};
 use quorate_protocol::NodeId;
 use quorate_sim::{Options, Partition, Recorded, World, for_each_seed, run};
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample_in_turn, sized};
 use tokio::{task::JoinHandle, time::timeout};
 
 /// Runs a lab test with all servers up.
 fn kv(row: &str, servers: u32, test: impl AsyncFn(Lab)) {
     for_each_seed(row, sized(2, 3), |seed| {
-        for entrance in entrances(seed) {
-            for reads_in_log in [false, true] {
+        for entrance in entrances_of_seed(seed) {
+            for &reads_in_log in sample_in_turn(&[false, true], seed as usize) {
                 let options = Options { reads_in_log, ..Options::servers(servers) };
                 run(seed, options, async |world| {
                     entrance.start_all(&world).await;
@@ -273,7 +273,7 @@ fn kv_11_concurrent_append_unreliable() {
 #[ignore = "long"]
 fn kv_12_tolerates_holes() {
     kv("KV-12", 5, async |lab| {
-        for _ in 0..sized(2, 5) {
+        for _ in 0..sized(1, 5) {
             lab.world.net.partition(parts(&[&[0, 1, 2, 3, 4]]));
             let second = lab.clerk(vec![node(2)]);
             second.put("q", "q").await;

@@ -11,14 +11,18 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 
 use crate::labs::{Edition, Lab, check, one_partition, rows, snapshot_rpc, value};
 use quorate_sim::{Recorded, World, kv_scenario::Row};
+use quorate_test_support::size::sized;
 use tokio::task::JoinHandle;
 
 /// The log size in bytes that triggers a snapshot in Lab 3B.
 const MAXRAFTSTATE: u64 = 1000;
 /// The number of keys in tests with random keys.
 const KEYS: u64 = 15;
+
 /// How long an iteration lasts.
-const WORK: Duration = Duration::from_secs(5);
+fn work_time() -> Duration {
+    Duration::from_secs(sized(2, 5))
+}
 
 /// Runs a lab test with clerks that have sessions.
 fn row(row: Row, test: impl AsyncFn(Lab)) {
@@ -61,13 +65,13 @@ async fn clerk(world: World, me: usize, client: Recorded, stop: Rc<Cell<bool>>) 
     count
 }
 
-/// The common scenario, three iterations of it.
+/// The common scenario.
 fn generic(generic: Row) {
     row(generic, async |lab| {
         let judge = lab.shuffled();
-        for _ in 0..3 {
+        for _ in 0..sized(2, 3) {
             let work = |me, stop| clerk(lab.world.clone(), me, lab.shuffled(), stop);
-            let counts = generic.iterate(&lab.world, WORK, work).await;
+            let counts = generic.iterate(&lab.world, work_time(), work).await;
             for (me, count) in counts.into_iter().enumerate() {
                 assert!(count > 0, "clerk {me} has never got anything done");
                 let value = value(&judge, &me.to_string()).await;
@@ -98,12 +102,12 @@ async fn random_clerk(world: World, me: usize, client: Recorded, stop: Rc<Cell<b
 /// The common scenario with random keys.
 fn linearizable(linearizable: Row) {
     row(linearizable, async |lab| {
-        for iteration in 0..3 {
+        for iteration in 0..sized(2, 3) {
             let work = |i, stop| {
                 let me = iteration * linearizable.clerks + i;
                 random_clerk(lab.world.clone(), me, lab.shuffled(), stop)
             };
-            linearizable.iterate(&lab.world, WORK, work).await;
+            linearizable.iterate(&lab.world, work_time(), work).await;
             linearizable.check_sizes(&lab.world).await;
         }
     });

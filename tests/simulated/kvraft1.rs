@@ -8,6 +8,7 @@ use std::{cell::Cell, rc::Rc, time::Duration};
 use crate::labs::{Edition, Lab, check_at, one_partition, rows, snapshot_rpc};
 use quorate_history::{Blob, History, Input, Operation, Outcome, Output};
 use quorate_sim::{PutError, Recorded, World, kv_scenario::Row, resolve_maybes};
+use quorate_test_support::size::sized;
 
 /// The log size in bytes that triggers a snapshot in Lab 4C.
 const MAXRAFTSTATE: u64 = 1000;
@@ -59,7 +60,7 @@ fn generic(generic: Row) {
         let judge = lab.full();
         let is_exact = !generic.is_unreliable && !generic.has_restarts && !generic.has_partitions;
         let mut sum = Puts::default();
-        for iteration in 0..3 {
+        for iteration in 0..sized(2, 3) {
             let work = |i, stop| {
                 let me = iteration * generic.clerks + i;
                 clerk(lab.world.clone(), generic, me, lab.full(), stop)

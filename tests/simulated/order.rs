@@ -15,7 +15,7 @@ use quorate_protocol::{
 };
 use quorate_shardmaster::Command;
 use quorate_sim::{Client, ENGINES, Options, Sharding, for_each_seed, run};
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample, sized};
 
 use crate::shards::{SHARDS, key, row};
 
@@ -90,7 +90,7 @@ fn disorder(engine: Engine, seed: u64, is_spread: bool) -> Option<Vec<i64>> {
 #[ignore = "long"]
 fn a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent() {
     for_each_seed("order", sized(1, 2), |seed| {
-        for engine in ENGINES {
+        for &engine in sample(&ENGINES) {
             assert_eq!(disorder(engine, seed, false), None, "{engine}");
             assert_eq!(disorder(engine, seed, true), None, "{engine}, on two groups");
         }

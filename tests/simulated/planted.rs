@@ -228,7 +228,7 @@ fn stored_schedules_match_the_planted_bugs() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_no_violation_without_a_planted_bug() {
-    for turn in seeds(sized(8, CLEAN)).into_iter().map(|seed| seed.saturating_sub(1)) {
+    for turn in seeds(sized(4, CLEAN)).into_iter().map(|seed| seed.saturating_sub(1)) {
         let groups = if turn % 4 == 3 { 2 } else { 0 };
         let faults = FAULTS.into_iter().chain(["loads"]).nth(turn as usize % (FAULTS.len() + 1));
         for engine in ENGINES {

@@ -14,15 +14,18 @@ use std::{
 use bytes::Bytes;
 use quorate_kvserver::{Chunk, ChunkExtras, Command, Cursor, Load, Op, Phase, Reply, View};
 use quorate_migrator::Message as ToMigrator;
+use quorate_node::config::Engine;
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Outcome;
 use quorate_runtime::CrashMode;
 use quorate_shardmaster::{Configuration, ShardId};
-use quorate_sim::{Client, Options, Recorded, Sharding};
-use quorate_test_support::size::sized;
+use quorate_sim::{Client, Options, Recorded, Sharding, internal::Entrance};
+use quorate_test_support::size::{sample, sized};
 use tokio::time::timeout;
 
-use crate::shards::{Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, row_with};
+use crate::shards::{
+    Appenders, GROUPS, Lab, Pairs, SHARDS, check, key, random, row_through, row_with,
+};
 
 const A: GroupId = GroupId(100);
 const B: GroupId = GroupId(101);
@@ -47,7 +50,11 @@ fn scene(name: &str, test: impl AsyncFn(&Scene)) {
         reads_in_log: seed.is_multiple_of(2),
         ..Options::sharded(Sharding::LABS)
     };
-    row_with(name, sized(1, 2), options, async |lab| {
+    let entrances = |_, engine| match sample(&Engine::ALL).contains(&engine) {
+        true => &[Entrance::Clerk][..],
+        false => &[],
+    };
+    row_through(entrances, name, sized(1, 2), options, async |lab| {
         lab.join(&[100]).await;
         let clerk = lab.clerk();
         let mut pairs = vec![];

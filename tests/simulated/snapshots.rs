@@ -225,7 +225,7 @@ fn checkpoint_transfer_survives_crashes_of_every_actor() {
                 Role::Journal,
             ];
             let load = Load::begin(&world);
-            for round in 0..6 {
+            for round in 0..sized(3, 6) {
                 let away = NodeId(1 + round % 3);
                 world.kill(away);
                 let others: Vec<NodeId> =
@@ -248,7 +248,7 @@ fn checkpoint_transfer_survives_crashes_of_every_actor() {
                 world.sleep_ms(3000).await;
                 converged_under_load(&world).await;
             }
-            assert!(parts(&world) > 6, "nobody needed a checkpoint");
+            assert!(parts(&world) > sized(3, 6), "nobody needed a checkpoint");
             load.end(&world).await;
         });
     });
@@ -285,7 +285,7 @@ fn checkpoint_catch_up_survives_a_kill_at_every_disk_operation() {
             write_checkpoints(&world, &[N1, N2], 3).await;
             let away = world.disk(N3).fork();
             let mut points = 0;
-            for operations in 0.. {
+            for operations in (0..).step_by(sized(3, 1)) {
                 // Crash the receiver's disk, which kills the server.
                 world.replace_disk(N3, &away);
                 world.disk(N3).reseed(seed ^ operations);

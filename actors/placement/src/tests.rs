@@ -11,6 +11,7 @@ use quorate_protocol::{
     families::{Cause, Choice, FamilyReport, Pattern},
 };
 use quorate_shardmaster::{Configuration, Plan, Site, Stage};
+use quorate_test_support::size::sized;
 
 use crate::{
     Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size,
@@ -380,7 +381,7 @@ fn full_store_spreads_to_new_nodes_within_the_memory_limit() {
 #[test]
 fn node_leaves_if_its_keys_fit_elsewhere_or_reports_why_it_waits() {
     const TOTAL: u64 = 16_384 * 1000;
-    for (count, node) in (4..=8).flat_map(|count| [(count, 1), (count, count - 1)]) {
+    for (count, node) in (4..=sized(5, 8)).flat_map(|count| [(count, 1), (count, count - 1)]) {
         let mut cluster = Cluster::of(count, |_| 1000);
         let needed = 3 * TOTAL / u64::from(count - 1);
         cluster.limit = needed * 95 / 100;
@@ -498,7 +499,7 @@ fn family_leaves_the_last_tenth_of_a_node_alone_and_says_so() {
 /// PLACEMENT-8.
 #[test]
 fn replicas_spread_over_the_zones_in_any_order_of_joining() {
-    for number in 0..3_u32.pow(6) {
+    for number in (0..3_u32.pow(6)).step_by(sized(13, 1)) {
         let zone = |place: u32| char::from(b'a' + (number / 3_u32.pow(place) % 3) as u8);
         let zones: String = (0..6).map(zone).collect();
         // The names of the zones do not matter.

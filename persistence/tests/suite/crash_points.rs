@@ -8,13 +8,16 @@ use bytes::Bytes;
 use quorate_persistence::{
     FileError, Journal, JournalError, JournalOptions, SimDisk, read_atomic, write_atomic,
 };
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use crate::{OPTIONS, REUSED, ZERO_FILLED, dir, open_with, segments};
 
 /// Number of random outcomes tested per crash point.
-const SEEDS: u64 = 24;
+fn seeds() -> u64 {
+    sized(3, 24)
+}
 
 /// A model of the journal's owner, with its acknowledged and attempted writes.
 #[derive(Clone, Default)]
@@ -194,7 +197,7 @@ fn every_crash_point(options: JournalOptions, script_seed: u64) -> u64 {
         let Some((stopped, owner)) = run_until(operations, options, script_seed) else {
             return operations;
         };
-        for seed in 0..SEEDS {
+        for seed in 0..seeds() {
             let (disk, mut owner) = (stopped.fork(), owner.clone());
             disk.reseed(seed);
             disk.crash();
@@ -214,7 +217,7 @@ fn every_crash_point(options: JournalOptions, script_seed: u64) -> u64 {
         stopped.kill();
         let mut owner = owner.clone();
         let first = recover(&stopped, options, &mut owner);
-        for seed in 0..SEEDS {
+        for seed in 0..seeds() {
             let disk = stopped.fork();
             disk.reseed(seed);
             disk.crash();
@@ -277,7 +280,7 @@ fn crash_while_a_segment_in_use_gets_its_zeros_loses_no_commit() {
             assert!(segment.ends_with(&[0; 100]), "the segment has got no zeros");
             break;
         }
-        for seed in 0..SEEDS {
+        for seed in 0..seeds() {
             let (disk, mut owner) = (stopped.fork(), owner.clone());
             disk.reseed(seed);
             for _ in 0..2 {
@@ -293,7 +296,7 @@ fn crash_while_a_segment_in_use_gets_its_zeros_loses_no_commit() {
 /// Interrupts many runs on one disk at random points, including during recovery.
 #[test]
 fn repeated_random_crashes_lose_nothing_committed() {
-    for seed in 0..210 {
+    for seed in 0..sized(30, 210) {
         let mut script = ChaCha8Rng::seed_from_u64(1000 + seed);
         let (disk, mut owner) = (SimDisk::new(seed), Owner::default());
         let options = [OPTIONS, ZERO_FILLED, REUSED][script.random_range(0..3)];

@@ -9,6 +9,7 @@ use quorate_persistence::{
     look_group,
 };
 use quorate_protocol::GroupId;
+use quorate_test_support::size::sized;
 
 use crate::{
     journal_harness::{HOME, Journals, OPTIONS, Replies, data_dir, number_of},
@@ -184,7 +185,8 @@ fn no_record_is_lost_or_repeated_after_crashes_at_any_operation() {
             disk.crash();
             disk.restart();
         }
-        for second in (first % 29..200).step_by(29) {
+        let stride = sized(113, 29);
+        for second in (first % stride..200).step_by(stride as usize) {
             let at = format!("crashes after {first} and {second} operations");
             let disk = disk.fork();
             disk.reseed(second);
@@ -209,7 +211,10 @@ fn no_record_is_lost_or_repeated_after_crashes_at_any_operation() {
             points += 1;
         }
     }
-    assert!(points > 1000 && with_tails > 500, "{points} pairs of crashes, {with_tails} shared");
+    assert!(
+        points > sized(250, 1000) && with_tails > sized(125, 500),
+        "{points} pairs of crashes, {with_tails} shared"
+    );
 }
 
 #[test]

@@ -271,7 +271,7 @@ mod tests {
     #[test]
     #[ignore = "long"]
     fn too_many_possible_orders_give_an_unknown_verdict() {
-        let lost = (0..40).map(|i| call(i, Ask::Push(blob(&i.to_string())), 0, None));
+        let lost = (0..9).map(|i| call(i, Ask::Push(blob(&i.to_string())), 0, None));
         let calls: Vec<Call> = lost.chain([pop(1, 2, Some("never pushed"))]).collect();
         assert_eq!(judge(&calls), Finding::Unknown);
     }

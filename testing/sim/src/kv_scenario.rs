@@ -4,6 +4,8 @@
 
 use std::{cell::Cell, rc::Rc, time::Duration};
 
+use quorate_node::config::Engine;
+
 use crate::{
     gateways::Entrance,
     options::Options,
@@ -46,15 +48,20 @@ impl Row {
     /// Runs `test` for this row in a new world for every engine and seed. With odd seeds, reads use
     /// barriers. With even seeds they go through the log, as in the labs.
     pub fn run(self, test: impl AsyncFn(World)) {
-        self.run_through(|_| &[Entrance::Clerk], test);
+        self.run_through(|_, _| &[Entrance::Clerk], test);
     }
 
-    /// Like [`Row::run`], with the entrances that each seed selects.
+    /// Like [`Row::run`], with the entrances that each seed and engine select.
     #[doc(hidden)]
-    pub fn run_through(self, entrances: fn(u64) -> &'static [Entrance], test: impl AsyncFn(World)) {
+    pub fn run_through(
+        self,
+        entrances: fn(u64, Engine) -> &'static [Entrance],
+        test: impl AsyncFn(World),
+    ) {
         for_each_seed(self.name, 2, |seed| {
-            for (entrance, engine) in
-                entrances(seed).iter().flat_map(|it| ENGINES.map(|engine| (it, engine)))
+            for (entrance, engine) in ENGINES
+                .into_iter()
+                .flat_map(|engine| entrances(seed, engine).iter().map(move |it| (it, engine)))
             {
                 let log_bytes_max = self.maxraftstate.unwrap_or(u64::MAX);
                 let options = Options {

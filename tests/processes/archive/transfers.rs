@@ -112,7 +112,7 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
         let faults = scope.spawn(move || {
             let mut joiners = join(faults, nodes[0], &["fourth", "fifth"]);
             joiners.iter().for_each(|joiner| _ = joiner.wait_member(faults.debug(0)));
-            for turn in (0..).take_while(|turn| *turn < 5 || !meanwhile.is_finished()) {
+            for turn in (0..).take_while(|turn| *turn < sized(2, 5) || !meanwhile.is_finished()) {
                 match turn % 5 {
                     i @ 0..3 => faults.kill(i),
                     i => joiners[i - 3].kill(),
@@ -150,7 +150,7 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
         "destroyed at {destroyed_ms}: {verdict}"
     );
     let mut rng = StdRng::seed_from_u64(1);
-    (0..sized(8, MOMENTS))
+    (0..sized(4, MOMENTS))
         .for_each(|_| judge(place, rng.random_range(begun_ms..=newest_ms), &transfers));
     // The store has several groups by now, and the log finds a key in any of them.
     let early = |it: &&Transfer| it.acknowledged_ms.is_some_and(|ms| ms + 1000 < newest_ms);
@@ -180,6 +180,7 @@ fn story(engine: Engine, place: &Place, meanwhile: impl FnOnce() + Send) {
 }
 
 #[test]
+#[ignore = "soak: it repeats the test of S3 with a directory"]
 fn directory_has_every_moment_of_a_store_that_grew_and_was_destroyed() {
     let dir = TempDir::new().unwrap();
     story(Engine::Paxos, &Place::at(dir.path()), || {});
@@ -201,10 +202,10 @@ fn s3_has_every_moment_although_it_stops_and_answers_with_errors() {
     let place = service.place(None).encrypted(dir.path());
     story(Engine::Raft, &place, || {
         service.set_failing(true);
-        pause(8000);
+        pause(sized(4000, 8000));
         assert!(service.set_failing(false) > 0);
         service.stop();
-        pause(sized(15_000, 60_000));
+        pause(sized(5000, 60_000));
         service.start();
     });
     service.set_failing(true);

@@ -22,6 +22,7 @@ use std::{
 };
 
 use quorate_node::config::{Engine, GroupSpec, NodeConfig, Peer, Reads, Redirect, Sharding};
+use quorate_test_support::size::sample;
 use tempfile::TempDir;
 
 use self::shape::{Growth, SWITCH, Shape};
@@ -35,8 +36,17 @@ pub const ENGINES: &[Engine] = &Engine::ALL;
 /// # Panics
 /// If either run panics, after both have finished.
 pub fn on_each_engine(test: impl Fn(Engine) + Copy + Send) {
+    on_engines(ENGINES, test);
+}
+
+/// Runs a test on one engine, and in a soak on both. Use it if the subject lies above consensus, or the simulator covers both.
+pub fn on_either_engine(test: impl Fn(Engine) + Copy + Send) {
+    on_engines(sample(ENGINES), test);
+}
+
+fn on_engines(engines: &[Engine], test: impl Fn(Engine) + Copy + Send) {
     std::thread::scope(|scope| {
-        for engine in ENGINES {
+        for engine in engines {
             let name = engine.to_string();
             let thread = std::thread::Builder::new().name(name);
             thread.spawn_scoped(scope, move || test(*engine)).expect("a thread");

@@ -136,7 +136,7 @@ fn is_imported_and_exported(version: Version) {
     let clear =
         || ["FLUSHALL", "FUNCTION FLUSH"].map(|line| call::<()>(&mut cluster.connect(0), line));
     let first = setting("QUORATE_SEED").unwrap_or(0);
-    let end = first + 20 + setting("QUORATE_RANDOM").unwrap_or(1000) / STEPS;
+    let end = first + 20 + setting("QUORATE_RANDOM").unwrap_or(sized(200, 1000)) / STEPS;
 
     let mut writer = Writer::new(&redis, version);
     writer.write(first..first + 5, None);
@@ -155,8 +155,8 @@ fn is_imported_and_exported(version: Version) {
     }
     command("FUNCTION LOAD").arg(LIBRARY).exec(source).unwrap();
     writer.write(first + 20..end, live);
-    // Random arguments seldom suit some commands.
-    for seed in end.. {
+    // Random arguments seldom suit some commands. A soak goes on until each has succeeded.
+    for seed in end..sized(end, u64::MAX) {
         let unused = unused(source, &built);
         if unused.is_empty() {
             break;

@@ -11,6 +11,7 @@ use std::{
 };
 
 use quorate_test_support::servers::Version;
+use quorate_test_support::size::sized;
 use rand::{SeedableRng, rngs::StdRng};
 use redis::{Connection, Value};
 
@@ -73,7 +74,7 @@ fn each_version_is_imported_live_and_from_its_files_and_loads_the_export() {
     let (cluster, options) = (started(), ["--appendonly", "yes", "--appendfsync", "no"]);
     let clear =
         || ["FLUSHALL", "FUNCTION FLUSH"].map(|line| call::<()>(&mut cluster.connect(0), line));
-    for version in Version::ALL {
+    for &version in sized(&[Version::REDIS, Version::VALKEY][..], &Version::ALL) {
         println!("{version:?}");
         let Some((mut redis, mut back)) = Redis::of(version, &options).zip(Redis::of(version, &[]))
         else {
@@ -165,10 +166,10 @@ fn switch_keeps_the_changes_to_consumer_groups_that_redis_does_not_replicate() {
     // Several pages of pending entries.
     const LONG: usize = 18_000;
     const GAPS: usize = 6000;
-    const SHORT_STREAMS: usize = 1000;
+    let short_streams: usize = sized(200, 1000);
     let Some(redis) = Redis::of(Version::REDIS, &[]) else { return };
     let (cluster, source) = (started(), &mut redis.connect());
-    let shorts = (0..SHORT_STREAMS).map(|number| (format!("short:{number}"), 2));
+    let shorts = (0..short_streams).map(|number| (format!("short:{number}"), 2));
     let streams: Vec<_> = shorts.chain([("long".into(), LONG), ("gaps".into(), GAPS)]).collect();
     for (key, length) in &streams {
         let mut pipeline = redis::pipe();
@@ -188,7 +189,7 @@ fn switch_keeps_the_changes_to_consumer_groups_that_redis_does_not_replicate() {
     let changes = thread::spawn(move || {
         for round in 0.. {
             // The ids spread over all pages of pending entries.
-            let (short, odd) = (round % SHORT_STREAMS, round * 1202 % LONG + 1);
+            let (short, odd) = (round % short_streams, round * 1202 % LONG + 1);
             for line in [
                 format!("XDELEX short:{short} DELREF IDS 1 1"),
                 format!("XREADGROUP GROUP g first STREAMS short:{short} 1"),

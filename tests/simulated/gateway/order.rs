@@ -3,6 +3,7 @@
 use std::env;
 
 use quorate_sim::Options;
+use quorate_test_support::size::sized;
 
 use super::{Redis, Task, all, freeze, grown, on_each_engine, pipeline};
 
@@ -74,7 +75,8 @@ async fn sort_by_own_writes([mut client, _]: [Redis; 2], id: u32, tries: u32) {
 #[test]
 #[ignore = "long"]
 fn pipelines_keep_their_order_across_groups_while_a_node_stalls() {
-    let tries: u32 = env::var("QUORATE_TRIES").map_or(200, |tries| tries.parse().unwrap());
+    let tries: u32 =
+        env::var("QUORATE_TRIES").map_or(sized(80, 200), |tries| tries.parse().unwrap());
     let pairs = (tries / 50).clamp(1, 50);
     on_each_engine(grown(), async |world| {
         let stalling = world.clone();

@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use quorate_node::config::Engine;
 use quorate_protocol::NodeId;
 use quorate_sim::{Client, Record, Recorded, World, internal::Entrance, kv_scenario::Row};
-use quorate_test_support::size::sized;
+use quorate_test_support::size::{sample_in_turn, sized};
 use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -60,12 +61,21 @@ pub async fn judged(world: World, edition: Edition, test: impl AsyncFn(Lab)) {
 }
 
 /// Odd seeds go through the gateways, and even ones use the labs' clerks. In a soak, each seed does both.
-pub fn entrances(seed: u64) -> &'static [Entrance] {
+pub fn entrances_of_seed(seed: u64) -> &'static [Entrance] {
     let both = &[Entrance::Clerk, Entrance::Gateway];
     sized(&both[seed as usize % 2..][..1], both)
 }
 
-/// Runs a lab test with every entrance, engine and seed, and checks its history.
+/// Like [`entrances_of_seed`], while the engines take turns. Two seeds thus reach both engines and both entrances.
+pub fn entrances(seed: u64, engine: Engine) -> &'static [Entrance] {
+    if sample_in_turn(&Engine::ALL, seed as usize).contains(&engine) {
+        entrances_of_seed(seed)
+    } else {
+        &[]
+    }
+}
+
+/// Runs a lab test with both entrances and engines, and checks its history.
 pub fn row(row: Row, edition: Edition, test: impl AsyncFn(Lab)) {
     row.run_through(entrances, async |world| judged(world, edition, &test).await);
 }

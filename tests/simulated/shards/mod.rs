@@ -6,6 +6,7 @@
 use std::{cell::Cell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
 
 use quorate_kvserver::{HashSlot, View};
+use quorate_node::config::Engine;
 use quorate_protocol::{GroupId, NodeId};
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 use quorate_sim::{
@@ -40,20 +41,20 @@ pub fn row(name: &str, log_bytes_max: u64, test: impl AsyncFn(Lab)) {
 
 /// Like `row`, with `few` seeds and per-seed options.
 pub fn row_with(name: &str, few: u64, options: impl Fn(u64) -> Options, test: impl AsyncFn(Lab)) {
-    row_through(|_| &[Entrance::Clerk], name, few, options, test);
+    row_through(|_, _| &[Entrance::Clerk], name, few, options, test);
 }
 
-/// Like `row_with`, with the entrances that each seed selects.
+/// Like `row_with`, with the entrances that each seed and engine select.
 pub fn row_through(
-    entrances: fn(u64) -> &'static [Entrance],
+    entrances: fn(u64, Engine) -> &'static [Entrance],
     name: &str,
     few: u64,
     options: impl Fn(u64) -> Options,
     test: impl AsyncFn(Lab),
 ) {
     for_each_seed(name, few, |seed| {
-        for entrance in entrances(seed) {
-            for engine in ENGINES {
+        for engine in ENGINES {
+            for entrance in entrances(seed, engine) {
                 let options = Options { engine, ..options(seed) };
                 run(seed, options, async |world| {
                     entrance.start_all(&world).await;

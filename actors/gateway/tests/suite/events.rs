@@ -86,7 +86,8 @@ fn keyspace_events_of_random_commands_match_redis() {
     };
     // Some commands rarely have an effect, and need more seeds.
     for seed in 0..200 {
-        if seed >= sized(4, 30) && silent(&told).is_empty() {
+        let (rare, is_extra) = (silent(&told), seed >= sized(4, 30));
+        if is_extra && rare.is_empty() {
             break;
         }
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -98,6 +99,7 @@ fn keyspace_events_of_random_commands_match_redis() {
                 // Most stream commands have no effect without these two.
                 0 => commands::find(b"xadd").expect("it is there"),
                 1 => by_name("xgroup|create"),
+                2..6 if is_extra => by_name(rare.choose(&mut rng).expect("some are left")),
                 _ => *table.choose(&mut rng).expect("a table"),
             };
             let has_one_score = seed % 3 == 0;

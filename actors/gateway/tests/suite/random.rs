@@ -70,7 +70,7 @@ fn compare(version: Version, small_bytes_max: Option<u64>) {
     let is_valkey = version == Version::VALKEY;
     // So many commands let each one have an effect. Outside a soak, only a single group gets them all.
     let enough = if is_valkey { 10_000 } else { 40_000 };
-    let usual = small_bytes_max.map_or(enough, |_| sized(8000, enough));
+    let usual = small_bytes_max.map_or(enough, |_| sized(4000, enough));
     let wanted = setting("QUORATE_RANDOM").unwrap_or(usual);
     let mut seeds = setting("QUORATE_SEED").unwrap_or(0)..;
     let options = Options {

@@ -10,6 +10,7 @@ use quorate_kvserver::{
     Value,
     commands::{self, StoreCommand, dump},
 };
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -132,6 +133,10 @@ fn every_command_matches_redis_on_every_key_type() {
             continue;
         }
         let asking = asking(command, key, &mut rng);
+        // Outside a soak, only a command that has always failed gets further tries.
+        if number % 3 >= sized(1, 3) && done[command.name] > 0 {
+            continue;
+        }
         let (protocol, database) = (2 + number % 2, u8::from(way == Way::OtherDatabase));
         let begin = ["FLUSHALL", &format!("HELLO {protocol}"), &format!("SELECT {database}")];
         let made = KEYS

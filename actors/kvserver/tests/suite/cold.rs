@@ -12,6 +12,7 @@ use quorate_kvserver::{Command, Machine, Need, Op, RedisCall, Reply, Value};
 use quorate_persistence::Scratch;
 use quorate_protocol::{FeatureLevel, NodeId, cold::MissingBlock};
 use quorate_rsm::{At, StateMachine, machine::ColdValues};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -156,7 +157,7 @@ const ON_VALUES: &[&str] = &[
 #[test]
 fn cold_values_give_the_replies_and_snapshots_of_values_in_memory() {
     let (mut reads, mut deltas) = (0, 0);
-    for seed in 0..8 {
+    for seed in 0..sized(4, 8) {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let (page_bytes, warm_bytes_max) =
             [(100, 0), (8192, 5000), (700, 50_000)][seed as usize % 3];

@@ -8,6 +8,7 @@ use quorate_rsm::{
     StateMachine, Writer,
     machine::{self, Decoder, Image, OpenImage, Plan},
 };
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -157,7 +158,7 @@ pub(crate) fn fill(template: &str, range: u32, value_bytes: usize, rng: &mut Cha
 #[test]
 fn images_and_deltas_restore_the_state_after_random_commands() {
     let mut deltas = 0;
-    for seed in 0..8 {
+    for seed in 0..sized(4, 8) {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut saved = Saved::new(FeatureLevel::NEWEST, [0, 0, 0, 500][seed as usize % 4]);
         // It never restores a checkpoint.

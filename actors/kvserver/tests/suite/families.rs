@@ -12,6 +12,7 @@ use quorate_protocol::{
     families::{Families, Pattern, Rule},
 };
 use quorate_rsm::{StateMachine, Verdict};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -209,7 +210,7 @@ fn checkpoint_after_a_change_rewrites_little_more_than_the_home() {
 
 #[test]
 fn deltas_restore_the_state_across_random_changes() {
-    for seed in 0..3 {
+    for seed in 0..sized(1, 3) {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let mut store = Store { groups: Groups::new(&[1]), serial: 0, keys: vec![] };
         let saved = &mut Saved::new(FeatureLevel::NEWEST, 0);

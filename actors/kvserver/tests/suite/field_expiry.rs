@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value};
 use quorate_protocol::FeatureLevel;
 use quorate_rsm::StateMachine;
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -195,7 +196,7 @@ impl Model {
 
 #[test]
 fn field_expiry_matches_the_model_across_restarts() {
-    for seed in 0..60 {
+    for seed in 0..sized(10, 60) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut log, mut model, mut now) = (Log::new(), Model::default(), 1);
         // Small and large hashes use different layouts.

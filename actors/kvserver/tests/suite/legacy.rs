@@ -10,6 +10,7 @@ use quorate_kvserver::{
 };
 use quorate_protocol::{FeatureLevel, decode, encode, log::Index};
 use quorate_rsm::{At, StateMachine};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::Serialize;
@@ -432,7 +433,7 @@ fn random_op(rng: &mut ChaCha8Rng) -> Old {
 
 #[test]
 fn legacy_operations_match_the_model() {
-    for seed in 0..200 {
+    for seed in 0..sized(30, 200) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (mut store, mut model) = (Store::new(), Model::default());
         let mut kept = Vec::new();

@@ -15,6 +15,7 @@ use quorate_protocol::{
 };
 use quorate_rsm::StateMachine;
 use quorate_shardmaster::ShardId;
+use quorate_test_support::size::sized;
 
 use crate::{
     groups::{Delivery, Group, Groups, configuration},
@@ -36,6 +37,9 @@ struct World {
     /// owners, and shard 0 moves to group 2.
     family: Option<[u32; 3]>,
 }
+
+/// The states of a world within which every planted bug shows.
+const STATES: usize = 20_000;
 
 /// The client that changes the families.
 const PLACEMENT: u64 = 9;
@@ -345,17 +349,17 @@ fn worlds() -> [(&'static str, World); 13] {
     ]
 }
 
-fn states_max() -> usize {
+fn states_max(usual: usize) -> usize {
     let asked = std::env::var("QUORATE_MODEL_STATES").ok();
-    asked.map_or(20_000, |text| text.parse().expect("QUORATE_MODEL_STATES is a number"))
+    asked.map_or(usual, |text| text.parse().expect("QUORATE_MODEL_STATES is a number"))
 }
 
 #[test]
 #[ignore = "long"]
 fn cross_group_operations_are_atomic_and_terminate_in_every_run() {
     for (name, world) in worlds() {
-        let (states, is_whole) =
-            explore(&world, states_max()).unwrap_or_else(|violation| panic!("{name}: {violation}"));
+        let (states, is_whole) = explore(&world, states_max(sized(3000, STATES)))
+            .unwrap_or_else(|violation| panic!("{name}: {violation}"));
         println!(
             "{name}: {states} states, {}",
             if is_whole { "all of it" } else { "the shortest runs" }
@@ -382,6 +386,6 @@ fn loan_model_detects_planted_bugs() {
         (Bug::FamilyGathersMovingKeys, 9, "a key is lent or unserved for ever"),
     ] {
         plant(Some(bug));
-        assert_eq!(explore(&worlds()[world].1, states_max()), Err(violation), "{bug}");
+        assert_eq!(explore(&worlds()[world].1, states_max(STATES)), Err(violation), "{bug}");
     }
 }

@@ -8,6 +8,7 @@ use quorate_kvserver::{Command, Machine, Op};
 use quorate_protocol::{GroupId, NodeId, log::Index};
 use quorate_rsm::{At, Part, StateMachine};
 use quorate_shardmaster::Configuration;
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -68,7 +69,7 @@ fn op(rng: &mut ChaCha8Rng) -> Command {
 #[test]
 fn images_with_the_same_name_are_identical_on_every_replica() {
     let (mut names, mut shared) = (0, 0);
-    for seed in 0..24 {
+    for seed in 0..sized(6, 24) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (bytes_max, sharded) = ([300, 1000, 5000][seed as usize % 3], seed % 2 == 1);
         let mut images = BTreeMap::<(u32, Index), Vec<u8>>::new();
@@ -110,7 +111,7 @@ fn images_with_the_same_name_are_identical_on_every_replica() {
         }
         names += images.len();
     }
-    assert!(names > 1000 && shared > 2 * names, "{names} images, seen {shared} times");
+    assert!(names > sized(250, 1000) && shared > 2 * names, "{names} images, seen {shared} times");
 }
 
 /// A format 4 checkpoint has no marks. A replica restored from it names its images differently

@@ -11,6 +11,7 @@ use quorate_kvserver::{
 use quorate_protocol::{GroupId, NodeId, log::Index};
 use quorate_rsm::{At, Scopes, SessionImage, StateMachine, Verdict};
 use quorate_shardmaster::{Configuration, ShardId};
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -580,7 +581,7 @@ fn corrupt_chunks_never_crash_a_replica() {
     assert_eq!(a.give_up(S2, 2), 1);
     let bytes = a.chunk(S2, 2, &Cursor::Start, 400).expect("given up").encode();
     let mut refused = 0;
-    for seed in 0..2000 {
+    for seed in 0..sized(400, 2000) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut damaged = bytes.to_vec();
         for _ in 0..rng.random_range(1..4) {
@@ -594,7 +595,7 @@ fn corrupt_chunks_never_crash_a_replica() {
         to.apply(Command::Receive { shard: S2, number: 2, piece: damaged.into() });
         assert_eq!(to.restarted(1000).bytes(), to.bytes(), "seed {seed}");
     }
-    assert!(refused > 500, "{refused}");
+    assert!(refused > sized(100, 500), "{refused}");
 }
 
 /// A cluster-wide change is sent once per shard, but applied only once.

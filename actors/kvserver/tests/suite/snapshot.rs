@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_kvserver::{
     CHUNK_BYTES_MAX, DecodeError, Op, Restore, Snapshot, Store, VALUE_BYTES_MAX,
 };
+use quorate_test_support::size::sized;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -76,7 +77,7 @@ fn snapshot_chunks_are_bounded_and_may_be_split_anywhere() {
     assert_eq!(Store::decode(&chunks).expect("own bytes"), store);
 
     let bytes = chunks.concat();
-    for seed in 0..20 {
+    for seed in 0..sized(4, 20) {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let mut restore = Restore::new();
         let mut rest = &bytes[..];

@@ -5,6 +5,7 @@
 
 use crate::common::{World, member};
 use quorate_protocol::{Change, NodeId};
+use quorate_test_support::size::sized;
 use quorate_test_support::world::Simulation;
 
 const SECONDS: u64 = 6;
@@ -174,7 +175,7 @@ fn seeds(usual: u64) -> std::ops::Range<u64> {
 #[test]
 fn each_slot_gets_one_value_while_the_members_change() {
     let (mut changes, mut reads, mut chosen, mut leaders) = (0, 0, 0, 0);
-    let seeds = seeds(60);
+    let seeds = seeds(sized(30, 60));
     let count = seeds.end - seeds.start;
     for seed in seeds {
         let run = std::panic::catch_unwind(|| {
@@ -206,7 +207,7 @@ fn each_slot_gets_one_value_while_the_members_change() {
 /// two seconds later. No checkpoint is scheduled, so new members receive the log.
 #[test]
 fn paxos_survives_losing_each_disk_in_turn() {
-    for seed in seeds(20) {
+    for seed in seeds(sized(5, 20)) {
         let mut world = World::new(seed, 3);
         world.rules.loss_permille = 100;
         world.rules.delay_us = (0, 27_000);

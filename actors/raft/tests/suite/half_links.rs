@@ -7,6 +7,7 @@ use crate::common::{Solo, World, append, appended, entry, node, proposal, reques
 use quorate_protocol::log::{Index, ProposalId, Request};
 use quorate_raft::{LogIndex, Match, Message, Payload, ReplyWithRequests, Term, Timer};
 use quorate_runtime::{Class, WireMessage as _};
+use quorate_test_support::size::sized;
 use quorate_test_support::world::Simulation;
 
 /// A group of three with a leader that all follow, and its followers.
@@ -169,7 +170,7 @@ fn follower_that_receives_only_replies_still_gets_a_snapshot() {
 /// Healthy links cause no retries or detours. Detours stop after a link heals.
 #[test]
 fn healthy_links_cause_no_retries_or_relaying() {
-    for seed in 1..=10 {
+    for seed in 1..=sized(1, 10) {
         let (mut world, leader, followers) = group(seed);
         for seq in 1..=50 {
             for number in followers {

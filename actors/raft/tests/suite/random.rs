@@ -5,6 +5,7 @@
 use crate::common::{World, node};
 use quorate_protocol::{Change, NodeId};
 use quorate_raft::Payload;
+use quorate_test_support::size::sized;
 use quorate_test_support::world::Simulation;
 
 const SECONDS: u64 = 8;
@@ -145,7 +146,7 @@ fn seeds() -> std::ops::Range<u64> {
     let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     match number("QUORATE_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 1..1 + number("QUORATE_SEEDS").unwrap_or(150),
+        None => 1..1 + number("QUORATE_SEEDS").unwrap_or(sized(30, 150)),
     }
 }
 
@@ -213,7 +214,7 @@ fn random_schedules_cover_the_required_scenarios() {
         leaders > 100 && installed > 50 && reads > 500 && changes > 20,
         "{leaders} leaders, {installed} snapshots offered, {reads} reads, {changes} changes"
     );
-    // Relaying is rare, so check as many runs as each of the tests above does.
+    // Relaying is rare, so check as many runs as each of the tests above does in a soak.
     let passes_on = |run: Run| run.world.delivered.contains_key("PassOn");
     assert!(appeals > 0, "no run appeals");
     assert!(passed_on > 0 || (31..=150).map(play).any(passes_on), "no run passes a message on");

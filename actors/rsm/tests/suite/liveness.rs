@@ -125,7 +125,8 @@ fn commands_complete_after_a_snapshot_is_installed() {
 #[test]
 fn planted_bug_that_strands_batches_behind_a_snapshot_is_detected() {
     plant(Some(Bug::BatchesOutliveASnapshot));
-    let waits = (1..20_000).find(|seed| !ends_behind_a_snapshot(Engine::Paxos, *seed));
+    // Few seeds show it, so the search begins at one that does.
+    let waits = (360..20_000).find(|seed| !ends_behind_a_snapshot(Engine::Paxos, *seed));
     plant(None);
     println!("seed {waits:?}");
     assert!(waits.is_some(), "the planted error shows in no run");

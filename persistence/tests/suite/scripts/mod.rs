@@ -18,6 +18,7 @@ mod play;
 use std::collections::BTreeSet;
 
 use quorate_persistence::{JournalError, JournalOptions, SimDisk};
+use quorate_test_support::size::{sample_in_turn, sized};
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -148,21 +149,21 @@ fn explore(script: &[Op], options: JournalOptions, seed: u64, figures: &mut Figu
 
 /// Returns the number of random scripts.
 fn scripts() -> u64 {
-    std::env::var("CRASH_SCRIPTS").map_or(3, |number| number.parse().expect("a number"))
+    std::env::var("CRASH_SCRIPTS").map_or(sized(1, 3), |number| number.parse().expect("a number"))
 }
 
 fn every_crash_point(options: JournalOptions, first_seed: u64) {
     let mut figures = Figures::default();
     explore(&made_by_hand(), options, first_seed, &mut figures);
     for seed in (first_seed..).take(scripts() as usize) {
-        explore(&drawn(seed, OPS), options, seed, &mut figures);
+        explore(&drawn(seed, sized(OPS / 4, OPS)), options, seed, &mut figures);
     }
     println!("{figures:?}");
     assert!(
-        figures.points > 300 && figures.crashes > 5000,
+        figures.points > sized(100, 300) && figures.crashes > sized(1000, 5000),
         "too few to mean anything: {figures:?}"
     );
-    assert!(figures.found > 50, "too few bits were found: {figures:?}");
+    assert!(figures.found > sized(15, 50), "too few bits were found: {figures:?}");
 }
 
 #[test]
@@ -187,7 +188,7 @@ fn failure_of_any_scripted_operation_loses_nothing_acknowledged() {
     ];
     let (mut figures, mut ended) = (Figures::default(), 0);
     for (kind, fail) in fail.iter().enumerate() {
-        for options in [OPTIONS, ZERO_FILLED, REUSED] {
+        for &options in sample_in_turn(&[OPTIONS, ZERO_FILLED, REUSED], kind) {
             for at in 0.. {
                 let disk = SimDisk::new(at);
                 fail(&disk, at);
@@ -218,5 +219,5 @@ fn failure_of_any_scripted_operation_loses_nothing_acknowledged() {
         }
     }
     println!("{ended} runs ended by a failure, {figures:?}");
-    assert!(ended > 300, "{ended} failures are too few to mean anything");
+    assert!(ended > sized(100, 300), "{ended} failures are too few to mean anything");
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use quorate_persistence::{
@@ -30,7 +31,10 @@ pub(super) fn incoming(index: u64) -> PathBuf {
 
 /// The content of a checkpoint.
 pub(super) fn content(index: u64, len: usize) -> Vec<u8> {
-    (0..len as u64).map(|at| (at % 251 + index) as u8).collect()
+    static CYCLE: LazyLock<Vec<u8>> = LazyLock::new(|| (0..=255).chain(0..=255).collect());
+    let mut bytes = CYCLE[index as usize % 256..][..251].repeat(len.div_ceil(251));
+    bytes.truncate(len);
+    bytes
 }
 
 /// The bytes of the file of a checkpoint.

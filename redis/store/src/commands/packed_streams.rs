@@ -390,6 +390,7 @@ fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'
 
 #[cfg(test)]
 mod tests {
+    use quorate_test_support::size::sized;
     use rand::{Rng, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
@@ -426,7 +427,7 @@ mod tests {
     #[test]
     fn stream_dump_round_trips_and_corrupt_payloads_never_panic() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
-        for _ in 0..300 {
+        for _ in 0..sized(60, 300) {
             let (stream, mut bytes) = (sample(&mut rng), vec![]);
             let layout = StreamLayout::of(Server::keeping(&stream));
             put_stream(&mut bytes, &stream, layout);

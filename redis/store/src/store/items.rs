@@ -551,6 +551,7 @@ impl ExactSizeIterator for Iter<'_> {}
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use quorate_test_support::size::sized;
     use rand::{Rng, SeedableRng, seq::IndexedRandom};
     use rand_chacha::ChaCha8Rng;
 
@@ -582,7 +583,7 @@ mod tests {
 
     #[test]
     fn items_match_a_model_vec_under_random_edits() {
-        for seed in 0..12 {
+        for seed in 0..sized(3, 12) {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut items, mut model) = (Items::default(), Vec::<Vec<u8>>::new());
             let mut then = (items.clone(), model.clone());
@@ -688,7 +689,7 @@ mod tests {
 
     #[test]
     fn items_are_inserted_and_removed_by_key_prefix() {
-        for seed in 0..8 {
+        for seed in 0..sized(2, 8) {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut items, mut model) = (Items::default(), BTreeMap::<Vec<u8>, Vec<u8>>::new());
             for step in 0..12_000 {

@@ -394,6 +394,7 @@ impl SortedSet {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_test_support::size::sized;
     use rand::{Rng, SeedableRng};
     use rand_chacha::ChaCha8Rng;
 
@@ -410,7 +411,7 @@ mod tests {
 
     #[test]
     fn sorted_set_stays_ordered_under_random_edits() {
-        for seed in 0..16 {
+        for seed in 0..sized(4, 16) {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let (mut set, mut model) = (SortedSet::new(), BTreeMap::<Vec<u8>, f64>::new());
             let most = [50, 2000][seed as usize % 2];
