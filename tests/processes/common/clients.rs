@@ -59,7 +59,9 @@ const NODE_JS: [&str; 15] = [
 /// The browser driver.
 const BROWSER: [&str; 1] = ["playwright-core@1.66.1"];
 
-const PIP: [&str; 5] = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+/// The tests import few of the files that pip would compile.
+const PIP: [&str; 6] =
+    ["-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check"];
 
 /// Locates libfaketime, which shifts a process's clock.
 pub fn faketime() -> Option<PathBuf> {

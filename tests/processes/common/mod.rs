@@ -3,6 +3,7 @@
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses its own part of this")]
 
 pub mod clients;
+pub mod data_dir;
 pub mod joiner;
 pub mod load;
 pub mod redis_server;
@@ -47,7 +48,7 @@ pub fn on_either_engine(test: impl Fn(Engine) + Copy + Send) {
 fn on_engines(engines: &[Engine], test: impl Fn(Engine) + Copy + Send) {
     std::thread::scope(|scope| {
         for engine in engines {
-            let name = engine.to_string();
+            let name = format!("{} on {engine}", std::thread::current().name().unwrap_or_default());
             let thread = std::thread::Builder::new().name(name);
             thread.spawn_scoped(scope, move || test(*engine)).expect("a thread");
         }
@@ -142,7 +143,7 @@ impl Cluster {
 
     /// Like `new`, with the given engine.
     pub fn of(engine: Engine, nodes: u32) -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = data_dir::create();
         let peers: Vec<Peer> = (1..=nodes)
             .map(|node| Peer {
                 node,
