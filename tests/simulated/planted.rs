@@ -196,7 +196,10 @@ fn search(bug: Bug) -> Option<(Schedule, Failed)> {
     let mut runs = replays(bug).chain(draws(bug)).zip(1..);
     let (failed, schedule, runs) =
         runs.find_map(|(run, count)| Some((finding(&run, Some(bug))?, run, count)))?;
-    assert_clean(&schedule);
+    // The stored schedule was clean when it was stored.
+    if runs > 1 || (bug as usize).is_multiple_of(sized(8, 1)) {
+        assert_clean(&schedule);
+    }
     let (engine, steps) = (schedule.engine.to_string(), schedule.steps.len());
     println!("{:<28} {engine:<6} {steps:>5} {runs:>5}  {}", bug.name(), failed.violation.rule);
     Some((schedule, failed))

@@ -7,6 +7,7 @@ use std::{
 };
 
 use quorate_lua::{Args, Failure, Host, Libraries, Limits, Machine, Program, Stop, Values};
+use quorate_test_support::size::sized;
 
 const LIMITS: Limits = Limits { steps: 20_000_000, memory: 128 << 20 };
 
@@ -29,6 +30,10 @@ enum Outcome {
 
 /// Runs a script on a thread with Rust's default stack size.
 fn outcome(script: impl Into<String>) -> Outcome {
+    outcome_within(LIMITS, script)
+}
+
+fn outcome_within(limits: Limits, script: impl Into<String>) -> Outcome {
     let script = script.into();
     let thread = thread::Builder::new().stack_size(2 << 20).spawn(move || {
         let program = match Program::from_source(script.as_bytes(), "script") {
@@ -37,7 +42,7 @@ fn outcome(script: impl Into<String>) -> Outcome {
         };
         let libraries = Rc::new(Libraries::new());
         let mut host = Alone;
-        let mut machine = Machine::new(&libraries, LIMITS, &mut host);
+        let mut machine = Machine::new(&libraries, limits, &mut host);
         match machine.run(&program) {
             Ok(values) => Outcome::Text(values.iter().map(|value| machine.shown(value)).collect()),
             Err(Failure::Thrown(thrown)) => Outcome::Text(machine.shown(&thrown.value)),
@@ -59,6 +64,8 @@ const LONGEST: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "long"]
 fn scripts_that_never_end_are_stopped() {
+    let divisor = sized(5, 1);
+    let limits = Limits { steps: LIMITS.steps / u64::from(divisor), ..LIMITS };
     for script in [
         "while true do end",
         "repeat until false",
@@ -84,14 +91,15 @@ fn scripts_that_never_end_are_stopped() {
         "while true do string.format('%99.99f', 1e308) end",
     ] {
         let start = now();
-        let outcome = outcome(script);
+        let outcome = outcome_within(limits, script);
         assert!(matches!(outcome, Outcome::TooManySteps), "{script}: {outcome:?}");
-        assert!(start.elapsed() < LONGEST, "{script} took {:?}", start.elapsed());
+        assert!(start.elapsed() < LONGEST / divisor, "{script} took {:?}", start.elapsed());
     }
 }
 
 #[test]
 fn scripts_that_take_all_memory_are_stopped() {
+    let limits = Limits { memory: LIMITS.memory / sized(8, 1), ..LIMITS };
     for script in [
         "local s = 'a' while true do s = s .. s end",
         "return string.rep('a', 1e12)",
@@ -106,7 +114,7 @@ fn scripts_that_take_all_memory_are_stopped() {
         "local s = '[' .. string.rep('1,', 1e5) .. '1]' while true do cjson.decode(s) end",
     ] {
         let start = now();
-        let outcome = outcome(script);
+        let outcome = outcome_within(limits, script);
         assert!(matches!(outcome, Outcome::TooMuchMemory), "{script}: {outcome:?}");
         assert!(start.elapsed() < LONGEST, "{script} took {:?}", start.elapsed());
     }
