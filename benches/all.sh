@@ -71,6 +71,13 @@ latency() {
     each distance DELAYS=25 SECONDS_EACH=1
 }
 
+overload() {
+    local engine
+    for engine in "${engines[@]}"; do
+        run python3 benches/overload.py "${builds[@]}" redis-server --bench "$new" --engine "$engine"
+    done
+}
+
 sizes() {
     each bulk LOADS=values SECONDS_EACH=5
     each sizes ROUNDS=3 SECONDS_EACH=1
@@ -117,7 +124,7 @@ writes() {
 }
 
 failed=()
-parts=(throughput threads nodes pipelines latency sizes recovery groups queues import archive commands writes)
+parts=(throughput threads nodes pipelines latency overload sizes recovery groups queues import archive commands writes)
 (($#)) || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || die "$part is no part: choose from ${parts[*]}"

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args as ClapArgs;
-use quorate_tools::bench::{Error, Load, measure};
+use quorate_tools::bench::{Error, Load, Template, measure, measure_commands};
 
 use crate::exit::{Done, Failure, Kind};
 use crate::node_url;
@@ -23,15 +23,23 @@ pub(crate) struct Args {
     /// Record every invocation and completion as JSON lines, for `quorate check`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
+    /// Send this command, such as 'HSET __key__ field __value__'. Each __key__ is a random key. If you repeat the option, one
+    /// operation sends all commands
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["history", "workload", "reads"])]
+    command: Vec<Template>,
     #[command(flatten)]
     load: Load,
 }
 
 /// Runs `quorate bench`.
 pub(crate) fn run(args: Args) -> Done {
-    let Args { node, pipeline, history, load } = args;
+    let Args { node, pipeline, history, command, load } = args;
     let json = load.json;
-    let report = measure(node, load, pipeline, history).map_err(|error| {
+    let report = match command.is_empty() {
+        true => measure(node, load, pipeline, history),
+        false => measure_commands(node, load, pipeline, command),
+    };
+    let report = report.map_err(|error| {
         let kind = match error {
             Error::FillWithHistory | Error::HistoryFile(..) | Error::Random(_) => Kind::Usage,
             Error::Fill(_) | Error::FillRefused(..) => Kind::Unreachable,

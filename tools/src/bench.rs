@@ -9,6 +9,7 @@ mod pace;
 mod plan;
 mod progress;
 mod report;
+mod template;
 
 use std::cell::RefCell;
 use std::io;
@@ -25,10 +26,11 @@ pub use self::plan::Load;
 use self::plan::{Source, key};
 pub use self::report::Report;
 use self::report::Tally;
+pub use self::template::{Template, TemplateError};
 use crate::clock;
 use crate::remote::{Client, RequestError};
 
-/// How long to wait for pending replies after the run ends.
+/// After the run, pending replies are awaited until none has come for this long.
 const GRACE: Duration = Duration::from_secs(12);
 /// The number of keys per batch during `--fill`.
 const FILL: u64 = 256;
@@ -69,6 +71,26 @@ pub fn measure(
     pipeline: u16,
     history: Option<PathBuf>,
 ) -> Result<Report, Error> {
+    run(nodes, load, pipeline, history, vec![])
+}
+
+/// Like [`measure`]. Each operation sends all `commands`, unless there are none.
+pub fn measure_commands(
+    nodes: Vec<String>,
+    load: Load,
+    pipeline: u16,
+    commands: Vec<Template>,
+) -> Result<Report, Error> {
+    run(nodes, load, pipeline, None, commands)
+}
+
+fn run(
+    nodes: Vec<String>,
+    load: Load,
+    pipeline: u16,
+    history: Option<PathBuf>,
+    commands: Vec<Template>,
+) -> Result<Report, Error> {
     if history.is_some() && load.fill {
         return Err(Error::FillWithHistory);
     }
@@ -83,27 +105,33 @@ pub fn measure(
         let until = from + load.measured();
         let tally = Rc::new(RefCell::new(Tally::new(from, until)));
         let history = history.map(RefCell::new);
-        let shared = Rc::new(Shared { nodes, load, pipeline, tally: tally.clone(), history });
+        let shared =
+            Rc::new(Shared { nodes, load, pipeline, commands, tally: tally.clone(), history });
         let progress = tokio::task::spawn_local(progress::show(tally.clone(), shared.load.clone()));
         let mut clients = JoinSet::new();
         for number in 0..shared.load.clients {
             clients.spawn_local(client::run(shared.clone(), number.into()));
         }
-        let all = async { while clients.join_next().await.is_some() {} };
-        let is_over = tokio::time::timeout_at((until + GRACE).into(), all).await.is_ok();
+        let (mut deadline, mut done) = (until, None);
+        while !clients.is_empty() && done != Some(tally.borrow().done()) {
+            let all = async { while clients.join_next().await.is_some() {} };
+            done = (deadline > until).then(|| tally.borrow().done());
+            // The loop finds the clients that have not ended by then.
+            let _ = tokio::time::timeout_at(deadline.into(), all).await;
+            deadline += GRACE;
+        }
         progress.abort();
         let _ = progress.await;
-        if !is_over {
-            let mut tally = tally.borrow_mut();
-            (0..clients.len()).for_each(|_| tally.record_error("no answer"));
-        }
+        (0..clients.len()).for_each(|_| tally.borrow_mut().record_error("no answer"));
         clients.shutdown().await;
         let shared = Rc::into_inner(shared).expect("the clients are gone");
         let finished = shared.history.map_or(Ok(()), |history| history.into_inner().finish());
         finished.map_err(Error::HistoryIncomplete)?;
         drop(shared.tally);
         let tally = Rc::into_inner(tally).expect("all clients have ended").into_inner();
-        Ok(tally.report("quorate", &shared.load, pipeline))
+        let mut report = tally.report("quorate", &shared.load, pipeline);
+        report.commands = shared.commands.iter().map(|command| command.text().into()).collect();
+        Ok(report)
     })
 }
 

@@ -11,6 +11,7 @@ use super::history::History;
 use super::pace::Pace;
 use super::plan::{Kind, Load, Source, key};
 use super::report::Tally;
+use super::template::Template;
 use crate::{clock, encryption, login};
 
 /// The connect timeout.
@@ -23,6 +24,8 @@ pub(crate) struct Shared {
     pub(crate) nodes: Vec<String>,
     pub(crate) load: Load,
     pub(crate) pipeline: u16,
+    /// What each operation sends, instead of a put or a get.
+    pub(crate) commands: Vec<Template>,
     pub(crate) tally: Rc<RefCell<Tally>>,
     pub(crate) history: Option<RefCell<History>>,
 }
@@ -108,13 +111,46 @@ impl Client {
             if clock::now() >= until {
                 return Ok(());
             }
-            self.ask();
-            connection.send(&self.out).await.map_err(|_| Disconnect::Lost)?;
-            let has_errors = self.read_replies(&mut connection, begun).await?;
+            let has_errors = if self.shared.commands.is_empty() {
+                self.ask();
+                connection.send(&self.out).await.map_err(|_| Disconnect::Lost)?;
+                self.read_replies(&mut connection, begun).await?
+            } else {
+                self.run_commands(&mut connection, begun).await?
+            };
             if has_errors {
                 tokio::time::sleep(PAUSE).await;
             }
         }
+    }
+
+    /// Sends a batch of the user's commands, and waits for the replies. Returns whether any was an error.
+    async fn run_commands(
+        &mut self,
+        connection: &mut DirectConnection,
+        begun: Instant,
+    ) -> Result<bool, Disconnect> {
+        let Shared { commands, pipeline, tally, .. } = &*self.shared;
+        self.out.clear();
+        for command in (0..*pipeline).flat_map(|_| commands) {
+            command.encode(&mut self.source, &mut self.out);
+        }
+        connection.send(&self.out).await.map_err(|_| Disconnect::Lost)?;
+        let mut has_errors = false;
+        for _ in 0..*pipeline {
+            let mut has_failed = false;
+            for _ in commands {
+                if let Some(text) = error_in(&connection.receive().await.map_err(of_read)?) {
+                    has_failed = true;
+                    tally.borrow_mut().record_error(kind_of(text));
+                }
+            }
+            if !has_failed {
+                tally.borrow_mut().record(Kind::Put, begun, clock::now());
+            }
+            has_errors |= has_failed;
+        }
+        Ok(has_errors)
     }
 
     /// Builds the next batch.
@@ -169,7 +205,7 @@ impl Client {
                     }
                     (_, Value::Error(text)) => {
                         has_errors = true;
-                        tally.record_error(text.split(' ').next().unwrap_or_default());
+                        tally.record_error(kind_of(text));
                     }
                     _ => {
                         has_errors = true;
@@ -193,6 +229,19 @@ impl Client {
         }
         self.answered = self.batch.len();
     }
+}
+
+/// The first error in a reply, which may be that of a transaction.
+fn error_in(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::Error(text) => Some(text),
+        Value::Array(replies) => replies.iter().find_map(error_in),
+        _ => None,
+    }
+}
+
+fn kind_of(error: &str) -> &str {
+    error.split(' ').next().unwrap_or_default()
 }
 
 /// Opens a connection and logs in.

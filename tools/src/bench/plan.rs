@@ -110,6 +110,9 @@ impl Load {
 /// The maximum number of keys in a benchmark.
 pub(crate) const KEYS_MAX: u64 = 1_000_000_000_000;
 
+/// A longer value repeats this many random bytes. Hundreds of clients would otherwise take seconds to start.
+const NOISE_BYTES: usize = 4096;
+
 /// The length of a key.
 const KEY_BYTES: usize = 16;
 
@@ -152,7 +155,9 @@ impl Source {
         };
         // Values are random to resist compression, and printable for histories.
         let size = load.value_size as usize;
-        source.value = (0..size).map(|_| b'!' + (source.next() % 94) as u8).collect();
+        let noise = (0..size.min(NOISE_BYTES)).map(|_| b'!' + (source.next() % 94) as u8);
+        source.value = Vec::from_iter(noise).repeat(size.div_ceil(NOISE_BYTES));
+        source.value.truncate(size);
         source
     }
 
@@ -172,7 +177,8 @@ impl Source {
         (kind, self.key())
     }
 
-    fn key(&mut self) -> u64 {
+    /// The number of the next key.
+    pub(crate) fn key(&mut self) -> u64 {
         if self.skew == 1 {
             return self.next() % self.keys;
         }

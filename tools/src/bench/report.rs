@@ -110,6 +110,7 @@ impl Tally {
             errors: self.errors,
             missing: self.missing,
             pause: has_writes.then_some(pause),
+            commands: vec![],
         }
     }
 }
@@ -125,19 +126,22 @@ pub struct Report {
     missing: u64,
     /// The longest time without an acknowledged write.
     pause: Option<Duration>,
+    /// The commands that each operation has sent instead of a put.
+    pub(crate) commands: Vec<String>,
 }
 
 const QUANTILES: [(&str, f64); 4] =
     [("p50_us", 0.5), ("p90_us", 0.9), ("p99_us", 0.99), ("p999_us", 0.999)];
 
-fn name(kind: Kind) -> &'static str {
-    match kind {
-        Kind::Put => "put",
-        Kind::Get => "get",
-    }
-}
-
 impl Report {
+    fn name(&self, kind: Kind) -> &'static str {
+        match kind {
+            Kind::Put if !self.commands.is_empty() => "command",
+            Kind::Put => "put",
+            Kind::Get => "get",
+        }
+    }
+
     /// Returns the number of measured operations.
     pub(crate) fn ops(&self) -> u64 {
         self.latencies.values().map(Histogram::len).sum()
@@ -171,6 +175,9 @@ impl Report {
             "missing": self.missing,
             "longest_write_pause_ms": self.pause.map(|pause| pause.as_micros() as f64 / 1000.0),
         });
+        if !self.commands.is_empty() {
+            (report["workload"], report["commands"]) = (json!("command"), json!(self.commands));
+        }
         for (kind, histogram) in self.measured() {
             let mut part = json!({
                 "ops": histogram.len(),
@@ -181,7 +188,7 @@ impl Report {
             for (name, quantile) in QUANTILES {
                 part[name] = json!(histogram.value_at_quantile(quantile));
             }
-            report[name(kind)] = part;
+            report[self.name(kind)] = part;
         }
         report
     }
@@ -199,7 +206,8 @@ impl Report {
             load.seconds
         );
         let row = |(kind, histogram): (Kind, &Histogram<u64>)| {
-            let mut row = vec![name(kind).to_string(), thousands(self.per_second(histogram.len()))];
+            let mut row =
+                vec![self.name(kind).to_string(), thousands(self.per_second(histogram.len()))];
             row.extend(
                 QUANTILES.map(|(_, quantile)| millis(histogram.value_at_quantile(quantile))),
             );
@@ -210,7 +218,8 @@ impl Report {
         text += &table(&["", "ops/s", "p50 ms", "p90 ms", "p99 ms", "p99.9 ms", "max ms"], &rows);
         if let Some(pause) = self.pause {
             let ms = pause.as_secs_f64() * 1000.0;
-            text += &format!("\nlongest time without an acknowledged write: {ms:.1} ms\n");
+            let what = if self.commands.is_empty() { "an acknowledged write" } else { "a success" };
+            text += &format!("\nlongest time without {what}: {ms:.1} ms\n");
         }
         if self.missing > 0 {
             let missing = thousands(self.missing);

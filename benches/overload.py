@@ -1,0 +1,144 @@
+#!/usr/bin/env python3
+"""Overloads a store with crowds of clients, while one more client sends a `SET` at a time. It exits with 1 after an error or an election.
+
+A store is a binary of Quorate, or `redis-server`. Each gets a control group for each node, so this needs the right to create those.
+`LOAD:CLIENTS` changes a load's clients, and `+` runs loads together.
+"""
+
+import argparse
+import contextlib
+import json
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+from cold import Server, free_address, own_cgroup
+from pipelines import connect, encode, events
+
+SCRIPT = "for i = 1, 200 do redis.call('hincrby', KEYS[1], i, 1) end"
+TRANSACTION = ["MULTI", "INCR c:__key__", "INCR c:__key__", "EXEC"]
+LOADS: dict[str, tuple[int, list[str]]] = {
+    "pipelines": (200, ["--pipeline=1000"]),
+    "scripts": (2000, [f'--command=EVAL "{SCRIPT}" 1 h:__key__', "--keys=200"]),
+    "values": (500, ["--command=SET v:__key__ __value__", "--value-size=500000", "--keys=100"]),
+    "ranges": (1000, ["--command=LRANGE list 0 -1"]),
+    "transactions": (2000, [*(f"--command={command}" for command in TRANSACTION), "--keys=200"]),
+}
+
+
+class Store:
+    """The servers of a store, and their debug endpoints."""
+
+    def __init__(self, stack: contextlib.ExitStack, args: argparse.Namespace, binary: str) -> None:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-")))
+        args.logs = args.logs or folder
+        self.servers: list[Server] = []
+        self.debug: list[str] = []
+        if Path(binary).name == "redis-server":
+            address = free_address()
+            options = ["--bind", "127.0.0.1", "--port", address.split(":")[1], "--dir", str(folder), "--appendonly", "yes"]
+            self.servers.append(Server(stack, args, [binary, *options, "--appendfsync", "always"], address))
+        else:
+            self.found(stack, args, binary, folder)
+        for server in self.servers:
+            server.client()
+        self.servers[0].client().rpush("list", *[b"v" * 1000] * 1000)
+        self.servers[0].client().set("long", b"v" * 400_000)
+
+    def found(self, stack: contextlib.ExitStack, args: argparse.Namespace, binary: str, folder: Path) -> None:
+        """Makes the directories of a store, and starts its nodes."""
+        with contextlib.ExitStack() as founding:
+            shape = [f"--nodes={args.nodes}", *([f"--groups={args.groups}"] if args.groups else [])]
+            local = [binary, "local", f"--engine={args.engine}", *shape, f"--dir={folder}/store", "--port=0"]
+            ready = next(one for one in events(founding, local) if one["event"] == "ready")
+        for number, node in enumerate(ready["nodes"], 1):
+            config = folder / "store" / f"n{number}" / "node.toml"
+            config.write_text(f"values_on_disk = {json.dumps(args.values_on_disk)}\n{config.read_text()}")
+            self.servers.append(Server(stack, args, [binary, "node", "--config", str(config)], node["resp"]))
+            self.debug.append(node["debug"].removeprefix("http://"))
+
+    def metrics(self, name: str) -> list[float]:
+        """The sum of a metric at each node."""
+        pages = (urllib.request.urlopen(f"http://{address}/metrics").read().decode() for address in self.debug)
+        return [sum(map(float, re.findall(rf"^quorate_{name}{{.*}} (\S+)$", page, re.MULTILINE))) for page in pages]
+
+
+def bench(args: argparse.Namespace, servers: list[Server], clients: int, options: list[str]) -> subprocess.Popen[bytes]:
+    """Starts a load."""
+    nodes = ",".join(server.address for server in servers)
+    common = [f"--node={nodes}", f"--clients={clients}", f"--seconds={args.seconds}", "--json"]
+    return subprocess.Popen([args.bench, "bench", *common, *options], stdout=subprocess.PIPE)
+
+
+def stop_leader(stack: contextlib.ExitStack, args: argparse.Namespace, store: Store) -> list[Server]:
+    """Arranges for the leader to get a signal in the middle of the run. Returns the other servers."""
+    leads = store.metrics("group_leads")
+    leader = store.servers.pop(leads.index(max(leads)))
+    del store.debug[leads.index(max(leads))]
+    timer = threading.Timer(args.seconds / 2, leader.process.send_signal, [signal.Signals[f"SIG{args.signal}"]])
+    timer.start()
+    stack.callback(timer.cancel)
+    return store.servers
+
+
+def measure(args: argparse.Namespace, store: Store, loads: str) -> bool:
+    """Runs loads together, and prints a line. Returns whether there was no error and no election."""
+    with contextlib.ExitStack() as stack:
+        servers = stop_leader(stack, args, store) if args.signal else store.servers
+        changes, running = store.metrics("rsm_leader_changes_total"), []
+        for name, _, clients in (load.partition(":") for load in loads.split("+")):
+            if name == "unread":
+                stack.enter_context(connect(servers[0].address)).sendall(encode(b"GET", b"long") * 2000)
+            else:
+                running.append(bench(args, servers, int(clients or LOADS[name][0]), LOADS[name][1]))
+        running.append(bench(args, servers, 1, ["--command=SET lock v"]))
+        reports: list[Any] = [json.loads(one.communicate()[0]) for one in running]
+    time.sleep(1)
+    elections = max((now - then for now, then in zip(store.metrics("rsm_leader_changes_total"), changes, strict=True)), default=0)
+    errors = [report["errors"] for report in reports if report["errors"]]
+    rates = " + ".join(f"{report['ops_per_second']:,}" for report in reports[:-1])
+    other = reports[-1].get("command", dict.fromkeys(["p50_us", "p99_us", "max_us"], float("inf")))
+    latencies = ", ".join(f"{name} {other[f'{name}_us'] / 1000:.0f} ms" for name in ("p50", "p99", "max"))
+    print(
+        f"{loads:<18} {rates:>8}/s; other client: {latencies};",
+        f"peak {max(server.memory() for server in servers)} MiB; {elections:.0f} elections; errors: {errors or 'none'}",
+        flush=True,
+    )
+    return not errors and (not elections or bool(args.signal))
+
+
+def main() -> None:
+    """Runs each load on each store."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("stores", nargs="+")
+    parser.add_argument("--bench", help="the binary that makes the loads; by default the first store")
+    parser.add_argument("--loads", default=",".join([*LOADS, "+".join(LOADS)]), help="`unread` is a client that reads nothing")
+    parser.add_argument("--engine", default="paxos")
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--groups", type=int, default=0)
+    parser.add_argument("--values-on-disk", action="store_true")
+    parser.add_argument("--signal", choices=["KILL", "STOP"], help="for the leader, in the middle of each load")
+    parser.add_argument("--seconds", type=float, default=30)
+    parser.add_argument("--cgroup", default=own_cgroup(), help="a control group whose children can limit memory")
+    parser.add_argument("--mebibytes", type=int, default=4096, help="the memory of each server")
+    parser.add_argument("--logs", type=Path, help="a directory that keeps the servers' logs")
+    args = parser.parse_args()
+    args.bench = args.bench or args.stores[0]
+    results = []
+    for binary in args.stores:
+        print(binary)
+        for loads in args.loads.split(","):
+            with contextlib.ExitStack() as stack:
+                results.append(measure(args, Store(stack, argparse.Namespace(**vars(args)), binary), loads))
+    sys.exit(not all(results))
+
+
+if __name__ == "__main__":
+    main()
