@@ -21,10 +21,12 @@
 //! - actix's own `Supervisor` does not survive a panic, so [`PendingActor::spawn`] drives the
 //!   context's future itself and catches its panics.
 //! - Timers are kept here, not in the context: actix polls every timer at every wake-up.
-//! - `Stats`, `Timings` and the `Tracer` are memory shared between threads. They are the one exception,
-//!   so that an unresponsive actor can be inspected.
+//! - actix empties a mailbox before any other task runs. Here a busy actor yields every few milliseconds.
+//! - `Stats`, `Timings`, the `Tracer` and the lists of busy links and nodes are memory shared between threads. They are the
+//!   one exception, since they describe actors that cannot answer.
 
 mod busy_links;
+mod busy_nodes;
 mod clock;
 mod context;
 mod driver;
@@ -56,6 +58,17 @@ pub use supervisor::PendingActor;
 pub use timings::{Timings, TimingsView};
 pub use trace::{Cause, Event, EventView, TraceBatch, Tracer};
 pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers, Transport};
+
+/// What only Quorate's own crates need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::busy_nodes::BusyNodes;
+
+    /// The nodes that `node` knows to be busy.
+    pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {
+        node.busy_nodes()
+    }
+}
 
 /// The former name of [`HandledMessage`].
 pub type Handled = HandledMessage;

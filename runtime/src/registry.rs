@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::{
     busy_links::BusyLinks,
+    busy_nodes::BusyNodes,
     clock::HybridClock,
     gate::Gate,
     mailbox::{Inspection, Sender},
@@ -123,6 +124,7 @@ struct Shared {
     clock: OnceLock<fn() -> u64>,
     hybrid_clock: Arc<HybridClock>,
     busy_links: Arc<BusyLinks>,
+    busy_nodes: BusyNodes,
     gate: Gate,
     seed: u64,
     limits: Limits,
@@ -159,6 +161,7 @@ impl Node {
             clock: OnceLock::new(),
             hybrid_clock: Arc::default(),
             busy_links: Arc::default(),
+            busy_nodes: BusyNodes::default(),
             gate: Gate::default(),
             seed,
             limits,
@@ -202,6 +205,10 @@ impl Node {
     /// The links that are carrying a long message.
     pub fn busy_links(&self) -> &Arc<BusyLinks> {
         &self.0.busy_links
+    }
+
+    pub(crate) fn busy_nodes(&self) -> &BusyNodes {
+        &self.0.busy_nodes
     }
 
     /// The clock that orders events across nodes.

@@ -247,7 +247,8 @@ impl Stats {
         self.busy.store(0, Relaxed);
     }
 
-    pub(crate) fn end(&self, kind: usize, from: Name, enqueued_at: u64, began_at: u64) {
+    /// Records that a message is handled. Returns the run time of its handler.
+    pub(crate) fn end(&self, kind: usize, from: Name, enqueued_at: u64, began_at: u64) -> u64 {
         let raw = HandledRaw {
             kind,
             from,
@@ -264,6 +265,7 @@ impl Stats {
             recent.pop_front();
         }
         recent.push_back(raw);
+        raw.run_ns
     }
 
     pub(crate) fn restarted(&self, message: String, injected: bool) {

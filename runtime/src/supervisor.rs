@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-use actix::{AsyncContext, Handler, dev::ContextFut};
+use actix::{AsyncContext, Handler, dev::ContextFut, fut::wrap_future};
 use quorate_protocol::{Message as _, Name};
 use tokio::{
-    task::AbortHandle,
+    task::{AbortHandle, yield_now},
     time::{Instant, Sleep, sleep_until},
 };
 
@@ -27,6 +27,9 @@ use crate::{
     stats::{OwnStep, Stats},
     trace::{Cause, Event},
 };
+
+/// After this much work, an actor lets the other tasks of its thread run. Another thread may refill its mailbox for ever.
+const SLICE: Duration = Duration::from_millis(2);
 
 /// Internal signals from the runtime to an actor.
 pub(crate) enum Signal {
@@ -47,6 +50,8 @@ pub(crate) struct Supervised<A: Actor> {
     ctx: Context<A>,
     crash: Option<CrashMode>,
     is_aborted: Rc<Cell<bool>>,
+    /// The run time of the handlers since the actor last yielded.
+    worked: Duration,
 }
 
 impl<A: Actor> actix::Actor for Supervised<A> {
@@ -75,7 +80,7 @@ impl<A: Actor> actix::Supervised for Supervised<A> {
 impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
     type Result = ();
 
-    fn handle(&mut self, delivery: Delivery<A::Message>, _: &mut Self::Context) {
+    fn handle(&mut self, delivery: Delivery<A::Message>, context: &mut Self::Context) {
         if self.is_aborted.get() {
             return;
         }
@@ -101,8 +106,12 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
             actor.receive(from, message, &mut self.ctx);
         }
         self.ctx.last_moment();
-        stats.end(kind, from, enqueued_at, began_at);
+        self.worked += Duration::from_nanos(stats.end(kind, from, enqueued_at, began_at));
         stats.tracer().end();
+        if self.worked >= SLICE {
+            self.worked = Duration::ZERO;
+            context.wait(wrap_future(yield_now()));
+        }
     }
 }
 
@@ -222,8 +231,14 @@ impl<A: Actor> PendingActor<A> {
         let stats = mailbox.stats.clone();
         let ctx = Context::new(node.clone(), mailbox, context.address(), alarm.clone());
         let make = Box::new(make);
-        let actor =
-            Supervised { actor: None, make, ctx, crash: None, is_aborted: is_aborted.clone() };
+        let actor = Supervised {
+            actor: None,
+            make,
+            ctx,
+            crash: None,
+            is_aborted: is_aborted.clone(),
+            worked: Duration::ZERO,
+        };
         let supervisor = Supervisor {
             context: Box::new(context.into_future(actor)),
             node,

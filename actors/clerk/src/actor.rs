@@ -1,10 +1,12 @@
 //! The clerk's mailbox.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use quorate_kvserver::Message as ToServer;
+use quorate_kvserver::{Message as ToServer, Served};
 use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol, families::Usage};
-use quorate_runtime::{Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender};
+use quorate_runtime::{
+    Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender, internal::busy_nodes,
+};
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
 use crate::{
@@ -126,6 +128,8 @@ impl Effects<ClerkCore<User, Administrator>> for Servers {
 pub struct Clerk {
     driver: Driver<ClerkCore<User, Administrator>>,
     servers: Servers,
+    /// The busy time that the core knows of, and the uptime at which that was last checked.
+    excused: (Duration, Duration),
 }
 
 impl Clerk {
@@ -141,6 +145,16 @@ impl Clerk {
         Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
+            excused: (busy_nodes(ctx.node()).excused(), ctx.uptime()),
+        }
+    }
+
+    fn excuse(&mut self, ctx: &Context<Self>) {
+        let (busy, now) = (busy_nodes(ctx.node()), ctx.uptime());
+        let total = busy.excused();
+        let (known, since) = std::mem::replace(&mut self.excused, (total, now));
+        if total > known {
+            self.driver.core_mut().excuse(total - known, now, |node| busy.was_busy(node, since));
         }
     }
 
@@ -179,6 +193,12 @@ impl Actor for Clerk {
     }
 
     fn receive(&mut self, from: Name, message: Message, ctx: &mut Context<Self>) {
+        // A message without answers says that its node is busy. Older clerks ignore it.
+        if matches!(&message, Inbound::Served(Served { client_id: 0, answers }) if answers.is_empty())
+        {
+            busy_nodes(ctx.node()).note(from.node.machine(), ctx.uptime());
+        }
+        self.excuse(ctx);
         self.driver
             .step_plain(ctx, &mut self.servers, |core, out| core.on_message(from, message, out));
     }
@@ -192,6 +212,7 @@ impl Actor for Clerk {
     }
 
     fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
+        self.excuse(ctx);
         self.driver.step_plain(ctx, &mut self.servers, |core, out| core.on_timer(timer, out));
     }
 }

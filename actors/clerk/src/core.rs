@@ -124,6 +124,20 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.sampler.as_ref().map(|sampler| sampler.usage.clone()).unwrap_or_default()
     }
 
+    /// Leaves time in which a node was busy out of the deadlines (CLERK-11).
+    #[cfg_attr(not(feature = "actor"), expect(dead_code, reason = "only a running node knows it"))]
+    pub(crate) fn excuse(
+        &mut self,
+        time: Duration,
+        now: Duration,
+        was_busy: impl Fn(NodeId) -> bool,
+    ) {
+        self.operations.excuse(time, was_busy);
+        for Submission { header, .. } in &mut self.unplaced {
+            header.since = now.min(header.since + time);
+        }
+    }
+
     fn sample(&mut self, ops: &[(u64, Stream, Op)], now: Duration) {
         if let Some(sampler) = &mut self.sampler {
             sampler.on_time(now, !self.routes.is_unsharded());

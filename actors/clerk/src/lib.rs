@@ -31,6 +31,8 @@
 //!     order of one server's answers. The answer to a long read of cold values says that it is out of that order.
 //! CLERK-10. With a [`MemoryBudget`], an operation with a large request or reply runs only in its turn. The server tells
 //!     the size of such a reply, and executes nothing until the clerk asks again.
+//! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier operation, and
+//!     leave out the time in which a node was busy with commands.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
@@ -66,6 +68,7 @@ mod masters;
 mod messages;
 mod operations;
 mod order;
+mod progress;
 mod retry_time;
 mod routes;
 mod session;

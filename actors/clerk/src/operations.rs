@@ -27,6 +27,7 @@ use crate::{
     config::Config,
     messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
+    progress::Progress,
     retry_time::RetryTime,
     routes::{Lane, Routes},
     session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
@@ -95,6 +96,7 @@ pub(crate) struct Operations<U> {
     retry: RetryTime,
     session: Session,
     order: Order,
+    progress: Progress,
     messages_sent: u64,
     /// Boxed, because the map moves its values whenever one is removed.
     pending: BTreeMap<u64, Box<Pending<U>>>,
@@ -124,6 +126,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             retry: RetryTime::new(config.retry, config.deadline),
             session: Session::new(client_id),
             order: Order::default(),
+            progress: Progress::default(),
             messages_sent: 0,
             pending: BTreeMap::new(),
             cost: 0,
@@ -284,7 +287,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
         fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
         if self.order.has_advances() {
-            fresh.splice(..0, self.release(routes, now));
+            fresh.splice(..0, self.release(routes));
         }
         if self.may_admit() {
             fresh.splice(..0, self.take_admitted(now));
@@ -376,7 +379,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         now: Duration,
     ) -> FollowUp {
         let mut next = FollowUp::default();
-        let limit = self.limit();
+        let (limit, oldest) = (self.limit(), self.pending.keys().next().copied().unwrap_or(0));
         for (token, answer) in answers {
             if self.put_off(token, &answer, now, &mut next) {
                 continue;
@@ -444,6 +447,9 @@ impl<U: Clone + PartialEq> Operations<U> {
                     if let Outcome::Done(_) = outcome {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
                         routes.confirm_hint(pending.shard, pending.server, now);
+                        if let Some(server) = pending.server {
+                            self.progress.note(server, serial, oldest, now);
+                        }
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
@@ -469,7 +475,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let Some(pending) = self.remove(serial) else { return };
         let Pending { op, header, stream, first_part, size, .. } = *pending;
         self.learn_size(&op, size, &outcome);
-        self.order.on_ended(stream, matches!(outcome, Outcome::Done(_)));
+        self.order.on_ended(stream);
         let Some(first) = first_part else {
             return self.follow(Next::Finish(op, outcome), header, server);
         };
@@ -489,8 +495,41 @@ impl<U: Clone + PartialEq> Operations<U> {
         Some(pending)
     }
 
+    /// Extends all deadlines by the time in which a node was busy. The retries at the busy nodes wait as well.
+    pub(crate) fn excuse(&mut self, time: Duration, was_busy: impl Fn(NodeId) -> bool) {
+        for pending in self.pending.values_mut() {
+            pending.limit = (pending.limit + time).min(AGE_MAX);
+            if pending.attempts.is_last_in_doubt()
+                && pending.server.is_some_and(|(_, node)| was_busy(node))
+            {
+                pending.retry_at = pending.retry_at.saturating_add(time);
+            }
+        }
+    }
+
+    /// Restarts the deadlines and retries that are due at `time` from the last answer to an earlier operation (CLERK-11).
+    fn follow_progress(&mut self, time: Duration) {
+        let (limit, retry) = (self.limit(), self.retry.get());
+        for (serial, pending) in &mut self.pending {
+            let since = pending.header.since;
+            if since + pending.limit <= time
+                && let Some(at) = self.progress.anywhere(*serial)
+            {
+                pending.limit = pending.limit.max(at.saturating_sub(since) + limit).min(AGE_MAX);
+            }
+            if pending.retry_at <= time
+                && !is_planted(Bug::WaitIsAnOperation)
+                && pending.attempts.is_last_in_doubt()
+                && let Some(at) = pending.server.and_then(|it| self.progress.at(it, *serial))
+            {
+                pending.retry_at = pending.retry_at.max(at + retry);
+            }
+        }
+    }
+
     /// Gives up the operations whose deadline is at or before `time`.
     pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
+        self.follow_progress(time);
         self.keep_waiting(time);
         let limit = self.limit();
         for serial in

@@ -31,19 +31,12 @@ struct Horizon {
     writes: usize,
 }
 
-/// The operations of a stream that have completed since its parked operations were last checked.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Advance {
-    pub(crate) ended: usize,
-    /// Whether a server has answered one of them.
-    pub(crate) is_served: bool,
-}
-
 /// The parked operations of all streams.
 #[derive(Debug, Default)]
 pub(crate) struct Order {
     parked: BTreeSet<(Stream, u64)>,
-    advances: BTreeMap<Stream, Advance>,
+    /// How many operations of each stream have ended since its parked ones were last checked.
+    advances: BTreeMap<Stream, usize>,
     horizons: BTreeMap<ShardId, Horizon>,
 }
 
@@ -80,11 +73,9 @@ impl Order {
     }
 
     /// Notes that an operation of a stream has ended.
-    pub(crate) fn on_ended(&mut self, stream: Stream, is_served: bool) {
+    pub(crate) fn on_ended(&mut self, stream: Stream) {
         if self.parked(stream).next().is_some() {
-            let advance = self.advances.entry(stream).or_default();
-            advance.ended += 1;
-            advance.is_served |= is_served;
+            *self.advances.entry(stream).or_default() += 1;
         }
     }
 
@@ -93,7 +84,7 @@ impl Order {
         !self.advances.is_empty()
     }
 
-    pub(crate) fn take_advances(&mut self) -> BTreeMap<Stream, Advance> {
+    pub(crate) fn take_advances(&mut self) -> BTreeMap<Stream, usize> {
         std::mem::take(&mut self.advances)
     }
 }

@@ -9,7 +9,9 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Submit};
-use quorate_runtime::{Actor, Context, Directory, Mailbox, PeerSender, Sender};
+use quorate_runtime::{
+    Actor, Context, Directory, Mailbox, PeerSender, Sender, internal::busy_nodes,
+};
 
 use crate::{
     loans::{Deliveries, LoanMessage, Peer, Relay, RelayConfig},
@@ -126,6 +128,7 @@ impl KvServer {
         step: impl FnOnce(&mut Relay, Duration) -> Deliveries,
     ) {
         let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
+        relay.excused = busy_nodes(ctx.node()).excused();
         for ((group, node), messages) in step(relay, ctx.uptime()) {
             // Send newer message types separately, so that an older node can still decode the rest.
             let (old, new): (Vec<_>, Vec<_>) =

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{AGE_MAX, Operations, admission::Size};
+use super::{Operations, admission::Size};
 use crate::{messages::Stream, order::Predecessor, routes::Routes};
 
 /// The minimum number of parked operations to resend when their stream advances. Each completed
@@ -53,17 +53,11 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Returns the parked operations to send now. If a server has answered an operation of a
-    /// stream, the time limits of the stream's waiting operations restart.
-    pub(super) fn release(&mut self, routes: &Routes, now: Duration) -> Vec<u64> {
-        let (mut released, limit) = (vec![], self.limit());
-        for (stream, advance) in self.order.take_advances() {
-            let mut room = RELEASED_MIN + 2 * advance.ended;
-            for serial in self.session.writes(stream).filter(|_| advance.is_served) {
-                if let Some(pending) = self.pending.get_mut(&serial) {
-                    pending.limit = (now - pending.header.since + limit).min(AGE_MAX);
-                }
-            }
+    /// Returns the parked operations to send now.
+    pub(super) fn release(&mut self, routes: &Routes) -> Vec<u64> {
+        let mut released = vec![];
+        for (stream, ended) in self.order.take_advances() {
+            let mut room = RELEASED_MIN + 2 * ended;
             for serial in self.order.parked(stream).collect::<Vec<u64>>() {
                 let predecessor = self.predecessor(serial, routes);
                 if predecessor == Predecessor::None

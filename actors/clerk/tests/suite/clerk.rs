@@ -155,7 +155,8 @@ fn long_read_outlasts_its_deadline_only_while_its_server_reports_progress() {
         }
         assert!(scene.sent().is_empty() && scene.reported().is_empty());
         scene.answer(&sent[0], Answer::Done(Reply::Each(vec![stored(1)])));
-        scene.after(1000).await;
+        // That answer is the last progress of the second read.
+        scene.after(1010).await;
         assert_eq!(
             scene.reported(),
             [(7, Outcome::Done(stored(1))), (8, Outcome::Refused(Refusal::NoQuorum))]

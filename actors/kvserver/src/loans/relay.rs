@@ -82,6 +82,8 @@ pub(crate) struct Relay {
     /// deduplicates it.
     submitted: BTreeMap<(GroupId, StepId), u64>,
     by_serial: BTreeMap<u64, (GroupId, StepId)>,
+    /// The total time during which any node was busy. It does not count towards an operation's patience.
+    pub(crate) excused: Duration,
 }
 
 impl Relay {
@@ -102,6 +104,7 @@ impl Relay {
             last_serial: 0,
             submitted: BTreeMap::new(),
             by_serial: BTreeMap::new(),
+            excused: Duration::ZERO,
         }
     }
 
@@ -182,6 +185,8 @@ impl Relay {
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
             let Envelope { awaits_turn, progress, .. } = envelope;
+            let is_abort = envelope.message.is_abort();
+            let now = if is_abort { now.saturating_sub(self.excused) } else { now };
             // The time limit begins anew with the operation's turn.
             let known = former.get(&id).copied().filter(|it| it.awaits_turn == awaits_turn);
             let mut state = known.unwrap_or(Unanswered {
@@ -198,7 +203,7 @@ impl Relay {
             }
             let wait = match state.repeats {
                 0 if awaits_turn => patience * TURN_PATIENCE,
-                0 if envelope.message.is_abort() => patience,
+                0 if is_abort => patience,
                 repeats => retry * (repeats + 1).min(BACKOFF_MAX),
             };
             let transfer = Duration::from_millis((envelope.bytes / BYTES_PER_MS) as u64);
@@ -206,7 +211,7 @@ impl Relay {
                 state =
                     Unanswered { since: now, repeats: state.repeats.saturating_add(1), ..state };
                 due.push(Envelope { is_repeated: true, ..envelope });
-            } else if has_taken_over && !envelope.message.is_abort() {
+            } else if has_taken_over && !is_abort {
                 // Entries that were applied while the group had no leader still have unsent
                 // messages.
                 state.since = now;
@@ -316,6 +321,20 @@ mod tests {
                 .len()
         });
         assert_eq!(aborts, [0, 0, 0, 1, 0, 1]);
+    }
+
+    #[test]
+    fn operation_is_not_aborted_for_the_time_in_which_a_node_was_busy() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let own = Peer { group: GroupId(1), nodes: vec![me] };
+        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
+        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        relay.on_outbox(vec![], true, Duration::ZERO);
+        let aborts = [(0, 0), (5, 5), (6, 5)].map(|(now, excused)| {
+            relay.excused = second * excused;
+            relay.on_unsettled(vec![abort.clone()], second * now).len()
+        });
+        assert_eq!(aborts, [0, 0, 1]);
     }
 
     #[test]
