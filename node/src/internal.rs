@@ -21,7 +21,10 @@ use crate::{
         clients::describe,
         command_path::{CommandPath, Machine},
     },
-    group::{actors::Services, settings::first_stage},
+    group::{
+        actors::{Facilities, Services},
+        settings::first_stage,
+    },
     members::{
         peer_directory::PeerDirectory,
         reachable,
@@ -95,7 +98,7 @@ pub fn spawn(
         listener: listener.reader(),
         site,
         archiver,
-        cold: cold.clone(),
+        facilities: Facilities { cold: cold.clone(), consensus: None },
     };
     let hosted = spawn_in_node(services, config, list, state)?;
 

@@ -1,11 +1,12 @@
 //! Runs a node as a process, with a real disk, sockets and threads.
 //!
 //! ```text
-//!   main thread      clerk, cluster links, shardmaster; the next two rows where cores are scarce
-//!   client threads   gateway, sockets
-//!   group threads    consensus, rsm, kvserver
-//!   http thread      debug endpoints
-//!   others           those of every node, see `host`
+//!   main thread        clerk, shardmaster; the next two rows where cores are scarce
+//!   client threads     gateway, sockets
+//!   group threads      rsm, kvserver
+//!   consensus thread   engines, cluster links
+//!   http thread        debug endpoints
+//!   others             those of every node, see `host`
 //! ```
 
 use std::{

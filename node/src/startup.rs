@@ -42,17 +42,18 @@ use crate::{
         admin::{self, AdminService},
         archive::{ArchiveService, PendingArchiver},
         clients::{ConfigurationCache, describe},
-        command_path::{CommandPath, Machine},
+        command_path::{CommandPath, Machine, report_busy},
         gateway_threads::{self, PendingGateway},
         log_windows,
         monitor::{self, Meters},
         upgrade,
     },
     group::{
-        actors::{Directories, Services},
+        actors::{Directories, Facilities, Services},
         settings::{SHARDS, first_groups, first_stage, group_config},
     },
     host::{
+        consensus::ConsensusThread,
         links::{self, Links},
         protection::remember_users,
         resources::{ClientPorts, Resources},
@@ -116,7 +117,9 @@ struct Wiring<'a> {
     link_events: Sender<(NodeId, bool)>,
     reachable: Reachable,
     members: Members,
-    _gateway_thread: OwnedThread,
+    consensus: ConsensusThread,
+    /// Those of the gateway and of consensus.
+    _threads: [OwnedThread; 2],
 }
 
 /// Actors that have an address, and do not run yet.
@@ -184,6 +187,9 @@ impl<'a> Wiring<'a> {
         };
         let (stage, outside) = (first_stage(&resources.config), name(Role::Outside));
         let members = tracker::start(peer_directory, stage, division, subscribers, outside);
+        let report = report_busy(Arc::new(links.clone()), members.clone());
+        let (consensus, consensus_thread) =
+            ConsensusThread::start(site(&resources.extras).memory_bytes, report);
         let wiring = Wiring {
             resources,
             ports,
@@ -198,7 +204,8 @@ impl<'a> Wiring<'a> {
             link_events,
             reachable,
             members,
-            _gateway_thread: gateway_thread,
+            consensus,
+            _threads: [gateway_thread, consensus_thread],
         };
         Ok((wiring, actors))
     }
@@ -256,7 +263,10 @@ impl<'a> Wiring<'a> {
             listener,
             site: site(&resources.extras),
             archiver: Some(self.archiver.mailbox.clone()),
-            cold: host.cold.clone(),
+            facilities: Facilities {
+                cold: host.cold.clone(),
+                consensus: Some(self.consensus.clone()),
+            },
         };
         let Hosted { replicas, placement } = hosting::spawn_in_node(services, config, list, state)?;
         let awaited = replicas.awaited();
@@ -370,10 +380,18 @@ impl<'a> Frontend<'a> {
         let (own, known) = (replicas.clone(), members.clone());
         actix_rt::spawn(upgrade::report(own, links.clone(), known, is_pinned, wiring.name));
         let peer_events = self.groups.command_path().peer_events(wiring.link_events.clone());
+        let peer_events = gateway_threads::on_this_thread(peer_events);
         let peers = members.peer_directory().peers();
         let exchange = Arc::new(Exchange::new(wall_us()));
         inboxes.open([(wiring.name, exchange.clone() as _)]);
-        links::start(resources, host, links, inboxes, peers, peer_events)?;
+        links::start(
+            resources,
+            (host, Some(&wiring.consensus)),
+            links,
+            inboxes,
+            peers,
+            peer_events,
+        )?;
         // The members may have changed while there were no links.
         members.tell(wiring.name);
         let (sources, mut extras) = (self.sources(exchange)?, Extras::default());

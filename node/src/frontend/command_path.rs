@@ -14,11 +14,11 @@ use quorate_gateway::{
     AccessControl, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
     Redirect as GatewayRedirect, Totals, Usage, internal::Wiring,
 };
-use quorate_kvserver::users::Users;
+use quorate_kvserver::{Served, users::Users};
 use quorate_persistence::ColdTier;
-use quorate_protocol::{Name, NodeId};
+use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::Changed;
-use quorate_runtime::{Mailbox, Peers, PendingActor, Sender, Transport};
+use quorate_runtime::{Link, Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
 use quorate_tls::Encryption;
 use tokio::task::AbortHandle;
@@ -65,6 +65,18 @@ pub(crate) struct Machine {
     /// Calls [`CommandPath::look`] on the thread of the replicas.
     pub(crate) look: Sender<()>,
     pub(crate) admin: Sender<(Manage, Sender<MembershipOutcome>)>,
+}
+
+/// Returns the sender that tells the clerks of the other nodes that this one is busy.
+pub(crate) fn report_busy(transport: Arc<dyn Transport>, members: Members) -> Sender<()> {
+    let clerks = Link::<ToClerk>::new(GroupId(0), Role::Clerk, transport);
+    Sender::from_fn(move |from, ()| {
+        let report = ToClerk::Served(Served { client_id: 0, answers: vec![] });
+        let others = members.peer_directory().machines().into_iter();
+        for node in others.filter(|node| *node != from.node.machine()) {
+            clerks.send(from, node, &report);
+        }
+    })
 }
 
 impl CommandPath {

@@ -45,11 +45,11 @@ fn choose(wanted: &str, cores: usize) -> Result<usize, NodeError> {
 }
 
 /// Returns a sender that calls `sender` on this thread, so that it does not race with this thread's actors.
-pub(crate) fn on_this_thread(sender: Sender<()>) -> Sender<()> {
+pub(crate) fn on_this_thread<T: Send + 'static>(sender: Sender<T>) -> Sender<T> {
     let thread = Arbiter::current();
-    Sender::from_fn(move |from, ()| {
+    Sender::from_fn(move |from, message| {
         let sender = sender.clone();
-        thread.spawn_fn(move || sender.send(from, ()));
+        thread.spawn_fn(move || sender.send(from, message));
     })
 }
 

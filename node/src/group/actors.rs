@@ -29,7 +29,9 @@ use crate::{
         config::{Engine, GroupConfig, NamedInboxes},
         engine::engine,
         journal::follow_level,
+        watchdog,
     },
+    host::consensus::ConsensusThread,
     members::reachable::Reachable,
 };
 
@@ -88,7 +90,24 @@ pub fn replicated<M: ReplicatedMachine>(
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,
 ) -> Group<M> {
-    replica(node, config, empty, (watcher, None), transport, journal, (files, None))
+    replica(
+        node,
+        config,
+        empty,
+        (watcher, None),
+        transport,
+        journal,
+        (files, Facilities::default()),
+    )
+}
+
+/// What a node may offer its replicas.
+#[derive(Clone, Default)]
+pub(crate) struct Facilities {
+    /// Takes the values that leave memory.
+    pub(crate) cold: Option<ColdTier>,
+    /// Runs the engines. Without it, an engine shares its replica's thread.
+    pub(crate) consensus: Option<ConsensusThread>,
 }
 
 /// The receiver of a machine's messages for other groups.
@@ -102,7 +121,7 @@ fn replica<M: ReplicatedMachine>(
     (watcher, outbox): (Option<Sender<StateChanged>>, Option<Relay<M>>),
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
-    (files, cold): (&Mailbox<FilesMessage>, Option<ColdTier>),
+    (files, Facilities { cold, consensus }): (&Mailbox<FilesMessage>, Facilities),
 ) -> Group<M> {
     let rsm_actor = PendingActor::<RsmActor<M>>::new(node, config.name(Role::Rsm));
     let snapshots_actor =
@@ -113,8 +132,15 @@ fn replica<M: ReplicatedMachine>(
     let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
     let intake = cold.clone().map(Intake::new);
     let guarded = intake.as_ref().map(|intake| intake.transport(transport.clone()));
-    let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } =
-        engine(node, config, guarded.as_ref().unwrap_or(transport), journal, events);
+    let guarded = guarded.unwrap_or_else(|| transport.clone());
+    let (own, settings, shared) = (node.clone(), config.clone(), journal.clone());
+    let start = move |transport: &_| engine(&own, &settings, transport, &shared, events);
+    let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } = match &consensus {
+        Some(thread) => {
+            watchdog::start_engine(thread, (node.clone(), rsm.stats().clone()), guarded, start)
+        }
+        None => start(&guarded),
+    };
     if let Some(intake) = &intake {
         inboxes.values_mut().for_each(|inbox| *inbox = intake.inbox(inbox.clone()));
     }
@@ -225,14 +251,14 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
-    kv_group_with(services, config, None)
+    kv_group_with(services, config, Facilities::default())
 }
 
-/// Like [`kv_group`]. The replica leaves its values to `cold`.
+/// Like [`kv_group`], with the node's facilities.
 pub(crate) fn kv_group_with(
     services: &Services,
     config: &GroupConfig,
-    cold: Option<ColdTier>,
+    facilities: Facilities,
 ) -> KvGroup {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
@@ -249,7 +275,7 @@ pub(crate) fn kv_group_with(
     let server = server_actor.mailbox();
     let outbox = has_shardmaster.then(|| server.sender());
     let mut group =
-        replica(node, config, empty, (watcher, outbox), transport, journal, (files, cold));
+        replica(node, config, empty, (watcher, outbox), transport, journal, (files, facilities));
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
     let clerks: PeerSender<Served> = match clerk {
@@ -295,6 +321,15 @@ pub fn master_group(
     services: &Services,
     config: &GroupConfig,
 ) -> (Group<ShardMaster>, Mailbox<ToMaster>) {
+    master_group_with(services, config, None)
+}
+
+/// Like [`master_group`]. The engine runs on `consensus`.
+pub(crate) fn master_group_with(
+    services: &Services,
+    config: &GroupConfig,
+    consensus: Option<ConsensusThread>,
+) -> (Group<ShardMaster>, Mailbox<ToMaster>) {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let pending = PendingActor::<ShardMasterActor>::new(node, config.name(Role::ShardMaster));
     let service = pending.mailbox();
@@ -304,7 +339,8 @@ pub fn master_group(
         to.send(from, changed);
         revised.iter().for_each(|revised| revised.send(from, ()));
     }));
-    let mut group = replicated(node, config, empty, watcher, transport, journal, files);
+    let files = (files, Facilities { cold: None, consensus });
+    let mut group = replica(node, config, empty, (watcher, None), transport, journal, files);
     group.inboxes.insert(service.name(), service.inbox());
     directories.masters.add(service.clone());
     let (migrators, own_clerk) = (directories.migrators.clone(), clerk.clone());

@@ -11,7 +11,7 @@ use quorate_runtime::{Envelope, Sender, Transport};
 
 use crate::{
     error::NodeError,
-    host::{copies, resources::Resources, threads::Host},
+    host::{consensus::ConsensusThread, copies, resources::Resources, threads::Host},
 };
 
 /// The links to other nodes. They are set late, since the groups are wired first.
@@ -35,10 +35,10 @@ impl Transport for Links {
 }
 
 /// Starts the links, after which `links` delivers messages. `peer_events` receives changes in
-/// reachability.
+/// reachability. Without a `thread`, the links run on this one.
 pub(crate) fn start(
     resources: &Resources,
-    host: &Host,
+    (host, thread): (&Host, Option<&ConsensusThread>),
     links: &Links,
     inboxes: &Inboxes,
     peers: Vec<Peer>,
@@ -64,24 +64,27 @@ pub(crate) fn start(
         };
         peer_events.send(from, event);
     });
-    let handle = quorate_cluster::spawn(
-        &host.node,
-        ClusterConfig {
-            cluster_id: resources.config.cluster(),
-            me: resources.me,
-            encryption: resources.encryptions.as_ref().map(|both| both.nodes.clone()),
-            listen: resources.peer.try_clone()?,
-            peers,
-            founder: resources.dir.identity().founder,
-            protocol: Protocol::NEWEST,
-            pins: resources.pins.clone(),
-            save_pins,
-            copy_check: Some(copies::check(resources, host)),
-            inboxes: inboxes.clone(),
-            peer_events: vec![peer_events],
-            faults: Faults::none(),
-            bounds: Bounds::default(),
-        },
-    );
-    links.0.set(handle).map_err(|_| NodeError::LinksSetTwice)
+    let config = ClusterConfig {
+        cluster_id: resources.config.cluster(),
+        me: resources.me,
+        encryption: resources.encryptions.as_ref().map(|both| both.nodes.clone()),
+        listen: resources.peer.try_clone()?,
+        peers,
+        founder: resources.dir.identity().founder,
+        protocol: Protocol::NEWEST,
+        pins: resources.pins.clone(),
+        save_pins,
+        copy_check: Some(copies::check(resources, host)),
+        inboxes: inboxes.clone(),
+        peer_events: vec![peer_events],
+        faults: Faults::none(),
+        bounds: Bounds::default(),
+    };
+    let (node, links) = (host.node.clone(), links.clone());
+    let start = move || links.0.set(quorate_cluster::spawn(&node, config)).is_ok();
+    let is_first = match thread {
+        Some(thread) => thread.run(start),
+        None => start(),
+    };
+    if is_first { Ok(()) } else { Err(NodeError::LinksSetTwice) }
 }

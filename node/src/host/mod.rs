@@ -1,6 +1,7 @@
 //! The node's operating system resources: directory, sockets, certificates and threads.
 
 pub(crate) mod cold;
+pub(crate) mod consensus;
 pub(crate) mod copies;
 pub(crate) mod damage;
 pub(crate) mod descriptors;

@@ -29,7 +29,7 @@ use crate::{
     ask::ask,
     error::HostingError,
     group::{
-        actors::Services,
+        actors::{Facilities, Services},
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
@@ -97,7 +97,7 @@ pub(crate) struct NodeState {
     pub(crate) listener: Listener,
     pub(crate) site: Site,
     pub(crate) archiver: Option<Mailbox<ToArchiver>>,
-    pub(crate) cold: Option<ColdTier>,
+    pub(crate) facilities: Facilities,
 }
 
 enum Event {
@@ -156,7 +156,12 @@ pub fn spawn_followed(
         services,
         config,
         list,
-        NodeState { site, archiver, cold, ..NodeState::default() },
+        NodeState {
+            site,
+            archiver,
+            facilities: Facilities { cold, consensus: None },
+            ..NodeState::default()
+        },
     )
 }
 
@@ -165,7 +170,7 @@ pub(crate) fn spawn_in_node(
     services: Services,
     settings: HostingConfig,
     list: Option<ReplicaList>,
-    NodeState { members, reachable, listener, site, archiver, cold }: NodeState,
+    NodeState { members, reachable, listener, site, archiver, facilities }: NodeState,
 ) -> Result<Hosted, HostingError> {
     let me = services.node.id();
     let sharding = ShardingStage::of_settings(settings.groups.contains_key(&MASTERS));
@@ -184,7 +189,7 @@ pub(crate) fn spawn_in_node(
         reachable,
         listener.clone(),
         archiver,
-        cold,
+        facilities,
     );
     let routing = Publisher::default();
     let mut replicas = Replicas::new(runner.reader(), routing.reader(), listener);

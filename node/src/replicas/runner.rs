@@ -9,7 +9,6 @@ use std::{
 use actix_rt::Arbiter;
 use quorate_archiver::Message as ToArchiver;
 use quorate_membership::Replica;
-use quorate_persistence::ColdTier;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, ShardingStage};
 use quorate_rsm::Message as ToRsm;
 use quorate_runtime::Mailbox;
@@ -18,7 +17,7 @@ use tokio::task::AbortHandle;
 use crate::{
     error::HostingError,
     group::{
-        actors::{Directories, Services, kv_group_with, master_group},
+        actors::{Directories, Facilities, Services, kv_group_with, master_group_with},
         config::{GroupConfig, NamedInboxes},
         settings::MASTERS,
     },
@@ -37,12 +36,12 @@ use crate::{
 /// already in the set when the update is announced.
 pub(super) struct Runner {
     set: Publisher<ReplicaSet>,
-    /// The threads for groups, and the groups of each. If empty, the groups run on this thread.
+    /// The threads for groups, and the groups of each. If empty, their commands run on this thread.
     threads: Vec<(OwnedThread, BTreeSet<GroupId>)>,
     reachable: Reachable,
     listener: Listener,
     archiver: Option<Mailbox<ToArchiver>>,
-    cold: Option<ColdTier>,
+    facilities: Facilities,
 }
 
 impl Runner {
@@ -54,13 +53,13 @@ impl Runner {
         reachable: Reachable,
         listener: Listener,
         archiver: Option<Mailbox<ToArchiver>>,
-        cold: Option<ColdTier>,
+        facilities: Facilities,
     ) -> Runner {
         let sharding = sharding.max(ShardingStage::of_division(division.as_ref()));
         let set = Publisher::new(ReplicaSet { division, sharding, ..ReplicaSet::default() });
         let threads =
             (0..threads).map(|_| (OwnedThread(Some(Arbiter::new())), BTreeSet::new())).collect();
-        Runner { set, threads, reachable, listener, archiver, cold }
+        Runner { set, threads, reachable, listener, archiver, facilities }
     }
 
     pub(super) fn reader(&self) -> Published<ReplicaSet> {
@@ -104,15 +103,16 @@ impl Runner {
     ) -> Result<(NamedInboxes, Replica), HostingError> {
         let group = config.group;
         if group == MASTERS {
-            let (master, _) = master_group(services, &config);
+            let (master, _) =
+                master_group_with(services, &config, self.facilities.consensus.clone());
             let started = (master.inboxes.clone(), master.replica.clone());
             self.set.update(|set| set.master = Some(Arc::new(master)));
             return Ok(started);
         }
-        let (services, cold) = (services.clone(), self.cold.clone());
+        let (services, facilities) = (services.clone(), self.facilities.clone());
         let follow = self.archiver.as_ref().map(quorate_archiver::follow);
         let start = move || {
-            let store = kv_group_with(&services, &config, cold);
+            let store = kv_group_with(&services, &config, facilities);
             // This comes before the replica's first step, so the archiver misses no entry.
             follow.into_iter().for_each(|follow| store.group.rsm.send_aside(follow));
             store
@@ -142,6 +142,8 @@ impl Runner {
         let aborts = store.map(|store| store.group.aborts.clone()).unwrap_or_default();
         // A thread that is gone runs no actors either.
         let _ = self.on_thread_of(group, move || aborts.iter().for_each(AbortHandle::abort));
+        // The engine may be in the middle of a step.
+        self.facilities.consensus.iter().for_each(|thread| thread.run(|| ()));
         self.threads.iter_mut().for_each(|(_, groups)| _ = groups.remove(&group));
         let Directories { servers, migrators, memberships, .. } = &services.directories;
         servers.remove(group);

@@ -163,7 +163,7 @@ fn begin<M: ReplicatedMachine>(
         memberships.iter().for_each(|membership| membership.send(from, event));
     });
     let peers = peer_directory.peers();
-    links::start(resources, host, &links, &inboxes, peers, peer_events)?;
+    links::start(resources, (host, None), &links, &inboxes, peers, peer_events)?;
     Ok(replica)
 }
 
