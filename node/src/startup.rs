@@ -358,6 +358,7 @@ impl<'a> Groups<'a> {
             clients_max: resources.clients_max,
             clock: Some(wall_us),
             usage: Some(usage),
+            memory_bytes: site(&resources.extras).memory_bytes,
             look: gateway_threads::on_this_thread(path.look(newest)),
             admin: admin_calls,
         };

@@ -47,6 +47,7 @@ mod nemesis;
 mod node_memory;
 mod operators;
 mod order;
+mod overload;
 mod page;
 mod pipes;
 mod programs;

@@ -79,6 +79,8 @@ fn places(help: &str, subcommand: &str) -> (usize, usize) {
 }
 
 fn check(line: &str, arguments: &str) {
+    // A quoted text is one word.
+    let arguments = Vec::from_iter(arguments.split('\'').step_by(2)).join("text");
     let mut words = arguments.split_whitespace();
     let subcommand = words.next().unwrap_or_else(|| panic!("`{line}` names no subcommand"));
     let mut subcommand = subcommand.to_string();
@@ -172,6 +174,7 @@ const OTHERWISE: &[(&str, &str, &str)] = &[
         "export QUORATE_URL",
         "packaging/zones.sh takes the line of `init`",
     ),
+    ("docs/operate/load.md", "quorate bench", "tests/processes/overload.rs"),
     ("docs/operate/by-hand.md", "cd ", "packaging/three-machines.sh is there"),
     ("docs/operate/packages.md", "cargo build", "cargo"),
     ("docs/operate/packages.md", "packaging/debian.sh", "packaging/test.sh and .ci/run"),

@@ -23,12 +23,16 @@ mod timer;
 mod user_sync;
 mod users;
 
-use std::{collections::BTreeSet, rc::Rc, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    rc::Rc,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::BytesMut;
 use quorate_clerk::{CallOutcomes, Outcomes};
 use quorate_protocol::{Name, NodeId};
-use quorate_runtime::{Actor, Context, Sender};
+use quorate_runtime::{Actor, Context, Sender, internal::busy_nodes};
 use quorate_shardmaster::Configuration;
 use tokio::time::Instant;
 
@@ -91,6 +95,7 @@ pub fn gateway(
     let mut info = config.info.clone();
     info.redirect = config.redirect;
     info.clients_max = config.clients_max as u64;
+    info.gauges.memory_bytes = config.memory_bytes;
     info.access.begin_waiting();
     info.topology.on_groups(config.groups.clone());
     if config.is_divided {
@@ -155,6 +160,28 @@ impl Gateway {
         self.info.now_us = self.began_us + ctx.uptime().as_micros() as u64;
         self.info.clock_us = self.config.clock.map_or(self.info.now_us, |clock| clock());
         self.info.uptime_s = self.info.now_us.saturating_sub(self.began_us) / 1_000_000;
+        let (excused, room) = (busy_nodes(ctx.node()).excused(), self.clients.room(&self.info));
+        self.requests.admission.update(ctx.uptime(), excused, room);
+    }
+
+    /// Gives their turns to the waiting clients for which there is room.
+    fn admit_waiting(&mut self, ctx: &mut Context<Self>) {
+        while let Some((id, verdict)) = self.requests.admission.next() {
+            if let Some(client) = self.clients.get_mut(&id) {
+                let waited = client.place.decide(verdict, ctx.uptime());
+                self.config.counts.totals.waited_us.fetch_add(waited.as_micros() as u64, Relaxed);
+                self.advance(id, ctx);
+            }
+        }
+        let waiting = self.requests.admission.waiting() as u64;
+        self.config.counts.totals.waiting_clients.store(waiting, Relaxed);
+    }
+
+    /// Has the waiting clients checked after the queued messages, each of which may make room.
+    fn admit_soon(&self, ctx: &mut Context<Self>) {
+        if self.requests.admission.waiting() > 0 {
+            ctx.request_flush();
+        }
     }
 
     /// Advances a connection as far as possible. Queues its requests for the clerk, and writes its
@@ -236,10 +263,10 @@ impl Gateway {
             if client.connection.has_requests() {
                 self.config.counts.update_info(&mut self.info);
             }
-            let (calls, has_refused) = self.requests.read(id, client, &self.info, ctx);
+            let (calls, has_more) = self.requests.read(id, client, &self.info, ctx);
             has_side_effects |= client.connection.has_side_effects();
             // An immediate reply may unblock further requests.
-            if calls.is_empty() && !has_refused {
+            if calls.is_empty() && !has_more {
                 return Some(has_side_effects);
             }
             calls.into_iter().for_each(|(seq, call)| self.on_call(id, seq, call, ctx));
@@ -264,7 +291,7 @@ impl Gateway {
         // Consecutive replies to one client share a write.
         let mut current = None;
         for (token, outcome) in outcomes {
-            let Some((id, seq)) = self.requests.settle(token) else { continue };
+            let Some((id, seq)) = self.requests.settle(token, &outcome) else { continue };
             if let Some(former) = current.take_if(|former| *former != id) {
                 self.advance(former, ctx);
             }
@@ -482,9 +509,14 @@ impl Actor for Gateway {
             }
             self.write_pushes_soon(ctx);
         }
+        self.admit_soon(ctx);
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
+        if self.requests.admission.waiting() > 0 {
+            self.update_time(ctx);
+            self.admit_waiting(ctx);
+        }
         self.requests.flush(ctx);
         for id in self.pushes.take_unwritten(&mut self.clients) {
             self.write_pushed(id, ctx);
@@ -509,6 +541,7 @@ impl Actor for Gateway {
                 }
                 self.ask_for_blocked(ctx);
                 self.clients.look(&mut self.info, ctx.now());
+                self.requests.admission.forget_idle();
                 self.sweep();
                 // This runs without clients too, so a new client's INFO is current.
                 self.look(ctx);
@@ -519,5 +552,6 @@ impl Actor for Gateway {
                 self.confirm_listeners(ctx);
             }
         }
+        self.admit_soon(ctx);
     }
 }

@@ -1,6 +1,6 @@
 //! The memory that clients may hold in a gateway (GATEWAY-4).
 //!
-//! A node with values on disk may have far less memory than data, and its replies are copies. So its limits follow its memory.
+//! The limits follow the node's memory.
 
 use crate::{NodeInfo, socket::READ_BYTES};
 
@@ -21,7 +21,6 @@ pub(crate) struct ClientMemory {
     pub(crate) unread: usize,
     /// The estimated size of one client's replies in flight.
     pub(crate) replies: usize,
-    pub(crate) is_on_disk: bool,
 }
 
 impl ClientMemory {
@@ -30,20 +29,23 @@ impl ClientMemory {
         free_input: READ_BYTES,
         unread: 1024 * MIB,
         replies: 16 * MIB,
-        is_on_disk: false,
     };
 
     pub(crate) fn of(node: &NodeInfo) -> ClientMemory {
         let usual = ClientMemory::USUAL;
-        let Some(cold) = &node.replicas.cold else { return usual };
-        let budget = (cold.resident_bytes_max as usize).max(128 * MIB);
+        // With values on disk, a lower `maxmemory` takes the place of this half.
+        let half =
+            node.replicas.cold.map_or(node.gauges.memory_bytes / 2, |it| it.resident_bytes_max);
+        if half == 0 {
+            return usual;
+        }
+        let budget = (half as usize).max(128 * MIB);
         let share = budget / 32 / node.counters.clients.max(1) as usize;
         ClientMemory {
             input: usual.input.min(budget / 16),
             free_input: (2 * share).clamp(FREE_INPUT_MIN, usual.free_input),
             unread: (budget / 2).min(usual.unread),
             replies: share.clamp(REPLY_BYTES_MIN, usual.replies),
-            is_on_disk: true,
         }
     }
 }
@@ -55,7 +57,7 @@ mod tests {
     use quorate_kvserver::{Reply, Value};
 
     use super::*;
-    use crate::{ColdStats, Connection, Session};
+    use crate::{Connection, Session};
 
     /// Answers all that the connection submits with a value of 100 KB. Returns the number of commands.
     fn serve(connection: &mut Connection, node: &NodeInfo) -> usize {
@@ -69,10 +71,9 @@ mod tests {
     }
 
     #[test]
-    fn replies_from_disk_wait_for_their_reader_and_its_requests_are_still_taken() {
+    fn replies_wait_for_their_reader_and_its_requests_are_still_taken() {
         let mut node = NodeInfo::default();
-        node.replicas.cold =
-            Some(ColdStats { resident_bytes_max: 256 << 20, ..ColdStats::default() });
+        node.gauges.memory_bytes = 512 << 20;
         node.counters.clients = 8;
         let connection = &mut Connection::new(Session::new(1, String::new(), String::new(), 0));
         connection.feed(&b"GET a\r\n".repeat(1000));

@@ -21,6 +21,7 @@ use quorate_clerk::Outcome;
 use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
+pub(crate) use self::long_replies::ReplySizes;
 use self::{
     pending::{Pending, Responder, changes_users, lost, of_reads},
     reply_queue::ReplyQueue,
@@ -31,6 +32,7 @@ pub use self::{
 };
 use crate::{
     MembershipOutcome, NodeInfo, Session, Tally, Transaction,
+    admission::Demand,
     client_memory::ClientMemory,
     cmd::{self, Action, Shape, Tracking},
     command_stats::Completion,
@@ -50,7 +52,7 @@ pub struct Connection {
     session: Session,
     decoder: Decoder,
     replies: ReplyQueue,
-    /// A request that has been decoded, but must wait for others (GATEWAY-2).
+    /// A request that has been decoded, but must wait for others (GATEWAY-2) or for admission (GATEWAY-10).
     held: Option<(Work, Pending)>,
     /// The keys that the held request reads, if the client tracks them.
     held_reads: Vec<Key>,
@@ -139,6 +141,16 @@ impl Connection {
     /// Decodes buffered requests up to the limits, and returns their submissions in request order.
     /// Replies immediately where possible.
     pub fn advance(&mut self, node: &NodeInfo) -> Vec<Submission> {
+        self.advance_while(node, &mut |_, _, _| true)
+    }
+
+    /// Like [`Connection::advance`], but stops at an operation that `admits` rejects. Its last argument says whether further
+    /// requests have arrived.
+    pub(crate) fn advance_while(
+        &mut self,
+        node: &NodeInfo,
+        admits: &mut dyn FnMut(&Op, Demand, bool) -> bool,
+    ) -> Vec<Submission> {
         for (begun, access, has_failed) in self.replies.drain_ended() {
             let (command, took_us) = (begun.command, begun.took_us(node));
             let answered = Completion { command, access, took_us, is_rejected: false, has_failed };
@@ -152,7 +164,21 @@ impl Connection {
             if let Some((mut work, mut pending)) = self.held.take() {
                 self.replies.put_in_order((&mut work, &mut pending), &mut submissions, node);
                 let is_paused = node.pauses(true) && !matches!(work, Work::Gateway(_));
-                if is_paused || self.replies.conflicts(&pending) {
+                let mut is_admitted = || match &work {
+                    Work::Operate(op) => {
+                        let reply = self
+                            .replies
+                            .long_replies
+                            .expected(pending.begun.command, &node.gauges.reply_sizes);
+                        admits(
+                            op,
+                            demand(op, pending.bytes + reply, node),
+                            self.decoder.buffered() > 0,
+                        )
+                    }
+                    _ => true,
+                };
+                if is_paused || self.replies.conflicts(&pending) || !is_admitted() {
                     self.held = Some((work, pending));
                     break;
                 }
@@ -566,14 +592,6 @@ impl Connection {
         };
         let protocol = self.session.protocol;
         let changes_users = matches!(&work, Work::Operate(op) if changes_users(op));
-        let items = match &work {
-            // A command on all keys runs once in each shard.
-            Work::Operate(op) if op.slots().any(|(first, last)| first < last) => {
-                op.items() + node.shards().map_or(0, usize::from)
-            }
-            Work::Operate(op) => op.items(),
-            _ => 0,
-        };
         let pending = Pending {
             responder,
             protocol,
@@ -582,7 +600,6 @@ impl Connection {
             changes_users,
             may_block: self.may_wait.is_some(),
             bytes,
-            items,
             begun,
         };
         self.held = Some((work, pending));
@@ -602,4 +619,12 @@ impl Connection {
             self.session.last_command == "client|caching" || self.session.transaction.is_some();
         reads
     }
+}
+
+/// The demand of an operation whose request and expected reply have these bytes.
+fn demand(op: &Op, bytes: usize, node: &NodeInfo) -> Demand {
+    // A command on all keys runs once in each shard.
+    let is_about_all = op.slots().any(|(first, last)| first < last);
+    let shards = node.shards().filter(|_| is_about_all).map_or(0, usize::from);
+    Demand::new(bytes, op.items() + shards, op.calls().filter(|call| call.is_script()).count())
 }

@@ -23,8 +23,8 @@
 //! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`]
 //!     operations, and about [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only
 //!     writes may leave more unread, as long as the total of all clients is below 1 GiB. Requests
-//!     that copy values into their replies are also limited by the size of the latest such replies.
-//!     With values on disk, these limits follow the memory.
+//!     that return values are also limited by the size of the latest such replies. These limits follow the
+//!     node's memory.
 //! GATEWAY-5. Bad input affects only its own connection.
 //! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known,
 //!     alive or members. No client is redirected to the node that it asked, or to a guessed leader.
@@ -34,6 +34,8 @@
 //!     before it serves again. A gateway always answers commands about its node, since an operator
 //!     needs them to repair a cluster.
 //! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was asked.
+//! GATEWAY-10. Load makes a command wait, and never fail. A command that waits for admission is refused only if its lane has
+//!     answered nothing for a whole deadline.
 //!
 //! # Deviations
 //! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at
@@ -51,6 +53,7 @@
 
 mod access_log;
 mod actor;
+mod admission;
 mod channels;
 mod client_memory;
 pub mod cmd;
@@ -118,6 +121,7 @@ pub mod internal {
             gateway,
             listeners::{Ports, connect},
         },
+        admission::OPERATIONS_MAX,
         pipe::Pipe,
     };
 }

@@ -12,7 +12,8 @@ use std::{
 use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
 use quorate_gateway::{
     AccessControl, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
-    Redirect as GatewayRedirect, Totals, Usage, internal::Wiring,
+    Redirect as GatewayRedirect, Totals, Usage,
+    internal::{OPERATIONS_MAX, Wiring},
 };
 use quorate_kvserver::{Served, users::Users};
 use quorate_persistence::ColdTier;
@@ -62,6 +63,7 @@ pub(crate) struct Machine {
     pub(crate) clients_max: usize,
     pub(crate) clock: Option<fn() -> u64>,
     pub(crate) usage: Option<fn() -> Usage>,
+    pub(crate) memory_bytes: u64,
     /// Calls [`CommandPath::look`] on the thread of the replicas.
     pub(crate) look: Sender<()>,
     pub(crate) admin: Sender<(Manage, Sender<MembershipOutcome>)>,
@@ -91,7 +93,8 @@ impl CommandPath {
         let clerk_config = ClerkConfig {
             retry: Duration::from_millis(if settings.lossy_network { 100 } else { 500 }),
             deadline: Some(Duration::from_millis(settings.request_deadline_ms)),
-            under_way_max: 8192,
+            // Half is for the parts of reads on several groups. The rest exceeds what the gateway admits.
+            under_way_max: 3 * OPERATIONS_MAX,
             sessions: true,
         };
         let (users, known) = (gateway.clone(), members.clone());
@@ -179,6 +182,7 @@ impl CommandPath {
             login_deadline: Duration::from_millis(settings.login_deadline_ms),
             clock: machine.clock,
             usage: machine.usage,
+            memory_bytes: machine.memory_bytes,
             look: machine.look,
             remember_users: machine.remember_users,
             changes,

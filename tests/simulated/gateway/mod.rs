@@ -2,6 +2,7 @@
 
 mod dead_group;
 mod order;
+mod overload;
 mod shrinking;
 mod slow_reader;
 mod time_to_live;

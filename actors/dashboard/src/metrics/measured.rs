@@ -61,6 +61,10 @@ pub(super) fn write_gateway(totals: &Totals, page: &mut Page<'_>) -> fmt::Result
             .map(|(access, view)| ([("access", access)], view)),
     )?;
     page.gauge("gateway_clients", "Clients that are connected", counters.clients as f64)?;
+    let help = "Clients whose commands wait for admission";
+    page.gauge("gateway_waiting_clients", help, totals.waiting_clients() as f64)?;
+    let help = "Time that clients have waited for admission";
+    page.counter("gateway_waited_seconds", help, totals.waited().as_secs_f64())?;
     let help = "Connections received, including refused ones";
     page.counter("gateway_connections", help, counters.connections)?;
     let help = "Clients that were refused, because clients_max were connected";

@@ -364,6 +364,8 @@ fn the_metrics_have_names_and_types() {
         ("certificate_expiry_timestamp_seconds", "gauge"),
         ("gateway_command_duration_seconds", "histogram"),
         ("gateway_clients", "gauge"),
+        ("gateway_waiting_clients", "gauge"),
+        ("gateway_waited_seconds", "counter"),
         ("gateway_connections", "counter"),
         ("gateway_clients_refused", "counter"),
         ("gateway_commands", "counter"),
@@ -410,7 +412,7 @@ fn the_metrics_have_names_and_types() {
     ] {
         assert_eq!(shown.types[&format!("quorate_{family}")], kind, "{family}");
     }
-    assert_eq!(shown.types.len(), 32 + 36 + 7);
+    assert_eq!(shown.types.len(), 32 + 38 + 7);
     let labels = "{node=\"n1\",actor=\"n1/g1/acceptor\",kind=\"Ping\"}";
     let ping = |what| format!("quorate_actor_messages_{what}_total{labels}");
     assert_eq!(shown.samples[&ping("enqueued")], 1.0);

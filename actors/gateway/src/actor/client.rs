@@ -13,7 +13,9 @@ use quorate_runtime::{Actor, Context, Mailbox, Sender};
 use tokio::time::Instant;
 
 use super::{counts::Totals, users::WaitCondition};
-use crate::{Connection, ConnectionId, Message, Session, Socket, socket_threads::SocketIo};
+use crate::{
+    Connection, ConnectionId, Message, Session, Socket, admission::Place, socket_threads::SocketIo,
+};
 
 pub(super) type Clients = BTreeMap<ConnectionId, Client>;
 
@@ -23,6 +25,7 @@ pub(super) struct Client {
     pub(super) socket: Arc<Socket>,
     pub(super) io: SocketIo,
     pub(super) administered: Sender<CallOutcomes>,
+    pub(super) place: Place,
     /// Bytes that a task or another thread is writing.
     pub(super) writing: usize,
     /// `writing` plus the bytes of the replies queued after it.
@@ -65,6 +68,7 @@ impl Client {
             socket,
             io,
             administered,
+            place: Place::default(),
             writing: 0,
             unread: 0,
             only_writes: false,
@@ -104,7 +108,8 @@ impl Client {
     /// Whether the idle timeout applies. Waiting, subscribed and monitoring clients are exempt.
     fn may_idle_out(&self) -> bool {
         let session = self.connection.session();
-        let waits = self.connection.outstanding() > 0 || self.writing > 0;
+        let waits =
+            self.connection.outstanding() > 0 || self.writing > 0 || self.place.is_waiting();
         !waits && session.subscriptions.is_empty() && !session.monitors
     }
 

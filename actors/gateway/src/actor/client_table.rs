@@ -19,7 +19,7 @@ use super::{
     throttle::Throttle,
 };
 use crate::{
-    ConnectionId, Message, NodeInfo, Session, Socket, client_memory::ClientMemory,
+    ConnectionId, Message, NodeInfo, Session, Socket, admission::Room, client_memory::ClientMemory,
     connection::OUTPUT_BYTES_MAX, socket_threads::SocketIo,
 };
 
@@ -164,9 +164,20 @@ impl ClientTable {
         self.report_unread();
     }
 
+    /// The bytes of the replies that clients are reading.
+    fn being_read(&self) -> usize {
+        self.unread.saturating_sub(self.stalled)
+    }
+
     fn report_unread(&self) {
-        let bytes = self.unread.saturating_sub(self.stalled);
-        self.config.counts.totals.unread_bytes.store(bytes as u64, Relaxed);
+        self.config.counts.totals.unread_bytes.store(self.being_read() as u64, Relaxed);
+    }
+
+    /// The memory for further operations.
+    pub(super) fn room(&self, node: &NodeInfo) -> Room {
+        let memory = ClientMemory::of(node);
+        let awaits_readers = self.being_read() > memory.unread / 2;
+        Room { bytes_max: memory.input as u64, awaits_readers }
     }
 
     /// Disconnects non-reading clients while the total of unread replies exceeds the limit.

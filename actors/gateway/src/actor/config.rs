@@ -74,6 +74,8 @@ pub struct Wiring {
     pub clock: Option<fn() -> u64>,
     /// See [`Config::usage`].
     pub usage: Option<fn() -> Usage>,
+    /// The memory that the node may use, or 0 if that is unknown.
+    pub memory_bytes: u64,
     /// See [`Config::look`].
     pub look: Sender<()>,
     /// See [`Config::remember_users`].
@@ -101,6 +103,7 @@ impl From<&Config> for Wiring {
             login_deadline: config.login_deadline,
             clock: config.clock,
             usage: config.usage,
+            memory_bytes: 0,
             look: config.look.clone(),
             remember_users: config.remember_users.clone(),
             others: config.others.clone(),

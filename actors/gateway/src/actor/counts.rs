@@ -34,6 +34,8 @@ pub struct Totals {
     pub(super) hits: AtomicU64,
     pub(super) misses: AtomicU64,
     pub(super) unread_bytes: AtomicU64,
+    pub(super) waiting_clients: AtomicU64,
+    pub(super) waited_us: AtomicU64,
     reads: Timings,
     writes: Timings,
     load: Mutex<Load>,
@@ -62,6 +64,16 @@ impl Totals {
     /// The bytes of the replies that clients have yet to read, without those of clients that have stopped reading.
     pub fn unread_bytes(&self) -> u64 {
         self.unread_bytes.load(Relaxed)
+    }
+
+    /// The number of clients that wait for admission.
+    pub fn waiting_clients(&self) -> u64 {
+        self.waiting_clients.load(Relaxed)
+    }
+
+    /// The time that all clients together have waited for admission.
+    pub fn waited(&self) -> Duration {
+        Duration::from_micros(self.waited_us.load(Relaxed))
     }
 
     /// Latency of store reads, from parsing to reply.
@@ -125,6 +137,8 @@ impl Counts {
     /// Updates the counters that INFO reports.
     pub(super) fn update_info(&self, info: &mut NodeInfo) {
         info.counters = self.since_start(info).since(&self.reset.borrow());
+        info.gauges.waiting_clients = self.totals.waiting_clients();
+        info.gauges.waited = self.totals.waited();
     }
 
     /// CONFIG RESETSTAT.

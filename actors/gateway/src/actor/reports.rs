@@ -63,6 +63,9 @@ impl Reports {
             trace(id, &completion, ctx);
             node.commands.add(completion);
         }
+        if let Some((command, bytes)) = connection.take_reply_size() {
+            node.gauges.reply_sizes.note(command, bytes);
+        }
         for slow in connection.take_slow() {
             let session = connection.session();
             self.slow_log.add(slow, (&session.peer, &session.name), node);

@@ -9,34 +9,48 @@ use quorate_clerk::{
     MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
 };
 use quorate_kvserver::{KvError, Op, Reply};
+use quorate_protocol::GroupId;
 use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
     client::{Client, outcomes_to},
     config::Wiring,
 };
-use crate::{ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work};
+use crate::{
+    ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work,
+    admission::{Admission, Demand, Ending, Lane, Ticket},
+};
 
 /// The id under which the clerk answers the clients' operations. No client has it.
 const OWN: ConnectionId = ConnectionId(u64::MAX - 2);
+
+/// A request, and its ticket. The retry of a blocked command has none.
+type Origin = (ConnectionId, Seq, Option<Ticket>);
 
 pub(super) struct Requests {
     config: Rc<Wiring>,
     /// The operations of this turn, with their tokens. Each connection is a stream.
     batch: Vec<(u64, Stream, Op)>,
     /// The request behind each token that has no outcome yet.
-    origins: BTreeMap<u64, (ConnectionId, Seq)>,
+    origins: BTreeMap<u64, Origin>,
+    pub(super) admission: Admission,
     /// All batches share one reply address, so that the clerk can batch their outcomes.
     reply: Option<Sender<Outcomes>>,
 }
 
 impl Requests {
     pub(super) fn new(config: Rc<Wiring>) -> Requests {
-        Requests { config, batch: vec![], origins: BTreeMap::new(), reply: None }
+        Requests {
+            config,
+            batch: vec![],
+            origins: BTreeMap::new(),
+            admission: Admission::default(),
+            reply: None,
+        }
     }
 
-    /// Forwards a client's new requests. Returns those that the gateway handles itself, and whether
-    /// any was refused.
+    /// Forwards a turn of a client's new requests. Returns those that the gateway handles itself, and whether
+    /// the client may have more to submit.
     pub(super) fn read(
         &mut self,
         id: ConnectionId,
@@ -44,8 +58,14 @@ impl Requests {
         node: &NodeInfo,
         ctx: &mut Context<impl Actor<Message = Message>>,
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
-        let (mut own_calls, mut calls, mut has_refused) = (vec![], vec![], false);
-        let submissions = client.connection.advance(node);
+        let (mut own_calls, mut calls) = (vec![], vec![]);
+        let mut turn = self.admission.turn(id, &mut client.place);
+        let submissions = client.connection.advance_while(node, &mut |op, demand, is_pipelined| {
+            turn.takes(demand, || lane(op, demand, is_pipelined, node))
+        });
+        let (mut has_more, is_refused) = (turn.is_over(), turn.is_refused());
+        let operations = submissions.iter().filter(|it| matches!(it.work, Work::Operate(_)));
+        let mut tickets = turn.end(operations.count());
         let stream = match client.connection.session().is_ordered {
             false => UNORDERED,
             true if node.replicas.are_one_store() => id.0 | MAY_BUNDLE,
@@ -53,10 +73,13 @@ impl Requests {
         };
         for Submission { seq, work } in submissions {
             match work {
-                Work::Operate(op) => match refusal(&op, node) {
-                    None => self.push_in(stream, (id, seq), op, ctx),
-                    Some(outcome) => {
-                        has_refused = true;
+                Work::Operate(op) => match (refusal(&op, is_refused, node), tickets.next()) {
+                    (None, ticket) => self.push_in(stream, (id, seq, ticket), op, ctx),
+                    (Some(outcome), ticket) => {
+                        has_more = true;
+                        ticket
+                            .into_iter()
+                            .for_each(|it| self.admission.release(it, Ending::Rejected));
                         client.connection.complete(seq, outcome);
                     }
                 },
@@ -77,7 +100,7 @@ impl Requests {
             let administer = ToClerk::Administer { calls, reply: client.administered.clone() };
             self.config.clerk.send(ctx.name(), administer);
         }
-        (own_calls, has_refused)
+        (own_calls, has_more)
     }
 
     /// Adds an operation to this turn's batch.
@@ -88,16 +111,10 @@ impl Requests {
         op: Op,
         ctx: &mut Context<impl Actor>,
     ) {
-        self.push_in(id.0, (id, seq), op, ctx);
+        self.push_in(id.0, (id, seq, None), op, ctx);
     }
 
-    fn push_in(
-        &mut self,
-        stream: Stream,
-        origin: (ConnectionId, Seq),
-        op: Op,
-        ctx: &mut Context<impl Actor>,
-    ) {
+    fn push_in(&mut self, stream: Stream, origin: Origin, op: Op, ctx: &mut Context<impl Actor>) {
         let token = self.config.counts.next_token();
         self.origins.insert(token, origin);
         self.batch.push((token, stream, op));
@@ -114,22 +131,43 @@ impl Requests {
     }
 
     /// Returns the request that an outcome belongs to, unless it was abandoned.
-    pub(super) fn settle(&mut self, token: u64) -> Option<(ConnectionId, Seq)> {
-        self.origins.remove(&token)
+    pub(super) fn settle(&mut self, token: u64, outcome: &Outcome) -> Option<(ConnectionId, Seq)> {
+        let (id, seq, ticket) = self.origins.remove(&token)?;
+        let ending = match outcome {
+            Outcome::Done(_) | Outcome::Maybe => Ending::Answered,
+            Outcome::Unknown | Outcome::Refused(Refusal::NoQuorum) => Ending::Unanswered,
+            Outcome::Refused(_) => Ending::Rejected,
+        };
+        ticket.into_iter().for_each(|ticket| self.admission.release(ticket, ending));
+        Some((id, seq))
     }
 
     /// Forgets all operations, since a restarted clerk may never answer them.
     pub(super) fn abandon(&mut self) {
         self.batch.clear();
-        self.origins.clear();
+        for ticket in std::mem::take(&mut self.origins).into_values().filter_map(|it| it.2) {
+            self.admission.release(ticket, Ending::Rejected);
+        }
     }
+}
+
+/// The lane of a turn that begins with this operation. The rest of a pipeline may go to any group.
+fn lane(op: &Op, demand: Demand, is_pipelined: bool, node: &NodeInfo) -> Lane {
+    let group = (node.is_sharded() && !is_pipelined).then(|| only_group(op, node)).flatten();
+    Lane { group, is_read: op.is_read(), is_large: demand.is_large() }
+}
+
+fn only_group(op: &Op, node: &NodeInfo) -> Option<GroupId> {
+    let mut groups = op.hash_slots_among(&node.topology.families).map(|slot| node.group_of(slot));
+    let first = groups.next()?;
+    first.filter(|_| groups.all(|other| other == first))
 }
 
 /// Returns a refusal if the gateway must not submit the operation. A refused operation is certainly
 /// not executed.
-fn refusal(op: &Op, node: &NodeInfo) -> Option<Outcome> {
+fn refusal(op: &Op, is_lane_silent: bool, node: &NodeInfo) -> Option<Outcome> {
     if node.lacks_memory_for(op) {
         return Some(Outcome::Done(Reply::Error(KvError::OutOfMemory)));
     }
-    (!node.reaches(op)).then_some(Outcome::Refused(Refusal::NoQuorum))
+    (is_lane_silent || !node.reaches(op)).then_some(Outcome::Refused(Refusal::NoQuorum))
 }

@@ -90,6 +90,8 @@ fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("client_recent_max_output_buffer", node.gauges.client_output_max.to_string()),
         ("tracking_clients", node.gauges.tracking_clients.to_string()),
         ("blocked_clients", node.gauges.blocked_clients.to_string()),
+        ("quorate_waiting_clients", node.gauges.waiting_clients.to_string()),
+        ("quorate_waited_usec", node.gauges.waited.as_micros().to_string()),
     ]
 }
 

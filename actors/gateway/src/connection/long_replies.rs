@@ -3,79 +3,117 @@
 //! A short request can copy a whole collection into its reply. Every replica keeps the reply to a logged request until the
 //! gateway has it. Its size is known only afterwards, so the latest replies serve as the estimate.
 
+use std::collections::BTreeMap;
+
 use crate::{client_memory::ClientMemory, resp::Value};
 
-/// A new connection may have this many such requests in flight.
-const FIRST_REQUESTS: usize = 32;
+/// The size that is expected of a reply while nothing is known.
+const UNKNOWN_BYTES: usize = ClientMemory::USUAL.replies / 32;
 
-/// With values on disk, reads with longer replies than this do not share an operation.
+/// Reads with longer replies than this do not share an operation, since they would share the limit on its reply.
 const JOINED_BYTES_MAX: usize = 64 * 1024;
+
+/// An estimate rises at once, and falls slowly.
+fn revised(estimate: Option<usize>, bytes: usize) -> usize {
+    bytes.max(estimate.map_or(0, |former| former - former / 8))
+}
+
+/// The estimated size of each command's reply, for the connections that have not just sent that command.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplySizes(BTreeMap<&'static str, usize>);
+
+impl ReplySizes {
+    pub(crate) fn note(&mut self, command: &'static str, bytes: usize) {
+        self.0.insert(command, revised(self.0.get(command).copied(), bytes));
+    }
+}
 
 /// A connection's requests in flight that may have long replies.
 #[derive(Debug)]
 pub(super) struct LongReplies {
     in_flight: usize,
-    /// The estimated size of one reply. It rises at once, and falls slowly.
-    bytes: usize,
-    /// The requests in flight that return whole values. Those are copies only if the values are on disk.
-    lookups: usize,
+    /// The estimated size of one reply, after the first.
+    bytes: Option<usize>,
+    /// The command of the last one.
+    command: &'static str,
+    /// The last reply that followed that of another command, until the gateway takes it for its [`ReplySizes`].
+    pub(super) news: Option<(&'static str, usize)>,
     pub(super) memory: ClientMemory,
-    /// Whether the client has got any such reply.
-    pub(super) has_any: bool,
 }
 
 impl LongReplies {
     pub(super) fn new() -> LongReplies {
         LongReplies {
             in_flight: 0,
-            bytes: ClientMemory::USUAL.replies / FIRST_REQUESTS,
-            lookups: 0,
-            has_any: false,
+            bytes: None,
+            command: "",
+            news: None,
             memory: ClientMemory::USUAL,
         }
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        let in_flight = self.in_flight + if self.memory.is_on_disk { self.lookups } else { 0 };
-        in_flight.saturating_mul(self.bytes) < self.memory.replies
+    fn estimate(&self) -> usize {
+        self.bytes.unwrap_or(UNKNOWN_BYTES)
     }
 
-    /// Whether reads may share an operation. With values on disk, they would also share the limit on its reply.
+    /// Whether the client has got any such reply.
+    pub(super) fn has_any(&self) -> bool {
+        self.bytes.is_some()
+    }
+
+    /// The size that the admission reserves for a command's reply.
+    pub(super) fn expected(&self, command: &str, others: &ReplySizes) -> usize {
+        match command {
+            _ if command == self.command => self.estimate(),
+            _ if returns_values(command) => others.0.get(command).copied().unwrap_or(UNKNOWN_BYTES),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.in_flight.saturating_mul(self.estimate()) < self.memory.replies
+    }
+
+    /// Whether reads may share an operation.
     pub(super) fn may_join(&self) -> bool {
-        !self.memory.is_on_disk
-            || self.in_flight + self.lookups == 0
-            || self.bytes <= JOINED_BYTES_MAX
+        self.in_flight == 0 || self.estimate() <= JOINED_BYTES_MAX
     }
 
     pub(super) fn begin(&mut self, command: &str) {
-        self.in_flight += usize::from(copies_values(command));
-        self.lookups += usize::from(returns_values(command));
+        self.in_flight += usize::from(returns_values(command));
     }
 
-    pub(super) fn end(&mut self, command: &str, reply: &Value) {
-        let (is_copy, is_lookup) = (copies_values(command), returns_values(command));
-        self.in_flight -= usize::from(is_copy);
-        self.lookups -= usize::from(is_lookup);
+    pub(super) fn end(&mut self, command: &'static str, reply: &Value) {
+        if !returns_values(command) {
+            return;
+        }
+        self.in_flight -= 1;
         // An error tells nothing about the data.
-        if (is_copy || is_lookup && self.memory.is_on_disk) && !matches!(reply, Value::Error(_)) {
-            self.has_any = true;
-            self.bytes = reply.weight().max(self.bytes - self.bytes / 8);
+        if !matches!(reply, Value::Error(_)) {
+            let bytes = reply.weight();
+            self.bytes = Some(revised(self.bytes, bytes));
+            if std::mem::replace(&mut self.command, command) != command {
+                self.news = Some((command, bytes));
+            }
         }
     }
 }
 
+/// Whether a command's reply may hold much more than its request.
 fn returns_values(command: &str) -> bool {
     matches!(
         command,
-        "get" | "getdel" | "getex" | "getset" | "mget" | "vget" | "hget" | "hmget" | "lindex"
-    )
-}
-
-/// Whether a command's reply may be a copy of much data. That of `GET` shares its bytes with the store.
-fn copies_values(command: &str) -> bool {
-    matches!(
-        command,
-        "dump"
+        "get"
+            | "getdel"
+            | "getex"
+            | "getset"
+            | "mget"
+            | "vget"
+            | "hget"
+            | "hmget"
+            | "lindex"
+            | "xreadgroup"
+            | "dump"
             | "getrange"
             | "substr"
             | "keys"
@@ -124,26 +162,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gets_are_limited_only_if_values_are_on_disk() {
-        let window = |is_on_disk| {
-            let mut replies = LongReplies {
-                memory: ClientMemory { is_on_disk, ..ClientMemory::USUAL },
-                ..LongReplies::new()
-            };
+    fn gets_are_limited_by_the_size_of_the_latest_values() {
+        let window = |bytes| {
+            let mut replies = LongReplies::new();
             replies.begin("get");
-            replies.end("get", &Value::bulk(vec![0; 1 << 20]));
+            replies.end("get", &Value::bulk(vec![0; bytes]));
             (0..1000).map_while(|_| replies.has_room().then(|| replies.begin("get"))).count()
         };
-        assert_eq!([true, false].map(window), [16, 1000]);
+        assert_eq!([1 << 20, 100].map(window), [16, 1000]);
     }
 
     #[test]
-    fn reads_from_disk_are_joined_only_after_short_replies() {
-        let memory = ClientMemory { is_on_disk: true, ..ClientMemory::USUAL };
-        let mut replies = LongReplies { memory, ..LongReplies::new() };
+    fn reads_are_joined_only_after_short_replies() {
+        let mut replies = LongReplies::new();
         (0..32).for_each(|_| replies.begin("lrange"));
         assert!(!replies.may_join());
-        (0..30).for_each(|_| replies.end("lrange", &Value::bulk("short")));
+        replies.end("lrange", &Value::bulk("short"));
         assert!(replies.may_join());
         replies.end("lrange", &Value::bulk(vec![0; 1 << 20]));
         assert!(!replies.may_join());

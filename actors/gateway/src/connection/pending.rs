@@ -42,8 +42,6 @@ pub(super) struct Pending {
     pub(super) may_block: bool,
     /// The size of its keys and values.
     pub(super) bytes: usize,
-    /// The number of its items.
-    pub(super) items: usize,
     pub(super) begun: CommandStart,
 }
 

@@ -23,14 +23,6 @@ use crate::{
 /// socket.
 pub const OUTSTANDING_MAX: usize = 1024;
 
-/// Maximum number of items (keys, fields, members, values) in flight per connection. Each item
-/// takes time on every replica and delays other clients. A single request may exceed the limit.
-const ITEMS_MAX: usize = 8192;
-
-/// Maximum request bytes in flight per connection (2 MiB). Other clients' writes queue behind them
-/// in the log, on the links and on the disks. A single request may exceed the limit.
-const UNDER_WAY_BYTES_MAX: usize = 2 * 1024 * 1024;
-
 /// Maximum bytes of unread replies (64 MiB). Above it, further requests stay in the socket. A
 /// client that sends all its requests before reading needs more; see [`crate::Connection::allow_output`].
 pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -77,9 +69,8 @@ pub(super) struct ReplyQueue {
     first: Seq,
     /// Bytes of the entries in `answers` that are already encoded.
     local_bytes: usize,
-    /// The bytes and item count of the operations in flight.
+    /// The bytes of the operations in flight.
     operation_bytes: usize,
-    operation_items: usize,
     /// Encoded output for the client, in order.
     output: BytesMut,
     /// The size limit of `output`.
@@ -101,7 +92,6 @@ impl ReplyQueue {
             first: Seq(0),
             local_bytes: 0,
             operation_bytes: 0,
-            operation_items: 0,
             output: BytesMut::new(),
             output_bytes_max: OUTPUT_BYTES_MAX,
             tally: Tally::default(),
@@ -111,17 +101,14 @@ impl ReplyQueue {
 
     pub(super) fn has_room(&self) -> bool {
         self.answers.len() < OUTSTANDING_MAX
-            && self.operation_items < ITEMS_MAX
-            && self.operation_bytes < UNDER_WAY_BYTES_MAX
             && self.long_replies.has_room()
             && self.local_bytes + self.message_bytes < LOCAL_BYTES_MAX
             && self.output.len() < self.output_bytes_max
     }
 
-    /// Whether the client should read before it gets more values from the disk.
+    /// Whether the client should read before it gets more values.
     pub(super) fn awaits_reader(&self) -> bool {
-        let LongReplies { memory, has_any, .. } = self.long_replies;
-        memory.is_on_disk && has_any && self.output.len() >= memory.replies
+        self.long_replies.has_any() && self.output.len() >= self.long_replies.memory.replies
     }
 
     /// Whether it should, and has not for a while.
@@ -226,7 +213,6 @@ impl ReplyQueue {
         self.under_way.begin(&pending.footprint);
         self.long_replies.begin(pending.begun.command);
         self.operation_bytes += pending.bytes;
-        self.operation_items += pending.items;
         self.answers.push_back(Answer::Pending(pending));
         self.make_room();
         seq
@@ -277,7 +263,6 @@ impl ReplyQueue {
         self.under_way.end(&pending.footprint);
         self.long_replies.end(pending.begun.command, &value);
         self.operation_bytes -= pending.bytes;
-        self.operation_items -= pending.items;
         self.tally.count(&value);
         *answer = match pending.silent {
             true => Answer::Encoded(Bytes::new()),
@@ -292,20 +277,9 @@ impl ReplyQueue {
         }
     }
 
-    /// Whether another reply may be encoded. An unencoded reply costs little memory, because it
-    /// shares its values with the store. So the output grows beyond its usual limit only when the
-    /// queue is full and blocks further requests, or when values are on disk.
-    fn may_encode(&self) -> bool {
-        let is_full = self.answers.len() >= OUTSTANDING_MAX || self.local_bytes >= LOCAL_BYTES_MAX;
-        self.output.len() < self.output_bytes_max
-            && (self.output.len() < OUTPUT_BYTES_MAX
-                || is_full
-                || self.long_replies.memory.is_on_disk)
-    }
-
     /// Moves completed replies from the front of the queue to the output, up to the output limit.
     pub(super) fn flush(&mut self) {
-        while self.may_encode() {
+        while self.output.len() < self.output_bytes_max {
             let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
             match self.answers.front() {
                 None | Some(Answer::Pending(_)) => break,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::connection::ReplySizes;
+
 /// The running program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Program {
@@ -30,9 +32,16 @@ pub struct Usage {
     pub system: Duration,
 }
 
-/// Measurements of this node's clients. No decision depends on them.
+/// Measurements of this node's clients, and of the memory that they share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientGauges {
+    /// The memory that the node may use, or 0 if that is unknown.
+    pub(crate) memory_bytes: u64,
+    pub(crate) reply_sizes: ReplySizes,
+    /// The number of clients that wait for admission.
+    pub(crate) waiting_clients: u64,
+    /// The total time that clients have waited for it.
+    pub(crate) waited: Duration,
     /// The number of blocked clients.
     pub(crate) blocked_clients: u64,
     /// The number of clients with CLIENT TRACKING enabled.

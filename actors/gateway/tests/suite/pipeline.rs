@@ -128,7 +128,11 @@ fn send_at_level(connection: &mut Connection, lines: &[&str]) -> Vec<String> {
 #[test]
 fn reads_go_through_the_log_only_when_pipelined_with_writes() {
     assert_eq!(send_at_level(&mut connection(), &["GET a", "GET b"]), ["GET a", "GET b"]);
-    let sent = send_at_level(&mut connection(), &["GET a", "MGET a b", "INCR c", "GET d"]);
+    // Reads share an operation once the connection has had a short reply.
+    let mut c = connection();
+    send_at_level(&mut c, &["GET a"]);
+    c.complete(Seq(0), done(0));
+    let sent = send_at_level(&mut c, &["GET a", "MGET a b", "INCR c", "GET d"]);
     assert_eq!(sent, ["(GET a; MGET a b)", "INCR c", "(GET d)"]);
 
     let mut c = connection();
@@ -136,12 +140,14 @@ fn reads_go_through_the_log_only_when_pipelined_with_writes() {
     assert_eq!(send_at_level(&mut c, &["GET b", "INCR c"]), ["GET b"], "GET a has left already");
 
     let (mut c, lines) = (connection(), [&["INCR a"][..], &["GET b"; 100]].concat());
+    send_at_level(&mut c, &["GET a"]);
+    c.complete(Seq(0), done(0));
     assert_eq!(
         send_at_level(&mut c, &lines),
         ["INCR a".into(), format!("({})", ["GET b"; 32].join("; "))]
     );
-    c.complete(Seq(0), done(0));
-    c.complete(Seq(1), Outcome::Unknown);
+    c.complete(Seq(1), done(0));
+    c.complete(Seq(2), Outcome::Unknown);
     assert_eq!(text(&mut c).matches("-CLUSTERDOWN").count(), 32);
     assert_eq!(send_at_level(&mut c, &[]), ["GET b"; 68]);
 }
@@ -222,8 +228,8 @@ fn output_buffer_stays_bounded_for_a_client_that_only_sends() {
     for Submission { seq, .. } in send(&mut c, &["GET a"; 200]) {
         c.complete(seq, Outcome::Done(Reply::Redis(Value::Bulk(value.clone()))));
     }
-    assert!(c.output_bytes() <= OUTPUT_BYTES_MAX + (2 << 20) && c.wants_input());
-    assert_eq!(send(&mut c, &["GET a"; 900]).len(), 900, "it may go on writing");
+    assert!(c.advance(&node()).is_empty(), "its further reads wait");
+    assert!(c.output_bytes() <= OUTPUT_BYTES_MAX && c.wants_input(), "it may go on writing");
 }
 
 #[test]
@@ -290,29 +296,6 @@ fn each_clerk_outcome_maps_to_its_reply() {
         c.complete(Seq(0), outcome);
         assert_eq!(text(&mut c), format!("-{answer}\\r\\n"));
     }
-}
-
-/// Otherwise they would delay other clients, and the last ones would be considered lost.
-#[test]
-fn pipeline_limits_in_flight_requests_with_many_keys() {
-    let mut c = connection();
-    let keys: Vec<String> = (0..3000).map(|key| key.to_string()).collect();
-    let request = format!("DEL {}", keys.join(" "));
-    let submissions = send(&mut c, &[&*request; 10]);
-    assert_eq!(seqs(&submissions), [0, 1, 2]);
-    assert!(!c.wants_input());
-    c.complete(Seq(0), Outcome::Done(Reply::Redis(Value::Integer(0))));
-    assert_eq!(seqs(&c.advance(&node())), [3]);
-}
-
-/// Other clients' writes queue behind these in the log.
-#[test]
-fn pipeline_limits_in_flight_requests_with_large_values() {
-    let (mut c, set) = (connection(), format!("SET k {}", "v".repeat(1 << 20)));
-    assert_eq!(seqs(&send(&mut c, &[set.as_str(); 10])), [0, 1]);
-    assert!(!c.wants_input());
-    c.complete(Seq(0), Outcome::Done(Reply::Redis(Value::OK)));
-    assert_eq!(seqs(&c.advance(&node())), [2]);
 }
 
 /// GATEWAY-4. Every replica would build and keep all of these replies.

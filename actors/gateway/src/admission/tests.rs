@@ -1,0 +1,144 @@
+use std::collections::VecDeque;
+
+use super::*;
+
+const WRITES: Lane = Lane { group: None, is_read: false, is_large: false };
+const LARGE: Lane = Lane { is_large: true, ..WRITES };
+const OTHER_GROUP: Lane = Lane { group: Some(GroupId(2)), ..WRITES };
+const ROOMY: Room = Room { bytes_max: u64::MAX, awaits_readers: false };
+
+/// An admission and its connections, each of which repeats one operation.
+#[derive(Default)]
+struct Node {
+    admission: Admission,
+    places: BTreeMap<u64, (Place, Lane, Demand)>,
+    in_flight: VecDeque<(u64, Ticket)>,
+    refused: usize,
+}
+
+impl Node {
+    fn add(&mut self, ids: impl IntoIterator<Item = u64>, lane: Lane, demand: Demand) {
+        for id in ids {
+            self.places.insert(id, (Place::default(), lane, demand));
+            self.submit(id);
+        }
+    }
+
+    fn submit(&mut self, id: u64) {
+        let (place, lane, demand) = self.places.get_mut(&id).expect("it was added");
+        let mut turn = self.admission.turn(ConnectionId(id), place);
+        let count = usize::from(turn.takes(*demand, || *lane));
+        self.refused += usize::from(turn.is_refused());
+        self.in_flight.extend(turn.end(count).map(|ticket| (id, ticket)));
+    }
+
+    fn serve_waiting(&mut self) {
+        while let Some((id, verdict)) = self.admission.next() {
+            self.places.get_mut(&id.0).expect("it was added").0.decide(verdict, Duration::ZERO);
+            self.submit(id.0);
+        }
+    }
+
+    fn end_oldest(&mut self, ending: Ending) -> u64 {
+        let (id, ticket) = self.in_flight.pop_front().expect("one is in flight");
+        self.admission.release(ticket, ending);
+        self.serve_waiting();
+        id
+    }
+
+    fn count(&self, lane: Lane) -> usize {
+        self.in_flight.iter().filter(|(_, ticket)| ticket.lane == lane).count()
+    }
+}
+
+fn set() -> Demand {
+    Demand::new(300, 3, 0)
+}
+
+fn script() -> Demand {
+    Demand::new(300, 4, 1)
+}
+
+#[test]
+fn cheap_command_overtakes_a_crowd_of_scripts_and_starves_none() {
+    let mut node = Node::default();
+    node.add(1..=2000, WRITES, script());
+    node.add([0], WRITES, set());
+    let mut turns = [0; 2001];
+    for ms in 1..=20_000 {
+        node.admission.update(Duration::from_millis(ms), Duration::ZERO, ROOMY);
+        let id = node.end_oldest(Ending::Answered);
+        turns[id as usize] += 1;
+        node.submit(id);
+    }
+    assert!(turns[0] > 100, "{}", turns[0]);
+    assert!(turns[1..].iter().all(|count| (9..=11).contains(count)));
+    assert!(node.in_flight.len() < 70, "the queue behind the admission is short");
+}
+
+#[test]
+fn stuck_lanes_leave_room_to_the_others() {
+    let (mut node, room) = (Node::default(), Room { bytes_max: 1 << 20, ..ROOMY });
+    node.add(0..10, LARGE, Demand::new(200 << 10, 3, 0));
+    node.add(10..10_000, WRITES, Demand::new(0, 1, 0));
+    node.admission.update(Duration::ZERO, Duration::ZERO, room);
+    // Quick answers open the window of large writes wide, and then none comes any more.
+    for _ in 0..20 {
+        let at = node.in_flight.iter().position(|(_, ticket)| ticket.lane == LARGE);
+        let (id, ticket) = node.in_flight.remove(at.expect("one is in flight")).expect("it is");
+        node.admission.release(ticket, Ending::Answered);
+        node.serve_waiting();
+        node.submit(id);
+    }
+    node.add(10_000..10_100, OTHER_GROUP, set());
+    assert_eq!([LARGE, WRITES, OTHER_GROUP].map(|it| node.count(it)), [3, 2176, 100]);
+}
+
+#[test]
+fn operation_beyond_the_memory_runs_alone_once_clients_have_read() {
+    let (mut node, room) = (Node::default(), Room { bytes_max: 1000, awaits_readers: true });
+    node.admission.update(Duration::ZERO, Duration::ZERO, room);
+    node.add(0..2, LARGE, Demand::new(200 << 10, 3, 0));
+    node.add([2], WRITES, set());
+    assert_eq!([LARGE, WRITES].map(|it| node.count(it)), [0, 1]);
+    node.admission.update(Duration::ZERO, Duration::ZERO, Room { awaits_readers: false, ..room });
+    node.serve_waiting();
+    assert_eq!((node.count(LARGE), node.admission.waiting()), (1, 1));
+}
+
+#[test]
+fn missed_deadline_refuses_the_waiting_commands_of_its_lane_only_if_none_was_answered() {
+    let refused = [Ending::Unanswered, Ending::Answered].map(|first| {
+        let mut node = Node::default();
+        node.add(0..1000, WRITES, script());
+        node.add(1000..2000, OTHER_GROUP, script());
+        node.admission.update(Duration::from_secs(2), Duration::ZERO, ROOMY);
+        let waiting = 1000 - node.count(WRITES);
+        node.end_oldest(first);
+        node.end_oldest(Ending::Unanswered);
+        (node.refused == waiting, node.refused == 0)
+    });
+    assert_eq!(refused, [(true, false), (false, true)]);
+}
+
+#[test]
+fn nothing_more_is_admitted_while_a_long_command_runs() {
+    let (mut node, long) = (Node::default(), Duration::from_secs(5));
+    node.add(0..1000, WRITES, script());
+    let before = node.in_flight.len();
+    node.admission.update(long, long, ROOMY);
+    node.serve_waiting();
+    assert_eq!(node.in_flight.len(), before);
+}
+
+#[test]
+fn turn_of_a_pipeline_ends_at_its_cost() {
+    let (mut admission, mut place) = (Admission::default(), Place::default());
+    let mut turn = admission.turn(ConnectionId(1), &mut place);
+    let count = (0..1000).take_while(|_| turn.takes(set(), || WRITES)).count();
+    assert!(count as u64 == TURN_COST / set().cost && turn.is_over());
+    let tickets = Vec::from_iter(turn.end(count));
+    assert_eq!(tickets.len(), count);
+    tickets.into_iter().for_each(|ticket| admission.release(ticket, Ending::Answered));
+    assert_eq!(admission.in_flight, Demand::default());
+}

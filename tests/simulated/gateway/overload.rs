@@ -1,0 +1,73 @@
+//! Load makes commands wait, and only a fault makes them fail (GATEWAY-10, CLERK-11).
+
+use std::time::Duration;
+
+use quorate_protocol::NodeId;
+use quorate_sim::{Options, World};
+
+use super::{Redis, Task, all, grown, on_each_engine, pipeline};
+
+const CLIENTS: usize = 40;
+const COMMANDS: usize = 1000;
+
+/// Clients at n1, each of which sends one long pipeline. Together they exceed all that a node has in flight.
+fn crowd(world: &World, check: fn(String)) -> impl Iterator<Item = Task> {
+    (0..CLIENTS).map(move |client| {
+        let mut redis = Redis::at(world, 1);
+        let commands = pipeline((0..COMMANDS).map(|_| format!("INCR k{client}")));
+        Box::pin(async move { check(redis.ask(&commands).await) }) as Task
+    })
+}
+
+fn crowd_is_served(options: Options) {
+    on_each_engine(options, async |world| {
+        let way = Duration::from_millis(40);
+        world.net.set_delay(way, way);
+        let counted =
+            |replies| assert_eq!(replies, pipeline((1..=COMMANDS).map(|n| n.to_string())));
+        let (began, mut other) = (world.elapsed(), Redis::at(world, 1));
+        other.run("SET lock v").await;
+        let unloaded = world.elapsed() - began;
+        let clients = Vec::from_iter(crowd(world, counted).map(|client| world.spawn(client)));
+        let mut slowest = Duration::ZERO;
+        while !clients.iter().all(|client| client.is_finished()) {
+            let sent = world.elapsed();
+            other.run("SET lock v").await;
+            slowest = slowest.max(world.elapsed() - sent);
+        }
+        for client in clients {
+            client.await.expect("a client has failed");
+        }
+        assert!(!other.run("INFO clients").await.contains("quorate_waited_usec:0"), "none waited");
+        assert!(slowest < 2 * unloaded, "the other client took {slowest:?}, not {unloaded:?}");
+    });
+}
+
+#[test]
+fn crowd_of_pipelines_gets_no_error_and_lets_another_client_pass() {
+    crowd_is_served(Options::servers(3));
+}
+
+#[test]
+fn crowd_of_pipelines_gets_no_error_from_several_groups() {
+    crowd_is_served(grown());
+}
+
+#[test]
+fn waiting_crowd_learns_within_one_deadline_that_the_majority_is_gone() {
+    on_each_engine(Options::servers(3), async |world| {
+        [2, 3].map(NodeId).into_iter().for_each(|node| world.kill(node));
+        let began = world.elapsed();
+        let clients = (0..500).map(|client| {
+            let mut redis = Redis::at(world, 1);
+            Box::pin(async move {
+                let reply = redis.ask(&format!("EVAL return(1) 1 k{client}")).await;
+                let words = ["(error) CLUSTERDOWN", "(error) INDETERMINATE"];
+                assert!(words.iter().any(|word| reply.starts_with(word)), "{reply}");
+            }) as Task
+        });
+        all(world, clients).await;
+        let took = world.elapsed() - began;
+        assert!(took < Duration::from_millis(2200), "{took:?}");
+    });
+}
