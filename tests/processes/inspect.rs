@@ -146,7 +146,6 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
         code == Some(0) && screen.contains("commands/s") && screen.contains("busy %"),
         "{screen}{err}"
     );
-    // The clerk always shares its thread with the links.
     inject(cluster.debug(0), "stall?actor=n2/clerk&ms=20000");
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -167,7 +166,7 @@ fn stuck_actor_is_reported_by_its_node_and_by_quorate_top() {
         println!("top says: {line}");
     });
     let others = fetch(cluster.debug(0), "/debug/v1/nodes");
-    assert!(others.contains("n2 has not answered for"), "{others}");
+    assert!(others.contains(r#""actor":"n2/clerk""#), "the links still answer: {others}");
 }
 
 #[test]

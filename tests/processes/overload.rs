@@ -46,8 +46,10 @@ fn leader_whose_replica_hangs_is_replaced() {
         inject(cluster.debug(leader), &format!("stall?actor=n{}/g1/rsm&ms=60000", leader + 1));
         let others = [1, 2].map(|step| (leader + step) % 3);
         let leads = |node| metric(&scrape(cluster.debug(node)), "quorate_group_leads", "") > 0.0;
-        wait_until("another leader", || others.into_iter().find(|node| leads(*node)));
-        wait_until("a write", || set(&cluster, others[0]).ok());
+        // An idle Paxos group elects nobody.
+        wait_until("another leader", || {
+            set(&cluster, others[0]).ok().and(others.into_iter().find(|node| leads(*node)))
+        });
     });
 }
 

@@ -14,7 +14,7 @@ use crate::members::{self, Group, content};
 use crate::placement;
 use crate::remote::{Client, RequestError};
 use crate::tcp::connect;
-use crate::{clock, output};
+use crate::{clock, http, output};
 
 const NODES: &str = "nodes";
 const MAJORITY: &str = "majority";
@@ -87,7 +87,7 @@ fn look_at(own: Option<u32>, nodes: &[Peer]) -> Vec<Machine> {
         let (node, peer, answer) = (*node, peer.clone(), ask(resp));
         let hangs = reached.is_ok()
             && answer.as_ref().map_or_else(
-                |_| hangs(resp, b"QUIT\r\n") || hangs(&peer, b""),
+                |_| hangs(resp, b"QUIT\r\n") || hangs(&peer, b"") || has_stuck_actor(resp),
                 |it| it.replicas_hang,
             );
         let reached = if hangs {
@@ -111,6 +111,12 @@ fn hangs(address: &str, request: &[u8]) -> bool {
     let asked = asked.and_then(|()| stream.shutdown(std::net::Shutdown::Write));
     let answer = asked.and_then(|()| stream.read(&mut [0]));
     answer.is_err_and(|error| matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut))
+}
+
+/// Whether a node says that one of its threads is blocked. The threads that serve its ports may still run.
+fn has_stuck_actor(client: &str) -> bool {
+    let answer = http::request("GET", &http::of_node(client), "/readyz");
+    answer.is_ok_and(|answer| answer.reason().contains("is stuck"))
 }
 
 /// The nodes of the cluster to which a node belongs.
