@@ -362,7 +362,8 @@ impl Turn<'_> {
         let (admitted_at, queue) = (admission.now, admission.queue(lane));
         queue.in_flight += all;
         queue.virtual_time += (u128::from(all.cost) << 32) / (queue.waiting.len() as u128 + 1);
-        let is_in_reserve = !has_waited && !(queue.waiting.is_empty() && queue.window.has_room());
+        let is_in_window = has_waited || queue.waiting.is_empty() && queue.window.has_room();
+        let is_in_reserve = !is_in_window;
         let reserved = if is_in_reserve { all.cost } else { 0 };
         queue.reserve_used += reserved;
         let period = queue.window.begin(all.cost - reserved);
