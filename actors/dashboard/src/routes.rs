@@ -362,12 +362,6 @@ async fn healthz(state: SharedState) -> HttpResponse {
 }
 
 async fn readyz(state: SharedState) -> Answer {
-    let not_ready =
-        |why: readiness::NotReady| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string());
-    // The actors on a blocked thread would not answer the questions below.
-    if let Some(actor) = crate::inspect::hanging(&state) {
-        return Err(not_ready(readiness::NotReady::Stuck(actor)));
-    }
     let (status, placement) = tokio::join!(state.status(), state.placement.ask());
     let (status, me) = (status?, state.sources.node.id());
     // An unsharded store has no placement, and a node serves without its placement actor.
@@ -376,6 +370,10 @@ async fn readyz(state: SharedState) -> Answer {
     let reaches = |node| {
         node == me || links.as_ref().is_some_and(|links| links.of(node).protocol().is_some())
     };
-    readiness::check(&status, &placement.unwrap_or_default(), reaches).map_err(not_ready)?;
+    readiness::check(&status, &placement.unwrap_or_default(), reaches)
+        .and_then(|()| {
+            crate::inspect::hanging(&state).map(readiness::NotReady::Stuck).map_or(Ok(()), Err)
+        })
+        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
 }

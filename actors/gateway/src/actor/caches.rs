@@ -180,7 +180,9 @@ impl Caches {
         clients: &Clients,
     ) -> Vec<Invalidation> {
         let before = std::mem::replace(&mut self.cut_off, cut_off);
-        match !self.cut_off.is_subset(&before) && !self.clients.is_empty() {
+        // A group may have had a leader, and served reads, between two reports without one.
+        let has_served = !self.cut_off.is_empty() && self.reader_count > 0;
+        match (has_served || !self.cut_off.is_subset(&before)) && !self.clients.is_empty() {
             true => self.invalidate_all(clients),
             false => vec![],
         }
@@ -277,4 +279,21 @@ pub(super) fn publications(KeyEvent { database, key, name }: &KeyEvent) -> [Publ
         publication("space", key, Bytes::from_static(name.as_bytes())),
         publication("event", name.as_bytes(), key.clone()),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_that_was_read_between_two_reports_without_a_leader_is_invalidated() {
+        let (mut caches, id, clients) = (Caches::default(), ConnectionId(1), Clients::new());
+        caches.clients.insert(id);
+        let tracked = [vec![GroupId(1)], vec![GroupId(1)], vec![]].map(|cut_off| {
+            caches.add_reader("k".into(), id, Seq(0));
+            caches.on_status(cut_off.into_iter().collect(), &clients);
+            caches.keys()
+        });
+        assert_eq!(tracked, [0, 0, 1]);
+    }
 }
