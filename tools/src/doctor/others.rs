@@ -116,7 +116,8 @@ fn hangs(address: &str, request: &[u8]) -> bool {
 /// Whether a node says that one of its threads is blocked. The threads that serve its ports may still run.
 fn has_stuck_actor(client: &str) -> bool {
     let answer = http::request("GET", &http::of_node(client), "/readyz");
-    answer.is_ok_and(|answer| answer.reason().contains("is stuck"))
+    let signs = ["is stuck", "messages waiting"];
+    answer.is_ok_and(|answer| signs.iter().any(|sign| answer.reason().contains(sign)))
 }
 
 /// The nodes of the cluster to which a node belongs.
