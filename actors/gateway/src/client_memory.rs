@@ -21,6 +21,8 @@ pub(crate) struct ClientMemory {
     pub(crate) unread: usize,
     /// The estimated size of one client's replies in flight.
     pub(crate) replies: usize,
+    /// Whether a reply shares its values with the store until it is encoded.
+    pub(crate) shares_values: bool,
 }
 
 impl ClientMemory {
@@ -29,6 +31,7 @@ impl ClientMemory {
         free_input: READ_BYTES,
         unread: 1024 * MIB,
         replies: 16 * MIB,
+        shares_values: true,
     };
 
     pub(crate) fn of(node: &NodeInfo) -> ClientMemory {
@@ -46,6 +49,7 @@ impl ClientMemory {
             free_input: (2 * share).clamp(FREE_INPUT_MIN, usual.free_input),
             unread: (budget / 2).min(usual.unread),
             replies: share.clamp(REPLY_BYTES_MIN, usual.replies),
+            shares_values: node.replicas.cold.is_none(),
         }
     }
 }

@@ -277,9 +277,18 @@ impl ReplyQueue {
         }
     }
 
+    /// Whether another reply may be encoded. One that shares its values costs little memory until then, so it waits for its
+    /// reader unless the queue is full and blocks further requests.
+    fn may_encode(&self) -> bool {
+        let is_full = self.answers.len() >= OUTSTANDING_MAX
+            || self.local_bytes + self.message_bytes >= LOCAL_BYTES_MAX;
+        let waits = self.awaits_reader() && self.long_replies.memory.shares_values && !is_full;
+        self.output.len() < self.output_bytes_max && !waits
+    }
+
     /// Moves completed replies from the front of the queue to the output, up to the output limit.
     pub(super) fn flush(&mut self) {
-        while self.output.len() < self.output_bytes_max {
+        while self.may_encode() {
             let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
             match self.answers.front() {
                 None | Some(Answer::Pending(_)) => break,

@@ -229,7 +229,8 @@ fn output_buffer_stays_bounded_for_a_client_that_only_sends() {
         c.complete(seq, Outcome::Done(Reply::Redis(Value::Bulk(value.clone()))));
     }
     assert!(c.advance(&node()).is_empty(), "its further reads wait");
-    assert!(c.output_bytes() <= OUTPUT_BYTES_MAX && c.wants_input(), "it may go on writing");
+    assert!(c.output_bytes() <= 17 << 20, "the other replies are not encoded yet");
+    assert!(c.wants_input(), "it may go on writing");
 }
 
 #[test]
