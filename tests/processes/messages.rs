@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    common::{Cluster, ask, on_either_engine, wait_until},
+    common::{Cluster, ask, on_each_engine, on_either_engine, wait_until},
     growth::{await_level, join, settled},
 };
 
@@ -154,6 +154,23 @@ fn invalidations_and_keyspace_events_cover_writes_at_any_node() {
         cluster.kill(1);
         cluster.kill(2);
         cluster.kill_joiners();
+        cache.read_until("invalidate\r\n_\r\n");
+    });
+}
+
+#[test]
+fn idle_leader_that_is_cut_off_invalidates_its_clients_caches() {
+    on_each_engine(|engine| {
+        let mut cluster = Cluster::of(engine, 3).fixed("the leader of its only group").ready();
+        let leader = cluster.leader();
+        let mut cache = Raw::new(&cluster, leader);
+        cache.send("HELLO 3\r\nCLIENT TRACKING ON");
+        cache.read_until("+OK\r\n");
+        wait_until("the key is cached", || {
+            cache.send("GET k\r\nPING");
+            (!cache.read_until("+PONG\r\n").contains("invalidate")).then_some(())
+        });
+        (0..3).filter(|node| *node != leader).for_each(|node| cluster.kill(node));
         cache.read_until("invalidate\r\n_\r\n");
     });
 }

@@ -174,7 +174,10 @@ pub(crate) fn look(
             let summary = |group: GroupStatus| {
                 let cold = cold_stats(&group.status.figures);
                 let bytes = group.status.size.1 - cold.map_or(0, |cold| cold.bytes);
-                let (leader, ready) = (group.status.leader.map(NodeId), group.status.ready);
+                // An idle Paxos leader does not notice that it is cut off, and the others may elect another.
+                let has_majority = group.members.as_ref().is_none_or(|members| members.majority);
+                let leader = group.status.leader.filter(|_| has_majority).map(NodeId);
+                let ready = group.status.ready;
                 let feature_level = group.status.feature_level;
                 let held = held(&group.status.figures);
                 let persistence = persistence(&group.status);
