@@ -34,8 +34,8 @@
 //!     before it serves again. A gateway always answers commands about its node, since an operator
 //!     needs them to repair a cluster.
 //! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was asked.
-//! GATEWAY-10. Load makes a command wait, and never fail. A command that waits for admission is refused only if its lane has
-//!     answered nothing for a whole deadline.
+//! GATEWAY-10. A command that waits for admission is refused only if its lane has answered nothing for a whole
+//!     deadline.
 //!
 //! # Deviations
 //! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at
