@@ -3,6 +3,9 @@
 //! Connections take *turns*. A turn begins at once if its [`Lane`] has room, and else waits in the lane's fair queue, where a
 //! cheap turn overtakes dear ones. A lane has room while its window has, and while it holds less of the node's memory and
 //! operations than is still free. So a lane that is stuck never takes all (Choudhury and Hahne's dynamic thresholds).
+//!
+//! Each lane keeps at least one turn in flight. So the groups share their lanes, or the delay would grow with their number. Only
+//! a group that does not answer gets lanes of its own.
 
 mod window;
 
@@ -68,11 +71,20 @@ impl SubAssign for Demand {
     }
 }
 
+/// The groups of a lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Scope {
+    /// Work that may involve several groups, and all work of an unsharded store.
+    Store,
+    /// Work on any one group that answers.
+    Pool,
+    Group(GroupId),
+}
+
 /// Work that shares a bottleneck. A slow lane holds up no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Lane {
-    /// `None` in an unsharded store, and for work that may involve several groups.
-    pub(crate) group: Option<GroupId>,
+    pub(crate) scope: Scope,
     pub(crate) is_read: bool,
     pub(crate) is_large: bool,
 }
@@ -86,9 +98,12 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    /// Whether it holds for an operation, whose expected reply may have changed during the wait.
-    fn suits(self, demand: Demand) -> bool {
-        !matches!(self, Verdict::Granted(lane) if lane.is_large != demand.is_large())
+    /// Whether it holds for an operation that now belongs to this lane. Its expected reply may have changed during the wait,
+    /// or its group may have fallen silent.
+    fn suits(self, now: Lane) -> bool {
+        let Verdict::Granted(lane) = self else { return true };
+        lane.is_large == now.is_large
+            && !matches!((lane.scope, now.scope), (Scope::Pool, Scope::Group(_)))
     }
 }
 
@@ -118,6 +133,8 @@ impl Place {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
     lane: Lane,
+    /// Its scope outside the pool.
+    scope: Scope,
     demand: Demand,
     period: u64,
     admitted_at: Duration,
@@ -145,7 +162,9 @@ struct Queue {
     waiting: BTreeSet<(u128, u64, ConnectionId)>,
     /// The cost that each waiting connection would have been served so far, with 32 binary places.
     virtual_time: u128,
-    answered_at: Duration,
+    used_at: Duration,
+    /// When the first turn after the last answer began, here or in the pool.
+    silent_since: Option<Duration>,
 }
 
 /// The memory that clients hold outside the admission, and the bound for what is admitted.
@@ -204,7 +223,8 @@ impl Admission {
 
     /// Returns the turn of a connection, which has not begun yet.
     pub(crate) fn turn<'a>(&'a mut self, id: ConnectionId, place: &'a mut Place) -> Turn<'a> {
-        Turn { admission: self, id, place, verdict: None, used: Demand::default(), is_over: false }
+        let (scope, used) = (Scope::Store, Demand::default());
+        Turn { admission: self, id, place, verdict: None, scope, used, is_over: false }
     }
 
     /// Returns the next waiting connection that can go on. It must take its turn before the next call.
@@ -212,9 +232,9 @@ impl Admission {
         if let Some((id, lane)) = self.refused.pop() {
             return Some((id, Verdict::Refused(lane)));
         }
-        let (time, free) = (self.patient_time, self.free());
+        let (clocks, free) = (self.clocks(), self.free());
         self.lanes.iter_mut().filter(|(_, it)| !it.waiting.is_empty()).find_map(|(lane, queue)| {
-            queue.window.on_time(time);
+            queue.window.on_time(clocks(*lane));
             let first = queue.has_room(*lane, free).then(|| queue.waiting.pop_first());
             Some((first??.2, Verdict::Granted(*lane)))
         })
@@ -222,21 +242,25 @@ impl Admission {
 
     /// Frees the room of an operation.
     pub(crate) fn release(&mut self, ticket: Ticket, ending: Ending) {
-        let Ticket { lane, demand, period, admitted_at, is_first, is_in_reserve } = ticket;
-        let Some(queue) = self.lanes.get_mut(&lane) else { return };
-        self.in_flight -= demand;
-        queue.in_flight -= demand;
-        queue.window.on_time(self.patient_time);
+        let Ticket { lane, scope, demand, period, admitted_at, is_first, is_in_reserve } = ticket;
         let delay = (is_first && ending == Ending::Answered).then(|| self.now - admitted_at);
+        self.in_flight -= demand;
+        let mut queue = self.queue(lane);
+        queue.in_flight -= demand;
         let reserved = if is_in_reserve { demand.cost } else { 0 };
         queue.reserve_used -= reserved;
         let is_overdue = queue.window.end(demand.cost - reserved, period, delay);
+        let own = Lane { scope, ..lane };
+        if own != lane {
+            queue = self.queue(own);
+        }
+        let is_silent = queue.silent_since.is_some_and(|since| since <= admitted_at);
         match ending {
-            Ending::Answered => queue.answered_at = self.now,
+            Ending::Answered => queue.silent_since = None,
             // Otherwise each window of waiting commands would take another deadline to fail.
-            Ending::Unanswered if is_overdue && queue.answered_at <= admitted_at => {
+            Ending::Unanswered if is_overdue && is_silent => {
                 let waiting = std::mem::take(&mut queue.waiting).into_iter();
-                self.refused.extend(waiting.map(|(.., id)| (id, lane)));
+                self.refused.extend(waiting.map(|(.., id)| (id, own)));
             }
             Ending::Unanswered | Ending::Rejected => {}
         }
@@ -247,7 +271,7 @@ impl Admission {
         self.lanes.retain(|_, queue| {
             queue.in_flight.operations > 0
                 || !queue.waiting.is_empty()
-                || self.now < queue.answered_at + IDLE_MAX
+                || self.now < queue.used_at + IDLE_MAX
         });
     }
 
@@ -258,16 +282,35 @@ impl Admission {
         (operations, Room { bytes_max, ..self.room })
     }
 
+    /// The time of each lane's window. That of the pool never stops, so a long command holds up no other group.
+    fn clocks(&self) -> impl Fn(Lane) -> Duration + use<> {
+        let Admission { now, patient_time, .. } = *self;
+        move |lane| if lane.scope == Scope::Pool { now } else { patient_time }
+    }
+
+    /// The lane in which work of the lane `own` waits: the pool, unless its group is silent.
+    fn route(&self, own: Lane) -> Lane {
+        let Scope::Group(_) = own.scope else { return own };
+        let pool = Lane { scope: Scope::Pool, ..own };
+        let since = self.lanes.get(&own).and_then(|queue| queue.silent_since);
+        let is_silent = (since.zip(self.lanes.get(&pool)))
+            .is_some_and(|(since, pool)| self.now >= since + pool.window.overdue_after());
+        if is_silent { own } else { pool }
+    }
+
     fn queue(&mut self, lane: Lane) -> &mut Queue {
+        let time = self.clocks()(lane);
         let queue = self.lanes.entry(lane).or_insert_with(|| Queue {
-            window: Window::new(self.patient_time),
+            window: Window::new(time),
             in_flight: Demand::default(),
             reserve_used: 0,
             waiting: BTreeSet::new(),
             virtual_time: 0,
-            answered_at: self.now,
+            used_at: self.now,
+            silent_since: None,
         });
-        queue.window.on_time(self.patient_time);
+        queue.used_at = self.now;
+        queue.window.on_time(time);
         queue
     }
 
@@ -301,6 +344,8 @@ pub(crate) struct Turn<'a> {
     place: &'a mut Place,
     /// `None` until it has begun.
     verdict: Option<Verdict>,
+    /// The scope of its first operation.
+    scope: Scope,
     used: Demand,
     is_over: bool,
 }
@@ -310,19 +355,18 @@ impl Turn<'_> {
     pub(crate) fn takes(&mut self, demand: Demand, lane: impl FnOnce() -> Lane) -> bool {
         match self.verdict {
             None if self.place.is_waiting() => return false,
-            None if self.place.verdict.is_some_and(|it| it.suits(demand)) => {
-                self.verdict = self.place.verdict
-            }
             None => {
-                let lane = lane();
-                if !self.admission.request(self.id, lane, demand.cost.max(self.place.last_cost)) {
+                let (own, cost) = (lane(), demand.cost.max(self.place.last_cost));
+                let lane = self.admission.route(own);
+                let verdict = self.place.verdict.filter(|it| it.suits(lane));
+                if verdict.is_none() && !self.admission.request(self.id, lane, cost) {
                     self.place.waits_since = Some(self.admission.now);
                     return false;
                 }
-                self.verdict = Some(Verdict::Granted(lane));
+                (self.verdict, self.scope) = (verdict.or(Some(Verdict::Granted(lane))), own.scope);
             }
             Some(Verdict::Granted(_)) => self.is_over = self.used.cost + demand.cost > TURN_COST,
-            Some(Verdict::Refused(refused)) => self.is_over = lane().group != refused.group,
+            Some(Verdict::Refused(refused)) => self.is_over = lane().scope != refused.scope,
         }
         if !self.is_over {
             self.used += demand;
@@ -354,12 +398,14 @@ impl Turn<'_> {
     }
 
     fn charge(self, lane: Lane, count: u64, has_waited: bool) -> Ticket {
-        let Turn { admission, place, used, .. } = self;
+        let Turn { admission, place, scope, used, .. } = self;
         let each = Demand { operations: 1, bytes: used.bytes / count, cost: used.cost / count };
         let all = Demand { operations: count, bytes: each.bytes * count, cost: each.cost * count };
         place.last_cost = all.cost;
         admission.in_flight += all;
-        let (admitted_at, queue) = (admission.now, admission.queue(lane));
+        let admitted_at = admission.now;
+        admission.queue(Lane { scope, ..lane }).silent_since.get_or_insert(admitted_at);
+        let queue = admission.queue(lane);
         queue.in_flight += all;
         queue.virtual_time += (u128::from(all.cost) << 32) / (queue.waiting.len() as u128 + 1);
         let is_in_window = has_waited || queue.waiting.is_empty() && queue.window.has_room();
@@ -367,7 +413,7 @@ impl Turn<'_> {
         let reserved = if is_in_reserve { all.cost } else { 0 };
         queue.reserve_used += reserved;
         let period = queue.window.begin(all.cost - reserved);
-        Ticket { lane, demand: each, period, admitted_at, is_first: true, is_in_reserve }
+        Ticket { lane, scope, demand: each, period, admitted_at, is_first: true, is_in_reserve }
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work,
-    admission::{Admission, Demand, Ending, Lane, Ticket},
+    admission::{Admission, Demand, Ending, Lane, Scope, Ticket},
 };
 
 /// The id under which the clerk answers the clients' operations. No client has it.
@@ -154,7 +154,11 @@ impl Requests {
 /// The lane of a turn that begins with this operation. The rest of a pipeline may go to any group.
 fn lane(op: &Op, demand: Demand, is_pipelined: bool, node: &NodeInfo) -> Lane {
     let group = (node.is_sharded() && !is_pipelined).then(|| only_group(op, node)).flatten();
-    Lane { group, is_read: op.is_read(), is_large: demand.is_large() }
+    Lane {
+        scope: group.map_or(Scope::Store, Scope::Group),
+        is_read: op.is_read(),
+        is_large: demand.is_large(),
+    }
 }
 
 fn only_group(op: &Op, node: &NodeInfo) -> Option<GroupId> {

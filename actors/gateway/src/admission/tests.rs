@@ -2,9 +2,9 @@ use std::collections::VecDeque;
 
 use super::*;
 
-const WRITES: Lane = Lane { group: None, is_read: false, is_large: false };
+const WRITES: Lane = Lane { scope: Scope::Store, is_read: false, is_large: false };
 const LARGE: Lane = Lane { is_large: true, ..WRITES };
-const OTHER_GROUP: Lane = Lane { group: Some(GroupId(2)), ..WRITES };
+const OTHER_GROUP: Lane = Lane { scope: Scope::Group(GroupId(2)), ..WRITES };
 const ROOMY: Room = Room { bytes_max: u64::MAX, awaits_readers: false };
 
 /// An admission and its connections, each of which repeats one operation.
@@ -47,7 +47,10 @@ impl Node {
     }
 
     fn count(&self, lane: Lane) -> usize {
-        self.in_flight.iter().filter(|(_, ticket)| ticket.lane == lane).count()
+        self.in_flight
+            .iter()
+            .filter(|(_, ticket)| Lane { scope: ticket.scope, ..ticket.lane } == lane)
+            .count()
     }
 }
 
@@ -92,6 +95,42 @@ fn stuck_lanes_leave_room_to_the_others() {
     }
     node.add(10_000..10_100, OTHER_GROUP, set());
     assert_eq!([LARGE, WRITES, OTHER_GROUP].map(|it| node.count(it)), [3, 2176, 100]);
+}
+
+fn group(id: u32) -> Lane {
+    Lane { scope: Scope::Group(GroupId(id)), ..WRITES }
+}
+
+#[test]
+fn more_groups_put_no_more_work_in_flight() {
+    let in_flight = [1, 50].map(|groups| {
+        let mut node = Node::default();
+        (0..1000).for_each(|id| node.add([id], group(1 + id as u32 % groups), script()));
+        node.in_flight.len()
+    });
+    assert_eq!(in_flight, [4, 4]);
+}
+
+#[test]
+fn silent_group_leaves_the_pool_and_only_its_commands_are_refused() {
+    let (mut node, [dead, alive]) = (Node::default(), [1, 2].map(group));
+    node.add(0..500, dead, script());
+    node.add(500..1000, alive, script());
+    let mut answered = 0;
+    for ms in 1..=1400 {
+        node.admission.update(Duration::from_millis(ms), Duration::ZERO, ROOMY);
+        node.serve_waiting();
+        if let Some(at) = node.in_flight.iter().position(|(_, it)| it.scope == alive.scope) {
+            let (id, ticket) = node.in_flight.remove(at).expect("it is there");
+            node.admission.release(ticket, Ending::Answered);
+            node.submit(id);
+            answered += 1;
+        }
+    }
+    assert!(answered > 1100, "{answered}");
+    let waiting = 500 - node.count(dead);
+    node.end_oldest(Ending::Unanswered);
+    assert!(waiting > 450 && node.refused == waiting, "{} of {waiting}", node.refused);
 }
 
 #[test]

@@ -105,6 +105,11 @@ impl Window {
         self.is_held = false;
     }
 
+    /// The time after which all work is overdue.
+    pub(super) fn overdue_after(&self) -> Duration {
+        4 * self.target()
+    }
+
     fn halve(&mut self) {
         self.size = self.size / 2 + STEP;
     }
