@@ -22,7 +22,7 @@ use crate::{
 const PACE_MS: u64 = 20;
 
 /// Builds the command for a script in the `page` folder. The caller adds the page's address.
-/// Screenshots go to `target/tmp/page`.
+/// A soak's screenshots go to `target/tmp/page`.
 fn script(name: &str) -> Option<Command> {
     let (modules, browser) = browser()?;
     let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("page");

@@ -12,7 +12,8 @@ const PATIENCE_MS = 60_000;
 
 /** Runs `look` with a function that opens the page in a window. */
 export async function withBrowser(look) {
-  const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0 });
+  // An emulated GPU takes more CPU than the page.
+  const browser = await chromium.launch({ executablePath, chromiumSandbox: process.getuid() !== 0, args: ["--disable-gpu"] });
   async function open({ width, colorScheme }, url = address) {
     const context = await browser.newContext({ viewport: { width, height: 900 }, colorScheme });
     const page = await context.newPage();
@@ -42,12 +43,12 @@ export async function waitForText(page, selector, text) {
   }
 }
 
-/** What must hold of the page whatever it says. Takes a screenshot. */
+/** What must hold of the page whatever it says. A soak takes a screenshot. */
 export async function check({ page, name, errors }, what) {
   assert.deepEqual(errors, [], name);
   const [content, window] = await page.evaluate(() => [document.documentElement.scrollWidth, innerWidth]);
   assert.ok(content <= window, `${name}, ${what}: ${content} pixels wide in a window of ${window}`);
-  await page.screenshot({ path: `${pictures}/${what}-${name}.png`, fullPage: true });
+  if (process.env.QUORATE_SOAK) await page.screenshot({ path: `${pictures}/${what}-${name}.png`, fullPage: true });
 }
 
 /** Reaches a control with the Tab key, and presses Enter. */
