@@ -11,11 +11,12 @@
 
 use std::{
     net::{SocketAddr, TcpListener},
+    panic::resume_unwind,
     process::exit,
     sync::Mutex,
 };
 
-use actix_rt::System;
+use actix_rt::{System, spawn};
 use quorate_dashboard::Kill;
 use quorate_protocol::GroupId;
 use quorate_runtime::Sender;
@@ -129,7 +130,9 @@ pub fn run_file(
     }
     file.check().map_err(NodeError::Config)?;
     let system = System::new();
-    system.block_on(serve(file, on_ready, stop, kill))
+    // Without a task of its own, it would be polled whenever any actor of this thread wakes.
+    let served = system.block_on(async { spawn(serve(file, on_ready, stop, kill)).await });
+    served.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
 async fn serve(

@@ -13,7 +13,7 @@ use crate::{
     registry::Node,
     rng::Rng,
     supervisor::{Signal, Supervised},
-    trace,
+    trace::{self, Cause},
 };
 
 /// An actor's behaviour. The actor is rebuilt from durable state after every panic.
@@ -46,6 +46,16 @@ pub trait Actor: Sized + Unpin + 'static {
 #[derive(Clone, Copy, Debug)]
 pub struct InjectedCrash;
 
+/// The state of a request for [`Actor::flush`].
+#[derive(Clone, Copy)]
+enum Flush {
+    No,
+    /// The current step has asked for it.
+    Requested(Cause),
+    /// The supervisor has queued it, or runs it next.
+    Claimed,
+}
+
 /// Gives an actor's handlers access to its name, timers and random numbers.
 pub struct Context<A: Actor> {
     node: Node,
@@ -56,7 +66,7 @@ pub struct Context<A: Actor> {
     alarm: Rc<Cell<Option<Instant>>>,
     /// When the current handler started.
     began: Instant,
-    flush_requested: bool,
+    flush: Flush,
     crash_pending: bool,
 }
 
@@ -76,7 +86,7 @@ impl<A: Actor> Context<A> {
             timers: BTreeMap::new(),
             alarm,
             began: Instant::now(),
-            flush_requested: false,
+            flush: Flush::No,
             crash_pending: false,
         }
     }
@@ -91,7 +101,7 @@ impl<A: Actor> Context<A> {
     pub(crate) fn reset(&mut self) {
         self.timers.clear();
         self.alarm.set(None);
-        self.flush_requested = false;
+        self.flush = Flush::No;
         self.crash_pending = false;
     }
 
@@ -102,7 +112,22 @@ impl<A: Actor> Context<A> {
 
     /// Clears the flush request when the flush runs.
     pub(crate) fn take_flush(&mut self) {
-        self.flush_requested = false;
+        self.flush = Flush::No;
+    }
+
+    /// Returns the cause of a flush that is requested, and has no place in the mailbox yet. The caller runs or queues it.
+    pub(crate) fn claim_flush(&mut self) -> Option<Cause> {
+        let Flush::Requested(cause) = self.flush else { return None };
+        self.flush = Flush::Claimed;
+        Some(cause)
+    }
+
+    /// Puts a requested flush behind the queued messages.
+    pub(crate) fn queue_flush(&mut self) {
+        if let Some(cause) = self.claim_flush() {
+            #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
+            self.addr.do_send(Signal::Flush(cause));
+        }
     }
 
     /// Returns the expired timers, ordered by deadline.
@@ -196,10 +221,8 @@ impl<A: Actor> Context<A> {
 
     /// Schedules [`Actor::flush`] to run after all currently queued messages.
     pub fn request_flush(&mut self) {
-        if !self.flush_requested {
-            self.flush_requested = true;
-            #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
-            self.addr.do_send(Signal::Flush(trace::cause()));
+        if let Flush::No = self.flush {
+            self.flush = Flush::Requested(trace::cause());
         }
     }
 

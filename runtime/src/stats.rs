@@ -222,6 +222,11 @@ impl Stats {
         now
     }
 
+    /// Whether no message waits. Only the actor's own thread gets an exact answer.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.enqueued.load(Relaxed) == self.handled.load(Relaxed)
+    }
+
     /// Records that handling of a message starts. Returns the start time.
     pub(crate) fn begin(&self, kind: usize, now: Instant) -> u64 {
         BEGAN.set(Some(now));

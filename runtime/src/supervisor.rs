@@ -66,6 +66,7 @@ impl<A: Actor> actix::Actor for Supervised<A> {
         let mut actor = (self.make)(&mut self.ctx);
         actor.started(&mut self.ctx);
         self.actor = Some(actor);
+        self.ctx.queue_flush();
     }
 }
 
@@ -108,6 +109,12 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         self.ctx.last_moment();
         self.worked += Duration::from_nanos(stats.end(kind, from, enqueued_at, began_at));
         stats.tracer().end();
+        // A flush that waits for nothing needs no way through the mailbox.
+        if !stats.is_drained() {
+            self.ctx.queue_flush();
+        } else if let Some(cause) = self.ctx.claim_flush() {
+            self.flush(cause);
+        }
         if self.worked >= SLICE {
             self.worked = Duration::ZERO;
             context.wait(wrap_future(yield_now()));
@@ -129,6 +136,14 @@ impl<A: Actor> Supervised<A> {
         run(actor, &mut self.ctx);
         stats.end_own(own, began_at);
         stats.tracer().end();
+        self.ctx.queue_flush();
+    }
+
+    fn flush(&mut self, cause: Cause) {
+        self.own_step(OwnStep::Flush, cause, |actor, ctx| {
+            ctx.take_flush();
+            actor.flush(ctx);
+        });
     }
 }
 
@@ -137,10 +152,7 @@ impl<A: Actor> Handler<Signal> for Supervised<A> {
 
     fn handle(&mut self, signal: Signal, _: &mut Self::Context) {
         match signal {
-            Signal::Flush(cause) => self.own_step(OwnStep::Flush, cause, |actor, ctx| {
-                ctx.take_flush();
-                actor.flush(ctx);
-            }),
+            Signal::Flush(cause) => self.flush(cause),
             Signal::Tick => {
                 self.ctx.begin();
                 for (at, timer) in self.ctx.due() {
