@@ -22,6 +22,8 @@ pub(crate) const PROBE_SEQ: u64 = 0;
 struct Confirm {
     requests: Vec<(NodeId, ProposalId)>,
     acks: BTreeSet<NodeId>,
+    /// The members that have not been asked yet.
+    spared: Vec<NodeId>,
     from: Slot,
 }
 
@@ -34,6 +36,8 @@ pub(crate) struct ReadBarriers {
     /// no leader completed that slot, their reads would wait forever.
     confirmed: BTreeMap<NodeId, (ProposalId, Slot)>,
     last: u64,
+    /// The majority that was the first to confirm the last request.
+    witnesses: BTreeSet<NodeId>,
     own_answers: Vec<(ProposalId, Slot)>,
 }
 
@@ -66,9 +70,28 @@ impl ReadBarriers {
             "PROPOSER-9: a barrier at slot {from} covers less than an earlier one"
         );
         self.last += 1;
-        let confirm = Confirm { requests: self.take_queued(), acks: BTreeSet::new(), from };
+        let (requests, acks) = (self.take_queued(), BTreeSet::new());
+        let confirm = Confirm { requests, acks, spared: vec![], from };
         self.in_flight.insert(self.last, confirm);
         Some(self.last)
+    }
+
+    /// The majority that was the first to confirm the last request.
+    pub(crate) fn witnesses(&self) -> &BTreeSet<NodeId> {
+        &self.witnesses
+    }
+
+    /// Records that request `id` was not sent to these members.
+    pub(crate) fn spare(&mut self, id: u64, members: Vec<NodeId>) {
+        if let Some(confirm) = self.in_flight.get_mut(&id) {
+            confirm.spared = members;
+        }
+    }
+
+    /// Takes the members that each request in flight has spared.
+    pub(crate) fn take_spared(&mut self) -> impl Iterator<Item = (u64, Vec<NodeId>)> {
+        let sparing = self.in_flight.iter_mut().filter(|(_, confirm)| !confirm.spared.is_empty());
+        sparing.map(|(id, confirm)| (*id, std::mem::take(&mut confirm.spared)))
     }
 
     /// The id of the latest Confirm request.
@@ -93,9 +116,10 @@ impl ReadBarriers {
         me: NodeId,
         below: Slot,
     ) -> Vec<(NodeId, ProposalId)> {
-        let Some(Confirm { mut requests, from, .. }) = self.in_flight.remove(&id) else {
+        let Some(Confirm { mut requests, from, acks, .. }) = self.in_flight.remove(&id) else {
             return vec![];
         };
+        self.witnesses = acks;
         let is_others = |(node, _): &(NodeId, ProposalId)| *node != me;
         let is_probe =
             |request: &(NodeId, ProposalId)| is_others(request) && request.1.seq == PROBE_SEQ;

@@ -513,8 +513,7 @@ impl Core for Proposer {
             Timer::Campaign => self.on_campaign(out),
             Timer::Linger => {
                 if let Phase::Leading(lead) = &mut self.phase {
-                    lead.announce(out);
-                    lead.arm_resend(&self.config, out);
+                    lead.on_linger(&self.config, out);
                 }
             }
             Timer::Resend => {

@@ -76,6 +76,7 @@ pub(crate) struct Leader {
     last_forwarder: LastForwarder,
     pub(crate) peers: Peers,
     pub(crate) barriers: ReadBarriers,
+    linger_armed: bool,
     resend_armed: bool,
     timeout: AdaptiveTimeout,
     /// Whether no majority replied within the last resend timeout.
@@ -135,6 +136,7 @@ impl Leader {
             last_forwarder: LastForwarder::default(),
             peers: Peers::default(),
             barriers: ReadBarriers::default(),
+            linger_armed: false,
             resend_armed: false,
             timeout: AdaptiveTimeout::default(),
             is_isolated: false,
@@ -290,9 +292,46 @@ impl Leader {
         if self.knows_members()
             && let Some(id) = self.barriers.begin(from)
         {
-            let message = ToAcceptor::Confirm { ballot: self.ballot, id };
-            out.send(Outbound::Acceptors(self.members(), message));
+            self.ask_witnesses(config, id, out);
         }
+        self.arm_resend(config, out);
+    }
+
+    /// Sends a Confirm request to the last one's witnesses, if they can answer at once, and else to all members. An acceptor
+    /// that stores votes answers only after its disk.
+    fn ask_witnesses(&mut self, config: &Config, id: u64, out: &mut Out<impl ProposerCore>) {
+        let witnesses = self.barriers.witnesses();
+        let is_ready = |node: &NodeId| {
+            (*node == self.me || self.peers.reachable().any(|(peer, _)| peer == *node))
+                && !self.rounds.owed_by(*node, self.rounds.last())
+        };
+        let suffice = witnesses.iter().all(is_ready) && is_majority(&self.voters, witnesses, 0);
+        let is_asked = |node: &NodeId| !suffice || *node == self.me || witnesses.contains(node);
+        let (asked, spared): (_, Vec<NodeId>) = self.members().into_iter().partition(is_asked);
+        out.send(Outbound::Acceptors(asked, ToAcceptor::Confirm { ballot: self.ballot, id }));
+        if !spared.is_empty() && !self.linger_armed {
+            self.arm_linger(config, out);
+        }
+        self.barriers.spare(id, spared);
+    }
+
+    /// Sends the Confirm requests in flight to the members that they have spared.
+    fn ask_spared(&mut self, out: &mut Out<impl ProposerCore>) {
+        for (id, spared) in self.barriers.take_spared() {
+            out.send(Outbound::Acceptors(spared, ToAcceptor::Confirm { ballot: self.ballot, id }));
+        }
+    }
+
+    fn arm_linger(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
+        self.linger_armed = true;
+        out.set_timer(Timer::Linger, config.timing.linger, config.timing.linger);
+    }
+
+    /// Sends all members what only some have got: the progress, and the Confirm requests.
+    pub(crate) fn on_linger(&mut self, config: &Config, out: &mut Out<impl ProposerCore>) {
+        self.linger_armed = false;
+        self.announce(out);
+        self.ask_spared(out);
         self.arm_resend(config, out);
     }
 
@@ -422,8 +461,9 @@ impl Leader {
         waiters.append(&mut self.inform_again);
         self.inform(waiters, out);
         if self.peers.need_announcement(self.rounds.through()) {
-            let linger = config.timing.linger;
-            out.set_timer(Timer::Linger, linger, linger);
+            // Steady writes keep postponing the timer, and a read must not wait for it.
+            self.ask_spared(out);
+            self.arm_linger(config, out);
         }
     }
 

@@ -245,13 +245,15 @@ impl Peer {
     /// Reports the committed configuration.
     fn report_configuration(&mut self, out: &mut Out<Self>) {
         let (configuration, log_index) = self.shared.log.configuration_at(self.shared.commit);
-        let last_report = self.reported_configuration.as_ref();
-        if last_report
-            .is_none_or(|(at, last_report)| *at != log_index && last_report != configuration)
-        {
-            let configuration = configuration.clone();
-            self.reported_configuration = Some((log_index, configuration.clone()));
-            out.send_at_once(Outbound::Log(Event::Configured { configuration }));
+        match &mut self.reported_configuration {
+            Some((at, reported)) if *at == log_index || reported == configuration => {
+                *at = log_index
+            }
+            last_report => {
+                let configuration = configuration.clone();
+                *last_report = Some((log_index, configuration.clone()));
+                out.send_at_once(Outbound::Log(Event::Configured { configuration }));
+            }
         }
     }
 
@@ -594,7 +596,8 @@ impl Core for Peer {
             Timer::Linger => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.broadcast_commit();
-                    self.drive(Beat::None, out);
+                    let beat = if leader.is_confirming() { Beat::Any } else { Beat::None };
+                    self.drive(beat, out);
                 }
             }
             Timer::Quorum => {

@@ -42,6 +42,8 @@ pub(crate) struct Leader {
     forwarders: VecDeque<(LogIndex, NodeId)>,
     last_forwarder: LastForwarder,
     reads: ReadBarriers,
+    /// The followers that were the first to confirm the last read.
+    witnesses: Vec<NodeId>,
     /// Timestamps new commands, once log time is enabled.
     pub(crate) clock: LeaderClock,
     linger_is_set: bool,
@@ -64,6 +66,7 @@ impl Leader {
             forwarders: VecDeque::new(),
             last_forwarder: LastForwarder::default(),
             reads: ReadBarriers::default(),
+            witnesses: vec![],
             clock: shared.clock.1,
             linger_is_set: false,
             transfer: None,
@@ -256,10 +259,14 @@ impl Leader {
         // Section 8: a read waits for this term's first commit, then for a round sent after the
         // read arrived.
         let rounds_max = shared.config.limits.read_rounds_max;
+        let mut asks_witnesses = false;
         if self.reads.want_round(rounds_max)
             && (self.has_committed_in_term(shared) || is_planted(Bug::RaftReadTooEarly))
         {
-            beat = beat.max(Beat::Any);
+            asks_witnesses = self.do_witnesses_suffice(shared);
+            if !asks_witnesses {
+                beat = beat.max(Beat::Any);
+            }
             self.reads.begin(self.round + 1, shared.log.index_at(shared.commit).next());
         }
         self.round += 1;
@@ -269,6 +276,8 @@ impl Leader {
             if shared.is_down(*node) {
                 continue;
             }
+            let is_asked = asks_witnesses && self.witnesses.contains(node);
+            let beat = if is_asked { beat.max(Beat::Any) } else { beat };
             let (sends, needs_snapshot) = progress.next_messages(shared, self.beats, beat);
             if needs_snapshot {
                 behind.push(*node);
@@ -286,8 +295,26 @@ impl Leader {
             let message = Message::InstallSnapshot { term, position, round };
             out.send_at_once(Outbound::Peers(behind, message));
         }
-        self.arm_linger(shared, out);
+        self.arm_linger(shared, asks_witnesses, out);
         self.confirm(shared, out);
+    }
+
+    /// Whether the last read's witnesses can confirm the next one at once. A follower that stores entries answers only
+    /// after its disk.
+    fn do_witnesses_suffice(&self, shared: &Shared) -> bool {
+        let is_ready = |node: NodeId| {
+            let is_idle = |progress: &Progress| progress.match_index == shared.log.last();
+            self.witnesses.contains(&node)
+                && !shared.is_down(node)
+                && self.progress.get(&node).is_some_and(is_idle)
+        };
+        !self.witnesses.is_empty()
+            && shared.has_quorum(|node| node == shared.me() || is_ready(node))
+    }
+
+    /// Whether a read waits for a majority.
+    pub(crate) fn is_confirming(&self) -> bool {
+        self.reads.first_round().is_some()
     }
 
     /// Replies to a follower's pre-vote with the entries that it lacks. The follower receives no
@@ -309,11 +336,17 @@ impl Leader {
         out.send_at_once(to(node, message));
     }
 
-    fn arm_linger(&mut self, shared: &Shared, out: &mut Out<impl RaftCore>) {
+    /// Sets the timer after which all followers get what only some were sent: the commit index, or the round of a read.
+    fn arm_linger(
+        &mut self,
+        shared: &Shared,
+        spares_followers: bool,
+        out: &mut Out<impl RaftCore>,
+    ) {
         let waits = |(node, progress): (&NodeId, &Progress)| {
             progress.commit_sent < shared.commit && !shared.is_down(*node)
         };
-        if !self.linger_is_set && self.progress.iter().any(waits) {
+        if !self.linger_is_set && (spares_followers || self.progress.iter().any(waits)) {
             self.linger_is_set = true;
             let linger = shared.config.timing.linger;
             out.set_timer(Timer::Linger, linger, linger);
@@ -369,9 +402,11 @@ impl Leader {
     fn advance(&mut self, shared: &mut Shared, out: &mut Out<impl RaftCore>) {
         let me = shared.me();
         let match_of = |node: NodeId| self.match_of(me, node).unwrap_or_default();
-        let log_indexes: BTreeSet<LogIndex> =
-            shared.configuration().members().into_iter().map(match_of).collect();
         let before = shared.commit;
+        let log_indexes: BTreeSet<LogIndex> = match before < shared.log.last() {
+            true => shared.configuration().members().into_iter().map(match_of).collect(),
+            false => BTreeSet::new(),
+        };
         for log_index in log_indexes.into_iter().rev().take_while(|log_index| *log_index > before) {
             let is_ours = shared.log.term_at(log_index) == Some(shared.term);
             if !is_ours && !is_planted(Bug::FormerTermCommitted) {
@@ -438,6 +473,9 @@ impl Leader {
                 break;
             }
             let Some((from, ids)) = self.reads.take_first() else { break };
+            self.witnesses.clear();
+            let witnesses = self.progress.iter().filter(|(_, it)| it.acked_round >= round);
+            self.witnesses.extend(witnesses.map(|(node, _)| *node));
             assert!(round <= self.round, "RAFT-14: round {round} is confirmed, but was never sent");
             assert!(
                 from <= shared.log.index_at(shared.commit).next(),

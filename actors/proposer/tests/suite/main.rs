@@ -7,3 +7,4 @@ mod forgetting;
 mod gaps;
 mod members;
 mod random;
+mod reads;

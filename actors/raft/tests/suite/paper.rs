@@ -687,6 +687,43 @@ fn concurrent_reads_share_one_heartbeat_round() {
     assert!(output.to(3).contains(&Message::Barrier { id, from: Index(1) }));
 }
 
+/// A leader whose followers both have its log. Node 3 has confirmed its first read.
+fn leader_with_a_witness() -> Solo {
+    let mut solo = leader(THREE, &[]);
+    for follower in [2, 3] {
+        solo.receive(follower, appended(4, 1, 1));
+    }
+    let asked = solo.receive(1, Message::Log(barrier(1)));
+    assert_eq!(round_of(&asked, 2), round_of(&asked, 3));
+    assert_eq!(barriers(&solo.receive(3, appended(4, round_of(&asked, 3), 1))), [(1, 1)]);
+    solo
+}
+
+fn asked_followers(output: &crate::common::StepOutput) -> Vec<u32> {
+    [2, 3].into_iter().filter(|follower| !appends_to(output, *follower).is_empty()).collect()
+}
+
+#[test]
+fn read_asks_only_the_quickest_majority_until_that_falls_silent() {
+    let mut solo = leader_with_a_witness();
+    let asked = solo.receive(1, Message::Log(barrier(2)));
+    assert_eq!(asked_followers(&asked), [3]);
+    assert!(barriers(&asked).is_empty());
+    let late = solo.timer(Timer::Linger);
+    assert_eq!(barriers(&solo.receive(2, appended(4, round_of(&late, 2), 1))), [(2, 1)]);
+    assert_eq!(asked_followers(&solo.receive(1, Message::Log(barrier(3)))), [2]);
+}
+
+#[test]
+fn read_asks_all_followers_if_the_quickest_is_down_or_stores_entries() {
+    let mut solo = leader_with_a_witness();
+    solo.receive(1, Message::LinkDown(node(3)));
+    assert_eq!(asked_followers(&solo.receive(1, Message::Log(barrier(2)))), [2]);
+    let mut solo = leader_with_a_witness();
+    solo.receive(1, Message::Log(Request::Propose(proposal(1, 1))));
+    assert_eq!(asked_followers(&solo.receive(1, Message::Log(barrier(2)))), [2, 3]);
+}
+
 /// A peer alone in its group leads, commits and reads by itself.
 #[test]
 fn single_peer_group_leads_commits_and_reads_alone() {
