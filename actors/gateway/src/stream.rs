@@ -64,10 +64,7 @@ impl Stream {
     }
 
     pub(crate) async fn readable(&self) -> io::Result<()> {
-        match self {
-            Stream::Tcp(stream) => stream.readable().await,
-            Stream::Pipe(_) => poll_fn(|cx| self.poll_read_ready(cx)).await,
-        }
+        poll_fn(|cx| self.poll_read_ready(cx)).await
     }
 
     pub(crate) async fn writable(&self) -> io::Result<()> {
