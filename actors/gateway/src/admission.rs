@@ -28,6 +28,8 @@ const TURN_COST: u64 = 128 << 10;
 const ITEM_COST: u64 = 64;
 /// The cost of a script, whose work is unknown.
 const SCRIPT_COST: u64 = TURN_COST / 4;
+/// The cost of borrowing keys from other groups, which takes several entries in each log and holds locks meanwhile.
+const LOAN_COST: u64 = RESERVE_COST / 2;
 /// Beside its window, a lane has this much room for cheap turns. So a lock does not wait for a turn behind a bulk load.
 const RESERVE_COST: u64 = 8 << 10;
 /// A lane that has been idle for this long is forgotten. Its group may have moved, or be gone.
@@ -48,6 +50,11 @@ impl Demand {
     pub(crate) fn new(bytes: usize, items: usize, scripts: usize) -> Demand {
         let cost = bytes as u64 + ITEM_COST * items as u64 + SCRIPT_COST * scripts as u64;
         Demand { operations: 1, bytes: bytes as u64, cost }
+    }
+
+    /// The demand of the same operation if its keys are in several groups.
+    pub(crate) fn with_loans(self) -> Demand {
+        Demand { cost: self.cost + LOAN_COST, ..self }
     }
 
     pub(crate) fn is_large(self) -> bool {

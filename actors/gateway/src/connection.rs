@@ -626,5 +626,8 @@ fn demand(op: &Op, bytes: usize, node: &NodeInfo) -> Demand {
     // A command on all keys runs once in each shard.
     let is_about_all = op.slots().any(|(first, last)| first < last);
     let shards = node.shards().filter(|_| is_about_all).map_or(0, usize::from);
-    Demand::new(bytes, op.items() + shards, op.calls().filter(|call| call.is_script()).count())
+    let scripts = op.calls().filter(|call| call.is_script()).count();
+    let demand = Demand::new(bytes, op.items() + shards, scripts);
+    let borrows = node.is_sharded() && op.keys().nth(1).is_some() && node.only_group(op).is_none();
+    if borrows { demand.with_loans() } else { demand }
 }

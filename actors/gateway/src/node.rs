@@ -127,6 +127,14 @@ impl NodeInfo {
         self.topology.reaches_or(op, |slot| self.topology.awaits_links(slot, self.now_us))
     }
 
+    /// The group that has all keys of an operation, if there is one.
+    pub(crate) fn only_group(&self, op: &Op) -> Option<GroupId> {
+        let slots = op.hash_slots_among(&self.topology.families);
+        let mut groups = slots.map(|slot| self.group_of(slot));
+        let first = groups.next()?;
+        first.filter(|_| groups.all(|other| other == first))
+    }
+
     /// The local groups that have no known leader.
     pub(crate) fn cut_off(&self) -> impl Iterator<Item = GroupId> {
         self.replicas.groups().filter(|group| self.topology.leader(*group).is_none())

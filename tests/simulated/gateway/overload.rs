@@ -53,6 +53,24 @@ fn crowd_of_pipelines_gets_no_error_from_several_groups() {
     crowd_is_served(grown());
 }
 
+/// If all were admitted, the queues for their locks would outlast their deadlines.
+#[test]
+fn crowd_of_transactions_on_few_keys_gets_no_error_from_several_groups() {
+    on_each_engine(grown(), async |world| {
+        let way = Duration::from_millis(10);
+        world.net.set_delay(way, way);
+        let clients = (0..400).map(|client| {
+            let mut redis = Redis::at(world, 1);
+            let [one, other] = [client % 20, 20 + client / 20].map(|key| format!("INCR k{key}"));
+            Box::pin(async move {
+                redis.run(&format!("MULTI; {one}; {other}; EXEC")).await;
+            }) as Task
+        });
+        all(world, clients).await;
+        assert_eq!(Redis::at(world, 2).run("INCR k0").await, "21");
+    });
+}
+
 #[test]
 fn waiting_crowd_learns_within_one_deadline_that_the_majority_is_gone() {
     on_each_engine(Options::servers(3), async |world| {

@@ -9,7 +9,6 @@ use quorate_clerk::{
     MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
 };
 use quorate_kvserver::{KvError, Op, Reply};
-use quorate_protocol::GroupId;
 use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
@@ -153,18 +152,12 @@ impl Requests {
 
 /// The lane of a turn that begins with this operation. The rest of a pipeline may go to any group.
 fn lane(op: &Op, demand: Demand, is_pipelined: bool, node: &NodeInfo) -> Lane {
-    let group = (node.is_sharded() && !is_pipelined).then(|| only_group(op, node)).flatten();
+    let group = (node.is_sharded() && !is_pipelined).then(|| node.only_group(op)).flatten();
     Lane {
         scope: group.map_or(Scope::Store, Scope::Group),
         is_read: op.is_read(),
         is_large: demand.is_large(),
     }
-}
-
-fn only_group(op: &Op, node: &NodeInfo) -> Option<GroupId> {
-    let mut groups = op.hash_slots_among(&node.topology.families).map(|slot| node.group_of(slot));
-    let first = groups.next()?;
-    first.filter(|_| groups.all(|other| other == first))
 }
 
 /// Returns a refusal if the gateway must not submit the operation. A refused operation is certainly

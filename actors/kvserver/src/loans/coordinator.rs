@@ -306,8 +306,7 @@ impl Coordinator {
     /// The messages that have no answer yet. Any replica may send them again.
     pub(super) fn unsettled(&self, table: &Table, sharing: &Sharing) -> Vec<Envelope> {
         let (own, mut all) = (&table.own(), vec![]);
-        let groups: Option<Arc<[Peer]>> =
-            sharing.has_long_queues().then(|| table.owners().collect());
+        let groups: Option<Arc<[Peer]>> = sharing.is_enabled.then(|| table.owners().collect());
         for (number, operation) in &self.operations {
             let (bytes, awaits_turn) = (operation.weight(), operation.awaits_turn());
             let progress = operation.progress().filter(|_| sharing.is_enabled);

@@ -33,8 +33,8 @@
 //! locked by a change to them.
 //! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
 //! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn.
-//! LOANS-9. With values on disk, an operation on single keys may wait long for its locks. While it borrows, it yields its keys and
-//!     its place to a shard that must move, and to an operation on a range.
+//! LOANS-9. An operation on single keys waits for its locks while all groups answer. With values on disk that may take long, so it
+//!     yields its keys and its place to a shard that must move, and to an operation on a range.
 
 mod claim;
 mod consistent_snapshots;

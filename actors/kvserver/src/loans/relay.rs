@@ -52,6 +52,11 @@ struct Unanswered {
     progress: Option<u32>,
 }
 
+/// The time that a message may take for its size.
+fn transfer(envelope: &Envelope) -> Duration {
+    Duration::from_millis((envelope.bytes / BYTES_PER_MS) as u64)
+}
+
 /// Messages for the kvserver of a group on a node.
 pub(crate) type Deliveries = BTreeMap<(GroupId, NodeId), Vec<LoanMessage>>;
 
@@ -181,7 +186,14 @@ impl Relay {
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
         // All operations name the same groups. Without one of them, a queue may never move.
         let awaited = envelopes.iter().find_map(|it| it.awaited_groups.as_deref());
-        let queues_move = awaited.is_some_and(|groups| groups.iter().all(&self.has_majority));
+        // A frozen group keeps its links, but confirms no return.
+        let is_ignored = |it: &Envelope| {
+            let known = former.get(&(it.to.group, it.message.0.id()));
+            matches!(it.message.0, Step::Return { .. })
+                && known.is_some_and(|known| now >= known.first_seen + patience / 2 + transfer(it))
+        };
+        let queues_move = awaited.is_some_and(|groups| groups.iter().all(&self.has_majority))
+            && !envelopes.iter().any(is_ignored);
         for envelope in envelopes {
             let id = (envelope.to.group, envelope.message.0.id());
             let Envelope { awaits_turn, progress, .. } = envelope;
@@ -206,8 +218,7 @@ impl Relay {
                 0 if is_abort => patience,
                 repeats => retry * (repeats + 1).min(BACKOFF_MAX),
             };
-            let transfer = Duration::from_millis((envelope.bytes / BYTES_PER_MS) as u64);
-            if now >= state.since + wait + transfer + follower {
+            if now >= state.since + wait + transfer(&envelope) + follower {
                 state =
                     Unanswered { since: now, repeats: state.repeats.saturating_add(1), ..state };
                 due.push(Envelope { is_repeated: true, ..envelope });
@@ -371,6 +382,27 @@ mod tests {
             })
         });
         assert_eq!(ends, [1, 5, TURN_PATIENCE].map(Some));
+    }
+
+    #[test]
+    fn queued_operation_stops_waiting_when_a_group_confirms_no_return() {
+        let (me, second) = (NodeId(1), Duration::from_secs(1));
+        let [own, other] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
+        let awaited_groups = Some([own.clone(), other.clone()].into());
+        let abort =
+            Envelope { awaited_groups, ..Envelope::new(&own, Step::Abort { operation: 1 }) };
+        let config = RelayConfig { me, own, retry: second, patience: second };
+        let ends = [5, 99].map(|last_loan| {
+            let mut relay = Relay::new(config.clone(), 7);
+            relay.on_outbox(vec![], true, Duration::ZERO);
+            (0..99).find(|&seconds| {
+                let (loan, effect) = (u32::min(seconds, last_loan).into(), Default::default());
+                let back = Envelope::new(&other, Step::Return { loan, settled_below: 0, effect });
+                let sent = relay.on_unsettled(vec![abort.clone(), back], second * seconds);
+                sent.contains_key(&(GroupId(1), me))
+            })
+        });
+        assert_eq!(ends, [6, TURN_PATIENCE].map(Some));
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl FamilyState {
 }
 
 impl Sharing {
-    /// Whether operations keep waiting for locks, because each holder may have to read the disk (LOANS-9).
+    /// Whether queued operations yield to moves, because each holder of a lock may have to read the disk (LOANS-9).
     pub(super) fn has_long_queues(&self) -> bool {
         self.is_enabled && self.storage.is_on_disk()
     }

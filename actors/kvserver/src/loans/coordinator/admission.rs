@@ -70,12 +70,11 @@ impl Coordinator {
         }
     }
 
-    /// The requests that have a turn or wait for one, and in one store those with many attempts or in a long queue.
+    /// The requests that have a turn or wait for one, and in one store those with many attempts or in a queue.
     pub(in crate::loans) fn long_requests(&self, sharing: &Sharing) -> Vec<Caller> {
         let is_long = |it: &&Operation| {
-            it.reserved_bytes.is_some()
-                || sharing.is_enabled && it.progress().is_some()
-                || sharing.has_long_queues() && it.is_queued() && !it.is_overdue
+            let goes_on = it.progress().is_some() || it.is_queued() && !it.is_overdue;
+            it.reserved_bytes.is_some() || sharing.is_enabled && goes_on
         };
         self.operations.values().filter(is_long).map(|it| it.caller).collect()
     }
