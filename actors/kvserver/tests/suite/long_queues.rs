@@ -1,4 +1,4 @@
-//! With values on disk, operations keep waiting for their locks, but hold up no move and no backup (LOANS-9).
+//! Operations keep waiting for their locks. With values on disk, they hold up no move and no backup (LOANS-9).
 
 use std::ops::Range;
 
@@ -42,10 +42,10 @@ fn assert_each_ran_once(mut store: Store) {
 }
 
 #[test]
-fn queued_clients_get_notices_only_with_values_on_disk() {
+fn queued_clients_get_notices_with_and_without_values_on_disk() {
     let notified = [on_disk(None), Store::new()]
         .map(|store| with_queue(store).groups.group(1).machine.long_requests().len());
-    assert_eq!(notified, [48, 0]);
+    assert_eq!(notified, [48, 48]);
 }
 
 #[test]
