@@ -231,7 +231,7 @@ impl Leader {
             let entries = (self.next_slot.0..stop).map(|slot| (Slot(slot), None)).collect();
             self.next_slot = Slot(stop);
             let round = self.line_up(entries, BTreeSet::new());
-            self.send_round(round, out);
+            self.send_round(config, round, out);
         }
     }
 }

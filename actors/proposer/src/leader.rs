@@ -74,6 +74,8 @@ pub(crate) struct Leader {
     /// The nodes that repeated a proposal which is already chosen.
     inform_again: BTreeSet<NodeId>,
     last_forwarder: LastForwarder,
+    /// The progress that Accept requests carry, and until when it may lag. So nodes that do not wait for it apply in batches.
+    carried: (Progress, Duration),
     pub(crate) peers: Peers,
     pub(crate) barriers: ReadBarriers,
     linger_armed: bool,
@@ -134,6 +136,7 @@ impl Leader {
             recovered_values: RecoveredValues::new(recovered_values, first..end),
             inform_again: BTreeSet::new(),
             last_forwarder: LastForwarder::default(),
+            carried: Default::default(),
             peers: Peers::default(),
             barriers: ReadBarriers::default(),
             linger_armed: false,
@@ -272,7 +275,7 @@ impl Leader {
         self.answer(out);
         self.line_up_recovered(config);
         for round in self.rounds.unsent() {
-            self.send_round(round, out);
+            self.send_round(config, round, out);
         }
         while !self.queue.is_empty() && self.rounds.has_room(&config.limits) {
             let (entries, waiters) = self.next_batch(config, out.now);
@@ -280,7 +283,7 @@ impl Leader {
                 break;
             }
             let round = self.line_up(entries, waiters);
-            self.send_round(round, out);
+            self.send_round(config, round, out);
         }
         if self.recovered_values.is_empty() {
             self.fill_up(config, out);
@@ -375,9 +378,18 @@ impl Leader {
         (entries, waiters)
     }
 
-    pub(crate) fn send_round(&mut self, round: Round, out: &mut Out<impl ProposerCore>) {
-        let (progress, members) = (self.progress(), self.members());
-        let Some(entries) = self.rounds.send(round) else { return };
+    pub(crate) fn send_round(
+        &mut self,
+        config: &Config,
+        round: Round,
+        out: &mut Out<impl ProposerCore>,
+    ) {
+        let is_awaited = self.mode == Mode::Instances || self.last_forwarder.get(out.now).is_some();
+        if is_awaited || out.now >= self.carried.1 {
+            self.carried = (self.progress(), out.now + config.timing.linger);
+        }
+        let (progress, members) = (self.carried.0, self.members());
+        let Some(entries) = self.rounds.send(round, progress.through) else { return };
         let message = ToAcceptor::Accept { ballot: self.ballot, round, entries, progress };
         out.send(Outbound::Acceptors(members, message));
         self.peers.announce_to_all(progress.through);

@@ -94,11 +94,11 @@ impl Rounds {
         unsent.map(|(round, _)| *round).collect()
     }
 
-    /// Marks a round as sent with the current chosen prefix, and returns its entries.
-    pub(crate) fn send(&mut self, round: Round) -> Option<Vec<Entry>> {
+    /// Marks a round as sent with the chosen prefix `carried`, and returns its entries.
+    pub(crate) fn send(&mut self, round: Round, carried: Round) -> Option<Vec<Entry>> {
         self.last_sent = self.last_sent.max(round);
         let sent = self.kept.get_mut(&round)?;
-        sent.carried = self.through;
+        sent.carried = carried;
         Some(sent.entries.clone())
     }
 

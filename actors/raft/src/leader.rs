@@ -30,6 +30,8 @@ pub(crate) struct Leader {
     /// The first entry of this term. Once it commits, the commit index covers everything that
     /// earlier leaders committed (section 8).
     first: LogIndex,
+    /// The commit index that messages carry. It lags while no follower waits for it, so that they apply entries in batches.
+    announced: LogIndex,
     /// Number of the last round of messages.
     round: u64,
     /// Heartbeats so far.
@@ -59,6 +61,7 @@ impl Leader {
             progress: BTreeMap::new(),
             own_match: LogIndex(0),
             first: shared.log.last().next(),
+            announced: shared.commit,
             round: 0,
             beats: 0,
             proposed: BTreeSet::new(),
@@ -270,6 +273,11 @@ impl Leader {
             self.reads.begin(self.round + 1, shared.log.index_at(shared.commit).next());
         }
         self.round += 1;
+        let is_awaited = self.progress.values().any(|progress| progress.needs_commit)
+            || self.last_forwarder.get(out.now).is_some();
+        if is_awaited || asks_witnesses || beat > Beat::None {
+            self.announced = shared.commit;
+        }
         let mut batches: BTreeMap<(LogIndex, LogIndex), Vec<NodeId>> = BTreeMap::new();
         let mut behind = vec![];
         for (node, progress) in &mut self.progress {
@@ -278,7 +286,8 @@ impl Leader {
             }
             let is_asked = asks_witnesses && self.witnesses.contains(node);
             let beat = if is_asked { beat.max(Beat::Any) } else { beat };
-            let (sends, needs_snapshot) = progress.next_messages(shared, self.beats, beat);
+            let (sends, needs_snapshot) =
+                progress.next_messages(shared, self.beats, (beat, self.announced));
             if needs_snapshot {
                 behind.push(*node);
             }
@@ -288,7 +297,10 @@ impl Leader {
         }
         let (term, round) = (shared.term, self.round);
         for (ends, nodes) in batches {
-            out.send_at_once(Outbound::Peers(nodes, append_entries(shared, ends, round)));
+            out.send_at_once(Outbound::Peers(
+                nodes,
+                append_entries(shared, ends, (self.announced, round)),
+            ));
         }
         if !behind.is_empty() {
             let position = shared.log.base().clone();
@@ -331,7 +343,7 @@ impl Leader {
             let (term, position) = (shared.term, shared.log.base().clone());
             Message::InstallSnapshot { term, position, round: 0 }
         } else {
-            append_entries(shared, (prev, batch_end(shared, prev.next())), 0)
+            append_entries(shared, (prev, batch_end(shared, prev.next())), (shared.commit, 0))
         };
         out.send_at_once(to(node, message));
     }

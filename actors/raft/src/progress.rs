@@ -99,7 +99,7 @@ impl Progress {
         &mut self,
         shared: &Shared,
         beats: u64,
-        beat: Beat,
+        (beat, commit): (Beat, LogIndex),
     ) -> (Vec<(LogIndex, LogIndex)>, bool) {
         let Limits { messages_in_flight_max, bytes_in_flight_max, .. } = shared.config.limits;
         let (base, last) = (shared.log.base_place(), shared.log.last());
@@ -162,7 +162,7 @@ impl Progress {
             }
         }
         if !batches.is_empty() {
-            self.commit_sent = shared.commit;
+            self.commit_sent = commit;
         }
         (batches, false)
     }
@@ -231,7 +231,7 @@ pub(crate) fn batch_end(shared: &Shared, from: LogIndex) -> LogIndex {
 pub(crate) fn append_entries(
     shared: &Shared,
     (prev_log_index, through): (LogIndex, LogIndex),
-    round: u64,
+    (leader_commit, round): (LogIndex, u64),
 ) -> Message {
     let Some(prev_log_term) = shared.log.term_at(prev_log_index) else {
         panic!("RAFT-12: entries would be sent after {prev_log_index}, which is not in the log");
@@ -245,7 +245,7 @@ pub(crate) fn append_entries(
         prev_log_index,
         prev_log_term,
         entries: shared.log.slice(prev_log_index, through),
-        leader_commit: shared.commit,
+        leader_commit,
         round,
     }
 }

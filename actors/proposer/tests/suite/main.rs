@@ -6,5 +6,6 @@ mod common;
 mod forgetting;
 mod gaps;
 mod members;
+mod progress;
 mod random;
 mod reads;

@@ -262,14 +262,15 @@ fn leader_replicates_entries_in_parallel_with_its_own_write() {
     assert_eq!(solo.peer.commit(), LogIndex(3));
 }
 
-/// Section 5.3: an entry on a majority is committed, delivered, and announced in the next message.
+/// Section 5.3: an entry on a majority is committed, delivered, and announced with a later message.
 #[test]
 fn entry_on_a_majority_is_committed() {
     let mut solo = leader(THREE, &[]);
     solo.receive(1, Message::Log(Request::Subscribe { from: Index(1) }));
     solo.receive(2, appended(4, 1, 1));
     let output = solo.receive(1, Message::Log(Request::Propose(proposal(1, 7))));
-    assert_eq!(appends_to(&output, 2), [(1, 1, 1)]);
+    assert_eq!(appends_to(&output, 2), [(1, 1, 0)], "no follower waits for the commit");
+    assert_eq!(appends_to(&solo.timer(Timer::Linger), 2), [(1, 0, 1)]);
     solo.durable(&output);
     let output = solo.receive(2, appended(4, 2, 2));
     let chosen = output.events().into_iter().find_map(|event| match event {
@@ -441,7 +442,7 @@ fn stale_replies_never_reduce_follower_progress() {
         assert!(appends_to(&output, 2).iter().all(|(prev, ..)| *prev >= 4), "sent again");
     }
     let output = solo.receive(1, Message::Log(Request::Offer(proposal(1, 1))));
-    assert_eq!(appends_to(&output, 2), [(4, 1, 4)]);
+    assert_eq!(appends_to(&output, 2), [(4, 1, 0)]);
     solo.receive(2, appended(4, 1, 2));
     solo.timer(Timer::Heartbeat);
     assert_eq!(appends_to(&solo.timer(Timer::Heartbeat), 2), [(4, 1, 4)], "from where it is");
@@ -466,7 +467,7 @@ fn window_bounds_the_messages_in_flight_to_a_follower() {
     let output = solo.receive(2, appended(4, 2, 2));
     assert_eq!(
         appends_to(&output, 2),
-        [(max as u64 + 1, 12, 1)],
+        [(max as u64 + 1, 12, 0)],
         "what has gathered goes together"
     );
 }
