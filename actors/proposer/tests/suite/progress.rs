@@ -16,8 +16,7 @@ fn steady_writes_at_the_leader_carry_new_progress_every_5_ms() {
         for node in [N1, N2] {
             say(&mut leader, node, accepted(ballot, round));
         }
-        let mut out = Out::default();
-        out.now = Duration::from_millis(2 * round);
+        let mut out = Out { now: Duration::from_millis(2 * round), ..Out::default() };
         let write = Request::Propose(command(N1, round + 1));
         leader.on_message(name(N1), Message::Log(write), &mut out);
         drained(&mut leader, out).iter().find_map(|said| match said {
