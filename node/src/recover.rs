@@ -5,9 +5,9 @@
 //! and may include unacknowledged ones. It changes nothing in the directories.
 //!
 //! The longest log is not always the best, since a partitioned leader keeps appending. On Paxos the
-//! vote with the highest ballot wins each slot, as in phase 1 (Paxos Made Simple, 2.2). On Raft the
-//! log with the latest last term wins, then the longest (Raft 5.4.1). Both rules are wrong only if
-//! the lost nodes later agreed on another value among themselves.
+//! value that a survivor learned from a peer wins each slot, or else the vote with the highest ballot, as in phase 1
+//! (Paxos Made Simple, 2.2). On Raft the log with the latest last term wins, then the longest (Raft 5.4.1). Both rules are
+//! wrong only if the lost nodes later agreed on another value among themselves, and told no survivor.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_acceptor::{Acceptor, Record as Voted, Slot, Vote, is_own};
+use quorate_acceptor::{Acceptor, Ballot, Record as Voted, Slot, Value, Vote, is_own};
 use quorate_kvserver::Machine;
 use quorate_persistence::{
     AtomicReader, DataDir, Disk, DiskError, FileError, Identity, JournalError, LayoutError,
@@ -212,7 +212,8 @@ struct Part<'a> {
 enum Log {
     /// The journal has no records.
     Nothing,
-    Paxos(Acceptor),
+    /// The votes, and the chosen values that were learned without one.
+    Paxos(Acceptor, BTreeMap<Slot, Value>),
     Raft(Box<Peer>),
 }
 
@@ -222,7 +223,7 @@ impl Part<'_> {
     fn reach(&self) -> (Term, LogIndex, Option<Index>) {
         let (term, last) = match &self.log {
             Log::Raft(peer) => (peer.log().last_term(), peer.log().last()),
-            Log::Nothing | Log::Paxos(_) => (Term(0), LogIndex(0)),
+            Log::Nothing | Log::Paxos(..) => (Term(0), LogIndex(0)),
         };
         (term, last, self.checkpoint)
     }
@@ -263,11 +264,11 @@ pub fn recover_group(
         having.map(|survivor| survivor.part(disk, group)).collect::<Result<_, _>>()?;
     let best = parts.iter().max_by_key(|part| part.reach());
     let best = best.ok_or(RecoverError::NoReplica(group))?;
-    let votes = votes(&parts);
+    let values = paxos_values(&parts);
     let engine = match &best.log {
-        _ if !votes.is_empty() => Some(Engine::Paxos),
+        _ if !values.is_empty() => Some(Engine::Paxos),
         Log::Nothing => None,
-        Log::Paxos(_) => Some(Engine::Paxos),
+        Log::Paxos(..) => Some(Engine::Paxos),
         Log::Raft(_) => Some(Engine::Raft),
     };
     let replayed = |mut replay: Replay<Machine>| -> Result<Replay<Machine>, RecoverError> {
@@ -276,12 +277,12 @@ pub fn recover_group(
             return Ok(replay);
         }
         for part in &parts {
-            if let Log::Paxos(acceptor) = &part.log {
+            if let Log::Paxos(acceptor, _) = &part.log {
                 reaches(replay.next(), Index(acceptor.forgotten().0))?;
             }
         }
-        for (slot, vote) in &votes {
-            let value = vote.value.as_ref().filter(|proposal| !is_own(proposal.id));
+        for (slot, value) in &values {
+            let value = value.as_ref().filter(|proposal| !is_own(proposal.id));
             replay.apply_entry(Index(slot.0), value)?;
         }
         Ok(replay)
@@ -311,19 +312,23 @@ pub fn recover_group(
     Ok(Remains { group, engine, checkpoint, through, holes, torn, machine })
 }
 
-/// Returns the highest-ballot vote for each slot. It holds the chosen value if any survivor voted
-/// for that value.
-fn votes(parts: &[Part<'_>]) -> BTreeMap<Slot, Vote> {
+/// Returns a value for each slot. It is the chosen one if any survivor learned it or voted for it.
+fn paxos_values(parts: &[Part<'_>]) -> BTreeMap<Slot, Value> {
     let mut highest: BTreeMap<Slot, Vote> = BTreeMap::new();
+    let mut chosen = vec![];
     for part in parts {
-        let Log::Paxos(acceptor) = &part.log else { continue };
+        let Log::Paxos(acceptor, learned) = &part.log else { continue };
+        chosen.extend(learned.clone());
         for (slot, vote) in acceptor.votes() {
             if highest.get(slot).is_none_or(|known| known.ballot < vote.ballot) {
                 highest.insert(*slot, vote.clone());
             }
         }
     }
-    highest
+    let mut values =
+        BTreeMap::from_iter(highest.into_iter().map(|(slot, vote)| (slot, vote.value)));
+    values.extend(chosen);
+    values
 }
 
 /// The index of the newest checkpoint in a directory.
@@ -382,7 +387,15 @@ fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, Cause>
     }
     // The engines' record formats are disjoint, so a successful decode identifies the engine.
     if let Ok(votes) = decoded::<Voted>(records) {
-        return Ok(Log::Paxos(Acceptor::recover(votes)));
+        let mut learned = BTreeMap::new();
+        for record in &votes {
+            if let Voted::Voted { ballot: Ballot::NONE, entries, .. } = record {
+                learned.extend(entries.iter().cloned());
+            }
+        }
+        let acceptor = Acceptor::recover(votes);
+        let learned = learned.split_off(&acceptor.forgotten());
+        return Ok(Log::Paxos(acceptor, learned));
     }
     let member = Member { node: me, incarnation: Incarnation(0) };
     let usual = GroupConfig::new(Engine::Raft, group, member, vec![me], PathBuf::new(), false);

@@ -83,6 +83,15 @@ fn paxos_recovery_takes_the_last_vote_per_slot_and_counts_holes() {
 }
 
 #[test]
+fn paxos_recovery_prefers_learned_values_to_votes() {
+    let entries = vec![(Slot(1), Some(batch(1))), (Slot(2), Some(batch(2)))];
+    let learned = Vote::Voted { ballot: Ballot::NONE, round: Round(0), entries, through: Round(0) };
+    let disk =
+        directory(&[vote(1, 1, Some(batch(9))), encode(&learned), vote(3, 2, Some(batch(3)))]);
+    assert_eq!(stored(&disk), (vec![1, 2, 3], Some(Engine::Paxos), Index(3), 0));
+}
+
+#[test]
 fn raft_recovery_takes_every_entry_that_was_not_overwritten() {
     let hard_state = encode(&Written::Voted { term: Term(1), voted_for: Some(NodeId(1)) });
     let disk = directory(&[

@@ -605,6 +605,28 @@ fn sharded_store_is_recovered_from_one_surviving_node() {
     }
 }
 
+#[test]
+fn survivor_that_caught_up_has_the_writes_that_it_missed() {
+    for engine in ENGINES {
+        let mut cluster = Cluster::of(*engine, 3).fixed("the survivors' directories").ready();
+        cluster.kill(2);
+        for key in 0..20 {
+            ask::<()>(&cluster, 0, &["SET", &format!("missed{key}"), "1"]);
+        }
+        cluster.start(2);
+        settled(&cluster);
+        // The last write needs the survivor's disk, which then has all that came before.
+        cluster.kill(1);
+        ask::<()>(&cluster, 0, &["SET", "last", "1"]);
+        [0, 2].into_iter().for_each(|i| cluster.kill(i));
+        let (survivor, path) = (&cluster.configs[2].dir, cluster.dir.path().join("saved"));
+        let (from, out) = (text(survivor), text(&path));
+        let (code, report) =
+            quorate_json(&["recover", "--from", from, "--force-new-group", "--out", out]);
+        assert_eq!((code, report["keys"].as_u64()), (0, Some(21)), "{engine}: {report}");
+    }
+}
+
 /// An isolated leader keeps appending, so its log is at least as long as the others'. Recovery must
 /// prefer the entries that the majority committed at the same indexes.
 fn survivors_are_put_together(engine: Engine) {

@@ -149,6 +149,7 @@ impl Acceptor {
                 self.stand(promised, marks, forgotten);
             }
             Record::Promised(ballot) => self.promised = self.promised.max(ballot),
+            Record::Voted { ballot: Ballot::NONE, .. } => {}
             Record::Voted { ballot, round, entries, through } => {
                 self.promised = self.promised.max(ballot);
                 self.mark(ballot, through);
@@ -344,6 +345,19 @@ impl Acceptor {
         out.send(Outbound::Report(Report::Voted { ballot, round, entries, progress }));
     }
 
+    /// Records the chosen values that the journal lacks. They are no votes, so the acceptor does not keep them.
+    fn on_learned(&self, mut entries: Vec<Entry>, out: &mut Out<Self>) {
+        let id = |value: &Value| value.as_ref().map(|proposal| proposal.id);
+        entries.retain(|(slot, value)| {
+            *slot >= self.forgotten
+                && self.votes.get(slot).is_none_or(|vote| id(&vote.value) != id(value))
+        });
+        if !entries.is_empty() {
+            let (ballot, round, through) = (Ballot::NONE, Round(0), Round(0));
+            out.persist(Record::Voted { ballot, round, entries, through });
+        }
+    }
+
     fn on_confirm(&mut self, from: NodeId, ballot: Ballot, id: u64, out: &mut Out<Self>) {
         self.check_serves(from);
         if ballot < self.promised && !is_planted(Bug::ConfirmsTheDeposed) {
@@ -415,6 +429,7 @@ impl Core for Acceptor {
     fn on_message(&mut self, from: Name, message: Message, out: &mut Out<Self>) {
         let start = StepStart::of(self, out);
         match message {
+            Message::Accept { ballot: Ballot::NONE, entries, .. } => self.on_learned(entries, out),
             // ACCEPTOR-5, ACCEPTOR-6.
             Message::Prepare { .. } | Message::Accept { .. } | Message::Confirm { .. }
                 if self.waits || self.fenced.holds(from.node) => {}

@@ -108,7 +108,7 @@ pub enum Message {
         /// The first slot whose vote is requested. The proposer knows the earlier chosen values.
         from: Slot,
     },
-    /// Phase 2a, from the proposer of the ballot.
+    /// Phase 2a, from the proposer of the ballot. In the null ballot, the local learner hands in values that are chosen.
     Accept {
         /// The ballot, for which a majority has promised.
         ballot: Ballot,
@@ -300,7 +300,7 @@ pub enum Record {
     },
     /// A promise.
     Promised(Ballot),
-    /// A vote for each entry, which is also a promise.
+    /// A vote for each entry, which is also a promise. In the null ballot: chosen values that this node learned from a peer.
     Voted {
         /// The ballot.
         ballot: Ballot,

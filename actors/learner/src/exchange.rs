@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_acceptor::{Entry, Membership, Slot};
+use quorate_acceptor::{Ballot, Entry, Membership, Message as ToAcceptor, Progress, Round, Slot};
 use quorate_protocol::{
     NodeId, Out,
     log::{Event, Index, Position},
@@ -110,6 +110,7 @@ impl Learner {
         if let Some(position) = position {
             self.on_before(position, out);
         }
+        self.record(&entries, out);
         self.decide(entries, out);
         if self.mode == Mode::Log && forgotten > self.reach() {
             // All slots below `forgotten` are chosen and covered by that node's checkpoint.
@@ -130,6 +131,16 @@ impl Learner {
             self.fetches.reset();
             // Fetch any remaining slots immediately.
             self.fetch(out);
+        }
+    }
+
+    /// Hands the values that are new here to the local acceptor's journal.
+    fn record(&self, taught: &[Entry], out: &mut Out<Self>) {
+        let is_new = |(slot, _): &&Entry| !self.chosen().contains_key(slot);
+        let entries: Vec<Entry> = taught.iter().filter(is_new).cloned().collect();
+        if self.mode == Mode::Log && !entries.is_empty() {
+            let (ballot, round, progress) = (Ballot::NONE, Round(0), Progress::default());
+            out.send(Outbound::Acceptor(ToAcceptor::Accept { ballot, round, entries, progress }));
         }
     }
 

@@ -97,6 +97,21 @@ fn a_repeated_accept_writes_nothing() {
     written_once(accept(ballot(2, N1), 1, 1..=3));
 }
 
+#[test]
+fn learned_values_are_recorded_once_and_are_no_votes() {
+    let mut node = Node::default();
+    node.hear(N1, accept(ballot(1, N1), 1, 2..=2));
+    node.hear(N1, Message::Forget { below: Slot(2) });
+    assert_eq!(node.hear(N1, accept(Ballot::NONE, 0, 1..=3)), []);
+    let Some(Record::Voted { entries: recorded, .. }) = node.disk.last() else {
+        panic!("nothing is recorded: {:?}", node.disk);
+    };
+    assert_eq!(*recorded, entries([3]));
+    for acceptor in [&node.acceptor, &Acceptor::recover(node.disk.clone())] {
+        assert_eq!(Vec::from_iter(acceptor.votes().keys()), [&Slot(2)]);
+    }
+}
+
 /// Testifying raises the promised round. At the maximum round, it would lower the promise instead.
 #[test]
 fn acceptor_sends_no_testimony_after_promising_the_maximum_ballot() {

@@ -317,6 +317,8 @@ impl<'a> Run<'a> {
     fn learner(&mut self, outgoing: Vec<LearnerOutbound>) {
         for outbound in outgoing {
             match outbound {
+                // Learned values go only to the journal, where no role reads them.
+                LearnerOutbound::Acceptor(ToAcceptor::Accept { .. }) => {}
                 LearnerOutbound::Acceptor(message) => self.to(self.me, Wire::Acceptor(message)),
                 LearnerOutbound::Learner(node, message) => self.to(node, Wire::Learner(message)),
                 LearnerOutbound::Proposer(node, notice) => {

@@ -393,6 +393,9 @@ impl World {
     fn durable(&mut self, id: NodeId, records: Vec<Record>) {
         for record in records {
             let Record::Voted { ballot, entries, .. } = record else { continue };
+            if ballot == Ballot::NONE {
+                continue;
+            }
             for (slot, value) in entries {
                 let votes = self.votes.entry(slot).or_default();
                 let (known, voters) =
