@@ -80,8 +80,7 @@ fn groups(bug: Bug, turn: u64) -> (u32, bool) {
 /// `scrub.rs` and `reuse.rs`, rsm's `own_batches.rs` and `liveness.rs`, the proposer's `forgetting.rs` and
 /// `alone.rs`, the gateway's `order.rs`, `migrator.rs`, `archive.rs`, `catch_up.rs`, `order.rs`, `stalls.rs` and `full_store.rs` here,
 /// the exactly-once model, and the model of loans.
-const ELSEWHERE: [Bug; 39] = [
-    Bug::AbortedWhileExecuting,
+const ELSEWHERE: [Bug; 38] = [
     Bug::LogNotSpooled,
     Bug::ReusedBeforeSync,
     Bug::StampIgnoresCauses,
