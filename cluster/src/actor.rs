@@ -5,14 +5,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     net::TcpListener,
-    rc::{Rc, Weak},
+    rc::Rc,
     sync::Arc,
 };
 
 use quorate_protocol::{Incarnation, Member, Name, NodeId, Protocol, Role};
 use quorate_runtime::{
     Actor, Context, Envelope, Inbox, Mailbox, Node, PendingActor, Sender, Transport,
-    internal::is_drained,
 };
 use quorate_tls::Encryption;
 use tokio::task::{AbortHandle, JoinSet};
@@ -101,20 +100,9 @@ impl ClusterHandle {
     }
 }
 
-thread_local! {
-    /// The hub that was last started on this thread.
-    static HUB: RefCell<Weak<Hub>> = const { RefCell::new(Weak::new()) };
-}
-
 impl Transport for ClusterHandle {
     fn send(&self, envelope: Envelope) {
-        // The engines share the actor's thread. Their envelopes skip its mailbox if they overtake nothing there.
-        let own =
-            HUB.with_borrow(Weak::upgrade).filter(|hub| Arc::ptr_eq(&hub.counters, &self.counters));
-        match own.filter(|_| is_drained(self.mailbox.stats())) {
-            Some(hub) => hub.post(envelope),
-            None => self.mailbox.send(envelope.from, Message::Send(envelope)),
-        }
+        self.mailbox.send(envelope.from, Message::Send(envelope));
     }
 }
 
@@ -193,7 +181,6 @@ impl Actor for Cluster {
     fn started(&mut self, ctx: &mut Context<Self>) {
         let peers: Vec<Peer> = self.hub.retained.peers.borrow().values().cloned().collect();
         peers.iter().for_each(|peer| self.set_peer(peer));
-        HUB.set(Rc::downgrade(&self.hub));
         let hub = self.hub.clone();
         let delays = async move { hub.delays.run(|delayed| hub.release(delayed)).await };
         self.hub.launch(&mut self.tasks, delays);

@@ -68,11 +68,6 @@ pub mod internal {
     pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {
         node.busy_nodes()
     }
-
-    /// Whether no message waits in a mailbox.
-    pub fn is_drained(stats: &crate::Stats) -> bool {
-        stats.is_drained()
-    }
 }
 
 /// The former name of [`HandledMessage`].
