@@ -213,7 +213,7 @@ enum Log {
     /// The journal has no records.
     Nothing,
     /// The votes, and the chosen values that were learned without one.
-    Paxos(Acceptor, BTreeMap<Slot, Value>),
+    Paxos(Box<Acceptor>, BTreeMap<Slot, Value>),
     Raft(Box<Peer>),
 }
 
@@ -395,7 +395,7 @@ fn read_log(records: &[Bytes], me: NodeId, group: GroupId) -> Result<Log, Cause>
         }
         let acceptor = Acceptor::recover(votes);
         let learned = learned.split_off(&acceptor.forgotten());
-        return Ok(Log::Paxos(acceptor, learned));
+        return Ok(Log::Paxos(Box::new(acceptor), learned));
     }
     let member = Member { node: me, incarnation: Incarnation(0) };
     let usual = GroupConfig::new(Engine::Raft, group, member, vec![me], PathBuf::new(), false);
