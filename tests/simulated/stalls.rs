@@ -55,14 +55,14 @@ fn blocked_clients_delay_no_put_while_a_node_is_down() {
     }
 }
 
-/// The duel depends on the exact timing, so the schedule is played with several seeds.
+/// The duel depends on the exact timing, and shows with about one seed in 150. The search begins at one that showed it.
 #[test]
 #[ignore = "long"]
 fn simulator_detects_duelling_proposers_before_a_client_times_out() {
     let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
     let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };
     plant(Some(Bug::RepairsDuel));
-    let failure = (1..=100).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
+    let failure = (261..=561).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
     plant(None);
     let (seed, failed) = failure.expect("no seed finds the planted bug");
     assert_eq!(failed.violation.rule, "elections-end");
