@@ -19,7 +19,7 @@ use std::{
 use actix_rt::{System, spawn};
 use quorate_dashboard::Kill;
 use quorate_protocol::GroupId;
-use quorate_runtime::{Sender, internal::enable_busy_poll};
+use quorate_runtime::Sender;
 use tokio::{
     runtime::Handle,
     signal::unix::{Signal, SignalKind, signal},
@@ -157,7 +157,6 @@ async fn serve(
         exit(EXIT_FATAL);
     };
     let host = Host::start(&resources, on_fatal)?;
-    enable_busy_poll();
     let (report, mut removals) = unbounded_channel();
     let on_removal = Sender::from_fn(move |_, (group, why): (GroupId, String)| {
         tracing::error!(%group, "{why}");

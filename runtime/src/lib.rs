@@ -27,7 +27,6 @@
 
 mod busy_links;
 mod busy_nodes;
-mod busy_poll;
 mod clock;
 mod context;
 mod driver;
@@ -64,7 +63,6 @@ pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers,
 #[doc(hidden)]
 pub mod internal {
     pub use crate::busy_nodes::BusyNodes;
-    pub use crate::busy_poll::{enable as enable_busy_poll, extend as busy_poll};
 
     /// The nodes that `node` knows to be busy.
     pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {

@@ -28,7 +28,7 @@ use quorate_protocol::{
     log::{Chosen, Event, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Driver, Sender, internal::busy_poll};
+use quorate_runtime::{Actor, Context, Driver, Sender};
 
 use self::{
     backlog::Backlog,
@@ -184,11 +184,6 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Event::Save => {
                 self.save(ctx);
                 self.shell.checkpoints.hurry(&self.shell.ports);
-            }
-            Event::Barrier { .. } => {
-                self.deliver(Inbound::Engine(event), ctx);
-                // A reader that has its reply often asks again at once.
-                busy_poll();
             }
             Event::Role { leader } => {
                 self.log_leader(leader);

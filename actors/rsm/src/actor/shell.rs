@@ -2,7 +2,7 @@
 
 use quorate_persistence::FilesMessage;
 use quorate_protocol::{Name, log::Request as ToEngine};
-use quorate_runtime::{Effects, Mailbox, Node, Sender, internal::busy_poll};
+use quorate_runtime::{Effects, Mailbox, Node, Sender};
 
 use super::{checkpoints::Checkpoints, checksums::Checksums, mailbox::Message, ports::Ports};
 use crate::{
@@ -33,13 +33,7 @@ impl<M: ReplicatedMachine> Effects<RsmCore<M, Client<M>>> for Shell<M> {
     fn perform(&mut self, me: Name, outbound: Outbound<M, Client<M>>) {
         let config = &self.ports.config;
         match outbound {
-            Outbound::Engine(request) => {
-                // Unlike a write, a barrier waits for no disk.
-                if matches!(request, ToEngine::ReadBarrier { .. }) {
-                    busy_poll();
-                }
-                self.proposals.send(me, request);
-            }
+            Outbound::Engine(request) => self.proposals.send(me, request),
             Outbound::Answers(client, answers) => client.send(me, answers),
             Outbound::Changes(changes) => {
                 if let Some(listener) = &self.listener {
