@@ -55,7 +55,7 @@ fn blocked_clients_delay_no_put_while_a_node_is_down() {
     }
 }
 
-/// The duel depends on the exact timing, and shows with about one seed in 150. The search begins at one that showed it.
+/// The duel depends on the exact timing, and fewer than one seed in 100 shows it. The search begins at one that does.
 #[test]
 #[ignore = "long"]
 fn simulator_detects_duelling_proposers_before_a_client_times_out() {
