@@ -50,8 +50,8 @@
 //! - One Accept carries many slots under one round number. Accepted names only the round.
 //! - An Accept also reports which rounds are chosen. The acceptor persists this with the vote, so a
 //!   restarted node need not ask for it.
-//! - The journal also gets the chosen values that the node missed and learned later, under the null ballot. So a node
-//!   that has caught up holds the whole log, as the recovery from a lost majority needs.
+//! - The journal also gets the chosen values that the node missed and learned later, under the null ballot. Only the
+//!   recovery from a lost majority reads them, so nothing waits for that write.
 
 #[cfg(feature = "actor")]
 mod actor;

@@ -98,7 +98,7 @@ fn a_repeated_accept_writes_nothing() {
 }
 
 #[test]
-fn learned_values_are_recorded_once_and_are_no_votes() {
+fn missed_values_are_recorded_but_are_no_votes() {
     let mut node = Node::default();
     node.hear(N1, accept(ballot(1, N1), 1, 2..=2));
     node.hear(N1, Message::Forget { below: Slot(2) });
