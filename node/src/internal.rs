@@ -133,6 +133,7 @@ fn machine(settings: &NodeConfig, look: Sender<()>) -> Machine {
         clients_max: settings.clients_max,
         clock: None,
         usage: None,
+        on_input: drop,
         memory_bytes: 0,
         look,
         admin: Sender::from_fn(refuse),

@@ -30,6 +30,7 @@ use crate::{
     config::{NodeConfig, NodeFile},
     error::NodeError,
     host::{
+        busy_poll,
         damage::{heal_if_damaged, say},
         resources::{ClientPorts, Resources, open},
         threads::Host,
@@ -129,7 +130,7 @@ pub fn run_file(
         return Err(ExitReason::Failed(text.into()));
     }
     file.check().map_err(NodeError::Config)?;
-    let system = System::new();
+    let system = System::with_tokio_rt(busy_poll::runtime);
     // Without a task of its own, it would be polled whenever any actor of this thread wakes.
     let served = system.block_on(async { spawn(serve(file, on_ready, stop, kill)).await });
     served.unwrap_or_else(|error| resume_unwind(error.into_panic()))

@@ -53,6 +53,7 @@ use crate::{
         settings::{SHARDS, first_groups, first_stage, group_config},
     },
     host::{
+        busy_poll,
         consensus::ConsensusThread,
         links::{self, Links},
         protection::remember_users,
@@ -358,6 +359,7 @@ impl<'a> Groups<'a> {
             clients_max: resources.clients_max,
             clock: Some(wall_us),
             usage: Some(usage),
+            on_input: busy_poll::on_input,
             memory_bytes: site(&resources.extras).memory_bytes,
             look: gateway_threads::on_this_thread(path.look(newest)),
             admin: admin_calls,

@@ -150,6 +150,7 @@ impl Gateway {
     }
 
     fn on_input(&mut self, id: ConnectionId, bytes: BytesMut, ctx: &mut Context<Self>) {
+        (self.config.on_input)(id);
         self.clients.on_input(id, bytes, ctx.now());
         self.users.on_used(ctx.now());
         self.advance(id, ctx);

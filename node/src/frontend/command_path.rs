@@ -11,7 +11,7 @@ use std::{
 
 use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
 use quorate_gateway::{
-    AccessControl, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
+    AccessControl, ConnectionId, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
     Redirect as GatewayRedirect, Totals, Usage,
     internal::{OPERATIONS_MAX, Wiring},
 };
@@ -63,6 +63,7 @@ pub(crate) struct Machine {
     pub(crate) clients_max: usize,
     pub(crate) clock: Option<fn() -> u64>,
     pub(crate) usage: Option<fn() -> Usage>,
+    pub(crate) on_input: fn(ConnectionId),
     pub(crate) memory_bytes: u64,
     /// Calls [`CommandPath::look`] on the thread of the replicas.
     pub(crate) look: Sender<()>,
@@ -182,6 +183,7 @@ impl CommandPath {
             login_deadline: Duration::from_millis(settings.login_deadline_ms),
             clock: machine.clock,
             usage: machine.usage,
+            on_input: machine.on_input,
             memory_bytes: machine.memory_bytes,
             look: machine.look,
             remember_users: machine.remember_users,

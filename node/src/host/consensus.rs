@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use actix_rt::{Arbiter, ArbiterHandle};
 use quorate_runtime::Sender;
 
-use crate::host::threads::OwnedThread;
+use crate::host::{busy_poll, threads::OwnedThread};
 
 /// The log that a replica has yet to apply may take this part of the memory.
 const BACKLOG_PART: u64 = 8;
@@ -25,7 +25,7 @@ pub(crate) struct ConsensusThread {
 impl ConsensusThread {
     /// Starts the thread of a node with this much memory. It runs until its owner is dropped.
     pub(crate) fn start(memory_bytes: u64, report_busy: Sender<()>) -> (Self, OwnedThread) {
-        let thread = Arbiter::new();
+        let thread = Arbiter::with_tokio_rt(busy_poll::runtime);
         let backlog_bytes_max = BACKLOG_BYTES_MIN.max(memory_bytes / BACKLOG_PART);
         let handle = ConsensusThread { thread: thread.handle(), report_busy, backlog_bytes_max };
         (handle, OwnedThread(Some(thread)))

@@ -9,7 +9,7 @@ use quorate_runtime::{Mailbox, Sender};
 use quorate_tls::Encryption;
 
 use super::counts::Counts;
-use crate::{Manage, MembershipOutcome, Message, NodeInfo, Redirect, Usage};
+use crate::{ConnectionId, Manage, MembershipOutcome, Message, NodeInfo, Redirect, Usage};
 
 /// The gateway's configuration.
 pub struct Config {
@@ -74,6 +74,8 @@ pub struct Wiring {
     pub clock: Option<fn() -> u64>,
     /// See [`Config::usage`].
     pub usage: Option<fn() -> Usage>,
+    /// Is called whenever a client has sent something.
+    pub on_input: fn(ConnectionId),
     /// The memory that the node may use, or 0 if that is unknown.
     pub memory_bytes: u64,
     /// See [`Config::look`].
@@ -103,6 +105,7 @@ impl From<&Config> for Wiring {
             login_deadline: config.login_deadline,
             clock: config.clock,
             usage: config.usage,
+            on_input: drop,
             memory_bytes: 0,
             look: config.look.clone(),
             remember_users: config.remember_users.clone(),
