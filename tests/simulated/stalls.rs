@@ -55,14 +55,14 @@ fn blocked_clients_delay_no_put_while_a_node_is_down() {
     }
 }
 
-/// The duel depends on the exact timing, and fewer than one seed in 100 shows it. The search begins at one that does.
+/// The seed decides whether a slot is missing on all nodes.
 #[test]
 #[ignore = "long"]
 fn simulator_detects_duelling_proposers_before_a_client_times_out() {
-    let text = include_str!("../regressions/two-proposers-miss-one-slot.json");
+    let text = include_str!("../regressions/large-promises-outlast-their-campaigns.json");
     let schedule = |seed| Schedule { seed, ..Schedule::parse(text).unwrap() };
     plant(Some(Bug::RepairsDuel));
-    let failure = (261..=561).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
+    let failure = (1..=30).find_map(|seed| Some((seed, play(&schedule(seed)).err()?)));
     plant(None);
     let (seed, failed) = failure.expect("no seed finds the planted bug");
     assert_eq!(failed.violation.rule, "elections-end");

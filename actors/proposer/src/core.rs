@@ -365,7 +365,12 @@ impl Proposer {
                     self.settle_own_barrier(out);
                 }
             }
-            Answer::Nack { promised, .. } => self.observe_ballot(promised, out),
+            Answer::Nack { refused, promised } => {
+                self.observe_ballot(promised, out);
+                if refused == Ballot::NONE {
+                    self.on_progress(from, promised, out);
+                }
+            }
             Answer::Testified { lost, known } => self.on_testified(lost, &known, out),
             Answer::Promised { promised, fenced } => {
                 self.ballots.on_local_promise();

@@ -1,6 +1,6 @@
 //! The proposer's phases: it campaigns, leads, and follows higher ballots.
 
-use quorate_acceptor::{Ballot, Slot, Vote};
+use quorate_acceptor::{Answer, Ballot, Slot, Vote};
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{
     LeaderClock, NodeId, Out,
@@ -12,6 +12,7 @@ use crate::{
     configuration_window::LeadStatus,
     core::{Phase, Proposer},
     leader::Leader,
+    messages::Message,
     outputs::{Outbound, Timer},
     quorum::is_majority,
 };
@@ -58,6 +59,9 @@ impl Proposer {
         out: &mut Out<Self>,
     ) {
         let me = self.config.me.node;
+        if below.is_some() && from != me {
+            self.report_progress(out);
+        }
         let Phase::Campaigning(campaign) = &mut self.phase else { return };
         let is_current = ballot == campaign.ballot() || is_planted(Bug::FormerPromiseCounted);
         // Ignore promises from non-voters, including earlier generations of a voter.
@@ -81,6 +85,32 @@ impl Proposer {
         let alone = self.goes_alone(campaign);
         if campaign.promised_by(me) && (alone || is_majority(voters, campaign.promised(), 0)) {
             self.lead(alone, out);
+        }
+    }
+
+    /// Keeps a campaign from being repeated or deposed while a large promise arrives. Either would queue the same votes again.
+    /// A part for a former ballot counts too, since the current one waits behind it.
+    fn report_progress(&mut self, out: &mut Out<Self>) {
+        let me = self.config.me.node;
+        let Phase::Campaigning(campaign) = &self.phase else { return };
+        // PROPOSER-1.
+        if campaign.promised_by(me) {
+            for voter in campaign.configuration().voters.iter().filter(|voter| **voter != me) {
+                let heard = Message::Answer(Answer::heard(campaign.ballot()));
+                out.send(Outbound::Proposer(*voter, heard));
+            }
+            self.arm_campaign(TRIES_FOR_PARTS, out);
+        }
+    }
+
+    /// Waits anew for a candidate that has reported progress.
+    pub(crate) fn on_progress(&mut self, candidate: NodeId, ballot: Ballot, out: &mut Out<Self>) {
+        if ballot == self.ballots.highest() && self.leader() == Some(candidate) {
+            self.repair.on_progress();
+            self.retries.reset();
+            if self.wants_something() {
+                self.arm_retry(out);
+            }
         }
     }
 
