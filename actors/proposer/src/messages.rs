@@ -111,6 +111,7 @@ impl quorate_protocol::WireMessage for Message {
     fn is_urgent(&self) -> bool {
         match self {
             Message::Answer(Answer::Promise { votes, .. }) => votes.is_empty(),
+            Message::Forward { proposals, .. } => proposals.is_empty(),
             Message::Answer(_) | Message::Barrier { .. } | Message::Redirect { .. } => true,
             _ => false,
         }

@@ -92,7 +92,9 @@ impl Proposer {
                 let probe_id = self.probe_barrier();
                 self.probe(probe_id);
                 let barrier = overdue.barrier.or(self.pending.take_unsent_barrier());
-                self.forward(leader, (overdue.requests, barrier), None, out);
+                // Without values it is urgent, and overtakes those that fill the link.
+                self.forward(leader, (vec![], barrier), None, out);
+                self.forward(leader, (overdue.requests, None), None, out);
                 if attempts < self.attempts_max() {
                     return self.arm_retry(out);
                 }

@@ -9,3 +9,4 @@ mod members;
 mod progress;
 mod random;
 mod reads;
+mod slow_links;
