@@ -1,7 +1,11 @@
 //! A growing store archives itself under faults, and its moments are restored.
 
-use quorate_sim::{ENGINES, archive::play, seeds};
-use quorate_test_support::size::{sample, sized};
+use quorate_sim::{
+    ENGINES,
+    archive::{play, play_restart},
+    seeds,
+};
+use quorate_test_support::size::sized;
 
 #[test]
 #[ignore = "long"]
@@ -21,10 +25,11 @@ fn restored_moments_are_real_through_growth_kills_outages_and_expiry() {
 #[test]
 #[ignore = "long"]
 fn restart_of_all_servers_leaves_no_gap() {
-    for &(engine, seed) in sample(&[(ENGINES[0], 19), (ENGINES[1], 11)]) {
-        let summary =
-            play(engine, seed).unwrap_or_else(|violation| panic!("{engine}: {violation}"));
-        assert_eq!((summary.gaps, summary.bridges), (0, 1), "{engine}");
+    for seed in seeds(sized(1, 4)) {
+        let engine = ENGINES[seed as usize % 2];
+        let summary = play_restart(engine, seed)
+            .unwrap_or_else(|violation| panic!("{engine}, seed {seed}: {violation}"));
+        assert_eq!((summary.gaps, summary.bridges), (0, 1), "{engine}, seed {seed}");
     }
 }
 

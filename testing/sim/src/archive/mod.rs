@@ -19,7 +19,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-pub use self::story::{Summary, play};
+pub use self::story::{Summary, play, play_restart};
 use crate::{
     layout::DATA,
     world::{World, lock},

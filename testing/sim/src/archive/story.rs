@@ -31,6 +31,8 @@ const MOMENTS: usize = 40;
 const SHORT_KEEP_MS: u64 = 12_000;
 /// A destroyed store's archive lacks at most this much.
 const LOST_MS_MAX: u64 = 5000;
+/// No group fills a log of this size in one run.
+const LONG_LOG_BYTES: u64 = 1 << 20;
 /// How long a healed store may take to catch up with its archive.
 const CATCH_UP: Duration = Duration::from_secs(90);
 
@@ -57,8 +59,10 @@ enum Variant {
     Expiring,
     /// An outage of the archive leaves a gap.
     Cramped,
-    /// All servers restart at once. That leaves a gap if their snapshots are ahead of the archive.
+    /// All servers restart at once. That leaves a gap if their snapshots are ahead of the archive, or a group has just ended.
     Restarting,
+    /// They restart once the archive has the last change of the groups.
+    RestartingAfterChanges,
 }
 
 /// Plays one run.
@@ -68,14 +72,26 @@ enum Variant {
 pub fn play(engine: Engine, seed: u64) -> Result<Summary, Violation> {
     let variant = [Variant::Plain, Variant::Expiring, Variant::Cramped, Variant::Restarting]
         [seed as usize % 4];
+    play_variant(engine, seed, variant, if seed % 8 == 3 { LONG_LOG_BYTES } else { 32 << 10 })
+}
+
+/// Plays a run that ends with a restart of all servers, for which the manual promises no gap.
+///
+/// # Errors
+/// The first rule that was broken.
+pub fn play_restart(engine: Engine, seed: u64) -> Result<Summary, Violation> {
+    play_variant(engine, seed, Variant::RestartingAfterChanges, LONG_LOG_BYTES)
+}
+
+fn play_variant(
+    engine: Engine,
+    seed: u64,
+    variant: Variant,
+    log_bytes_max: u64,
+) -> Result<Summary, Violation> {
     let growth = Some(Growth { shards: 16 });
-    let options = Options {
-        engine,
-        growth,
-        log_bytes_max: if seed % 8 == 3 { 1 << 20 } else { 32 << 10 },
-        piece_bytes: 2048,
-        ..Options::servers(SERVERS)
-    };
+    let options =
+        Options { engine, growth, log_bytes_max, piece_bytes: 2048, ..Options::servers(SERVERS) };
     let (summary, violation) =
         judge(seed, options, async |world| Story::begin(world, variant).tell().await);
     violation.map_or(summary, Err)
@@ -124,6 +140,9 @@ impl Story {
         let (resized, ()) = tokio::join!(biased; resizing, self.strike());
         resized?;
         self.catch_up().await?;
+        if self.variant == Variant::RestartingAfterChanges {
+            self.restart_after_changes().await?;
+        }
         world.sleep_ms(world.below(3000)).await;
         tellers.iter().for_each(|teller| teller.abort());
         world
@@ -158,6 +177,31 @@ impl Story {
         timeout(CATCH_UP, caught_up)
             .await
             .map_err(|_| Violation::new("archive-catches-up", format!("{:?}", status())))
+    }
+
+    async fn restart_after_changes(&self) -> Result<(), Violation> {
+        let (world, now_ms) = (&self.world, self.now_ms());
+        // The status knows of a group's end before the other groups' files do.
+        let archived = async {
+            while self.open()?.spans()?.last().is_none_or(|span| span.newest_ms < now_ms) {
+                world.sleep_ms(100).await;
+            }
+            Ok(())
+        };
+        let archived = timeout(CATCH_UP, archived).await;
+        let late = |_| Violation::new("archive-catches-up", format!("no file has {now_ms} ms"));
+        archived.map_err(late)?.map_err(broken("archive-is-whole"))?;
+        // The outage leaves entries that only the logs and the spools have.
+        self.archiving.disk.crash();
+        world.sleep_ms(world.below(6000)).await;
+        self.archiving.disk.restart();
+        world.restart_all().await;
+        self.catch_up().await
+    }
+
+    fn open(&self) -> Result<Archive, ArchiveError> {
+        let place = Directory::new(Arc::new(self.archiving.disk.clone()), Path::new(PLACE));
+        Archive::open(Arc::new(place), self.key.clone())
     }
 
     async fn strike(&self) {
@@ -212,9 +256,7 @@ impl Story {
 
     /// Checks the archive of the destroyed store, which has had one since `begun_ms`.
     fn judge(&self, begun_ms: u64) -> Result<Summary, Violation> {
-        let place =
-            Arc::new(Directory::new(Arc::new(self.archiving.disk.clone()), Path::new(PLACE)));
-        let archive = Archive::open(place, self.key.clone()).map_err(broken("archive-is-whole"))?;
+        let archive = self.open().map_err(broken("archive-is-whole"))?;
         let verdict = archive.verify(&mut || {}).map_err(broken("archive-is-whole"))?;
         if let Some((file, damage)) = verdict.damage.first() {
             return Err(Violation::new("archive-is-whole", format!("{file} {damage}")));
@@ -223,7 +265,7 @@ impl Story {
         let promised_ms = match self.variant {
             Variant::Plain => begun_ms,
             Variant::Expiring => begun_ms.max(now_ms + super::SKEW_MS_MAX - SHORT_KEEP_MS),
-            Variant::Cramped | Variant::Restarting => now_ms,
+            Variant::Cramped | Variant::Restarting | Variant::RestartingAfterChanges => now_ms,
         };
         let Some(last) = spans
             .last()
