@@ -2,7 +2,8 @@
 """Overloads a store with crowds of clients, while one more client sends a `SET` at a time. It exits with 1 after an error or an election.
 
 A store is a binary of Quorate, or `redis-server`. Each gets a control group for each node, so this needs the right to create those.
-`LOAD:CLIENTS` changes a load's clients, and `+` runs loads together.
+`LOAD:CLIENTS` changes a load's clients, and `+` runs loads together. The arguments of the loads `keys`, `lexical`, `pending`, `unnamed`
+and `queued` do not tell that their replies have 10 MB.
 """
 
 import argparse
@@ -31,6 +32,14 @@ LOADS: dict[str, tuple[int, list[str]]] = {
     "ranges": (1000, ["--command=LRANGE list 0 -1"]),
     "transactions": (2000, [*(f"--command={command}" for command in TRANSACTION), "--keys=200"]),
 }
+UNNAMED = "EVAL \"return redis.call('zrange', 'names', 0, -1)\" 0"
+LONG_REPLIES: dict[str, tuple[int, list[str]]] = {
+    "keys": (500, ["--command=KEYS 0*"]),
+    "lexical": (500, ["--command=ZRANGEBYLEX names - +"]),
+    "pending": (500, ["--command=XREADGROUP GROUP group reader STREAMS stream 0"]),
+    "unnamed": (500, [f"--command={UNNAMED}"]),
+    "queued": (500, [f"--command={command}" for command in ("MULTI", UNNAMED, "EXEC")]),
+}
 
 
 class Store:
@@ -39,6 +48,7 @@ class Store:
     def __init__(self, stack: contextlib.ExitStack, args: argparse.Namespace, binary: str) -> None:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-")))
         args.logs = args.logs or folder
+        self.binary, self.folder = binary, folder
         self.servers: list[Server] = []
         self.debug: list[str] = []
         if Path(binary).name == "redis-server":
@@ -64,10 +74,26 @@ class Store:
             self.servers.append(Server(stack, args, [binary, "node", "--config", str(config)], node["resp"]))
             self.debug.append(node["debug"].removeprefix("http://"))
 
+    def add_names(self, database: int) -> None:
+        """Writes 10 MB of names as keys, as a sorted set, and as the pending entries of a stream."""
+        client = self.servers[0].client()
+        for number in {0, database}:
+            client.execute_command("SELECT", number)
+            client.xgroup_create("stream", "group", mkstream=True)
+        for first in range(0, 10_000, 100):
+            pipeline = client.pipeline(transaction=False)
+            for name in (b"%01000d" % number for number in range(first, first + 100)):
+                pipeline.set(name, 1).zadd("names", {name: 0}).xadd("stream", {"name": name})
+            pipeline.execute()
+        client.xreadgroup("group", "reader", {"stream": ">"})
+
+    def pages(self) -> list[str]:
+        """The metrics of each node."""
+        return [urllib.request.urlopen(f"http://{address}/metrics").read().decode() for address in self.debug]
+
     def metrics(self, name: str) -> list[float]:
         """The sum of a metric at each node."""
-        pages = (urllib.request.urlopen(f"http://{address}/metrics").read().decode() for address in self.debug)
-        return [sum(map(float, re.findall(rf"^quorate_{name}{{.*}} (\S+)$", page, re.MULTILINE))) for page in pages]
+        return [sum(map(float, re.findall(rf"^quorate_{name}{{.*}} (\S+)$", page, re.MULTILINE))) for page in self.pages()]
 
 
 def bench(args: argparse.Namespace, servers: list[Server], clients: int, options: list[str]) -> subprocess.Popen[bytes]:
@@ -88,30 +114,50 @@ def stop_leader(stack: contextlib.ExitStack, args: argparse.Namespace, store: St
     return store.servers
 
 
+def join(stack: contextlib.ExitStack, args: argparse.Namespace, store: Store) -> Server:
+    """Starts a further node."""
+    address = free_address()
+    command = [store.binary, "node", "--join", store.servers[0].address, f"--dir={store.folder}/joined", f"--listen-resp={address}"]
+    return Server(stack, args, command, address)
+
+
 def measure(args: argparse.Namespace, store: Store, loads: str) -> bool:
     """Runs loads together, and prints a line. Returns whether there was no error and no election."""
     with contextlib.ExitStack() as stack:
         servers = stop_leader(stack, args, store) if args.signal else store.servers
+        if any(name in loads for name in LONG_REPLIES):
+            store.add_names(int(args.sudden))
         changes, running = store.metrics("rsm_leader_changes_total"), []
         for name, _, clients in (load.partition(":") for load in loads.split("+")):
             if name == "unread":
                 stack.enter_context(connect(servers[0].address)).sendall(encode(b"GET", b"long") * 2000)
             else:
-                running.append(bench(args, servers, int(clients or LOADS[name][0]), LOADS[name][1]))
+                usual, options = (LOADS | LONG_REPLIES)[name]
+                running.append(bench(args, servers, int(clients or usual), options))
         running.append(bench(args, servers, 1, ["--command=SET lock v"]))
+        time.sleep(args.seconds / 4)
+        if args.sudden:
+            servers[0].client().swapdb(0, 1)
+        joined = [join(stack, args, store)] if args.join else []
+        time.sleep(args.seconds / 4)
+        limits = [limit for page in store.pages() for limit in re.findall(r'^quorate_gateway_limited{.*by="(.*)"} 1', page, re.MULTILINE)]
         reports: list[Any] = [json.loads(one.communicate()[0]) for one in running]
+        for server in joined:
+            server.client()
+        peak = max(server.memory() for server in servers + joined)
     time.sleep(1)
     elections = max((now - then for now, then in zip(store.metrics("rsm_leader_changes_total"), changes, strict=True)), default=0)
-    errors = [report["errors"] for report in reports if report["errors"]]
+    names = [*(load for load in loads.split("+") if load != "unread"), "other client"]
+    errors = {name: report["errors"] for name, report in zip(names, reports, strict=True) if report["errors"]}
     rates = " + ".join(f"{report['ops_per_second']:,}" for report in reports[:-1])
     other = reports[-1].get("command", dict.fromkeys(["p50_us", "p99_us", "max_us"], float("inf")))
     latencies = ", ".join(f"{name} {other[f'{name}_us'] / 1000:.0f} ms" for name in ("p50", "p99", "max"))
     print(
         f"{loads:<18} {rates:>8}/s; other client: {latencies};",
-        f"peak {max(server.memory() for server in servers)} MiB; {elections:.0f} elections; errors: {errors or 'none'}",
+        f"limited by {', '.join(limits) or 'nothing'}; peak {peak} MiB; {elections:.0f} elections; errors: {errors or 'none'}",
         flush=True,
     )
-    return not errors and (not elections or bool(args.signal))
+    return not errors and (not elections or bool(args.signal) or args.join)
 
 
 def main() -> None:
@@ -125,6 +171,8 @@ def main() -> None:
     parser.add_argument("--groups", type=int, default=0)
     parser.add_argument("--values-on-disk", action="store_true")
     parser.add_argument("--signal", choices=["KILL", "STOP"], help="for the leader, in the middle of each load")
+    parser.add_argument("--join", action="store_true", help="a further node joins during each load, and may take leaderships over")
+    parser.add_argument("--sudden", action="store_true", help="the replies of 10 MB are empty for the first quarter of each load")
     parser.add_argument("--seconds", type=float, default=30)
     parser.add_argument("--cgroup", default=own_cgroup(), help="a control group whose children can limit memory")
     parser.add_argument("--mebibytes", type=int, default=4096, help="the memory of each server")
