@@ -68,6 +68,11 @@ pub mod internal {
     pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {
         node.busy_nodes()
     }
+
+    /// The time that an actor has spent in all its steps.
+    pub fn run_time(stats: &crate::Stats) -> std::time::Duration {
+        stats.run_time()
+    }
 }
 
 /// The former name of [`HandledMessage`].

@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use quorate_protocol::{Message, Name};
@@ -293,6 +294,11 @@ impl Stats {
     pub fn handled_of(&self, kind: &str) -> u64 {
         let index = self.kinds.iter().position(|k| *k == kind);
         index.map_or(0, |i| self.counts[i].handled.load(Relaxed))
+    }
+
+    /// The time that the actor has spent in all its steps.
+    pub(crate) fn run_time(&self) -> Duration {
+        Duration::from_nanos(self.counts.iter().map(|counts| counts.run_ns.load(Relaxed)).sum())
     }
 
     /// Returns a summary of the actor.

@@ -11,6 +11,7 @@ mod cold;
 mod directory;
 mod finding;
 mod links;
+mod load;
 mod machine;
 mod others;
 mod reports;

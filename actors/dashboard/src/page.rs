@@ -18,10 +18,10 @@ macro_rules! files {
     ($($name:literal)+) => { [$((concat!("/", $name), include_str!(concat!("page/", $name)))),+] };
 }
 
-const FILES: [(&str, &str); 24] = files!(
+const FILES: [(&str, &str); 25] = files!(
     "icon.svg" "page.css" "colours.css" "diagram.css" "page.js" "live.js" "replay.js" "dom.js" "words.js"
     "overview.js" "service.js" "nodes.js" "past.js" "chart.js" "map.js" "faults.js" "mailboxes.js" "logs.js"
-    "placement.js" "archive.js" "cold.js" "writes.js" "causes.js" "diagram.js"
+    "placement.js" "archive.js" "cold.js" "bottleneck.js" "writes.js" "causes.js" "diagram.js"
 );
 
 pub(crate) fn configure(app: &mut web::ServiceConfig, mode: Mode) {

@@ -99,6 +99,7 @@ async fn cluster(state: SharedState) -> Answer {
     if let Some(figures) = state.cold_figures().await {
         answer["values_on_disk"] = json!(figures);
     }
+    answer["load"] = state.load();
     Ok(json(answer))
 }
 

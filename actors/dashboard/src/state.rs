@@ -8,6 +8,7 @@ use std::{
 use actix_web::{HttpRequest, http::StatusCode, web};
 use quorate_cluster::Faults;
 use quorate_protocol::{Name, Role};
+use serde_json::json;
 
 use crate::{
     access::own_page,
@@ -71,6 +72,22 @@ impl AppState {
 
     pub(crate) fn archive(&self) -> quorate_archive::Status {
         self.extras.archive.as_ref().map(|status| status()).unwrap_or_default()
+    }
+
+    /// What limits this node, and the clients that wait.
+    pub(crate) fn load(&self) -> serde_json::Value {
+        let totals = &self.sources.measured.gateway;
+        let bottleneck = totals.bottleneck();
+        let crowds = bottleneck
+            .iter()
+            .flat_map(|it| &it.crowds)
+            .map(|it| json!({ "client": it.client, "command": it.command, "waiting": it.waiting }));
+        json!({
+            "limited_by": bottleneck.as_ref().map(|it| it.limit),
+            "crowds": Vec::from_iter(crowds),
+            "waiting_clients": totals.waiting_clients(),
+            "waited_us": totals.waited().as_micros() as u64,
+        })
     }
 
     /// The statistics of this node's values on disk, if it has any and its replicas answer.

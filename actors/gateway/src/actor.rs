@@ -379,6 +379,8 @@ impl Gateway {
         self.leaders.on_look();
         let usage = self.config.usage.map(|usage| usage()).unwrap_or_default();
         self.reports.sample(&mut self.info, usage, &self.clients, ctx.now());
+        let lacks_memory = self.requests.admission.lacks_memory();
+        self.reports.find_bottleneck(&mut self.info, &self.clients, lacks_memory, ctx);
         self.config.look.send(ctx.name(), ());
         self.info.replicas.on_asked(ctx.uptime());
         ctx.set_timer(Timer::Look, LOOK_EVERY);

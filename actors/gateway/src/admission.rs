@@ -22,7 +22,7 @@ use crate::ConnectionId;
 
 /// The operations that all lanes may have in flight. The last turn may add some.
 pub const OPERATIONS_MAX: usize = 8192;
-/// A turn ends at this cost. An operation with more bytes is *large*.
+/// A turn ends at this cost, at the latest. An operation with more bytes is *large*.
 const TURN_COST: u64 = 128 << 10;
 /// The cost of an argument, beside its bytes.
 const ITEM_COST: u64 = 64;
@@ -120,8 +120,6 @@ pub(crate) struct Place {
     /// Since when it waits for a turn.
     waits_since: Option<Duration>,
     verdict: Option<Verdict>,
-    /// The cost of its last turn, which the next one is expected to have too.
-    last_cost: u64,
 }
 
 impl Place {
@@ -228,10 +226,16 @@ impl Admission {
         self.refused.len() + self.lanes.values().map(|queue| queue.waiting.len()).sum::<usize>()
     }
 
+    /// Whether connections wait for memory, and not for earlier work.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        let (_, room) = self.free();
+        self.lanes.iter().any(|(lane, it)| !it.waiting.is_empty() && !it.has_memory(*lane, room))
+    }
+
     /// Returns the turn of a connection, which has not begun yet.
     pub(crate) fn turn<'a>(&'a mut self, id: ConnectionId, place: &'a mut Place) -> Turn<'a> {
         let (scope, used) = (Scope::Store, Demand::default());
-        Turn { admission: self, id, place, verdict: None, scope, used, is_over: false }
+        Turn { admission: self, id, place, verdict: None, scope, cost_max: 0, used, is_over: false }
     }
 
     /// Returns the next waiting connection that can go on. It must take its turn before the next call.
@@ -337,10 +341,14 @@ impl Admission {
 
 impl Queue {
     fn has_room(&self, lane: Lane, (operations, room): (u64, Room)) -> bool {
-        let own = self.in_flight;
+        self.in_flight.operations < operations.max(1)
+            && self.window.has_room()
+            && self.has_memory(lane, room)
+    }
+
+    fn has_memory(&self, lane: Lane, room: Room) -> bool {
         // An empty lane always goes on, however large its operation is.
-        let fits = own.operations == 0 || own.operations < operations && own.bytes < room.bytes_max;
-        fits && self.window.has_room() && !(lane.is_large && room.awaits_readers)
+        self.in_flight.bytes < room.bytes_max.max(1) && !(lane.is_large && room.awaits_readers)
     }
 }
 
@@ -353,17 +361,26 @@ pub(crate) struct Turn<'a> {
     verdict: Option<Verdict>,
     /// The scope of its first operation.
     scope: Scope,
+    /// The cost for which it has queued.
+    cost_max: u64,
     used: Demand,
     is_over: bool,
 }
 
 impl Turn<'_> {
-    /// Whether the connection's next operation may join the turn.
-    pub(crate) fn takes(&mut self, demand: Demand, lane: impl FnOnce() -> Lane) -> bool {
+    /// Whether the connection's next operation may join the turn. About `followers` like it have arrived behind it.
+    pub(crate) fn takes(
+        &mut self,
+        demand: Demand,
+        followers: usize,
+        lane: impl FnOnce() -> Lane,
+    ) -> bool {
         match self.verdict {
             None if self.place.is_waiting() => return false,
             None => {
-                let (own, cost) = (lane(), demand.cost.max(self.place.last_cost));
+                let all = demand.cost.saturating_mul(1 + followers as u64);
+                let (own, cost) = (lane(), all.min(TURN_COST).max(demand.cost));
+                self.cost_max = cost;
                 let lane = self.admission.route(own);
                 let verdict = self.place.verdict.filter(|it| it.suits(lane));
                 if verdict.is_none() && !self.admission.request(self.id, lane, cost) {
@@ -372,7 +389,9 @@ impl Turn<'_> {
                 }
                 (self.verdict, self.scope) = (verdict.or(Some(Verdict::Granted(lane))), own.scope);
             }
-            Some(Verdict::Granted(_)) => self.is_over = self.used.cost + demand.cost > TURN_COST,
+            Some(Verdict::Granted(_)) => {
+                self.is_over = self.used.cost + demand.cost > self.cost_max
+            }
             Some(Verdict::Refused(refused)) => self.is_over = lane().scope != refused.scope,
         }
         if !self.is_over {
@@ -405,10 +424,9 @@ impl Turn<'_> {
     }
 
     fn charge(self, lane: Lane, count: u64, has_waited: bool) -> Ticket {
-        let Turn { admission, place, scope, used, .. } = self;
+        let Turn { admission, scope, used, .. } = self;
         let each = Demand { operations: 1, bytes: used.bytes / count, cost: used.cost / count };
         let all = Demand { operations: count, bytes: each.bytes * count, cost: each.cost * count };
-        place.last_cost = all.cost;
         admission.in_flight += all;
         let admitted_at = admission.now;
         admission.queue(Lane { scope, ..lane }).silent_since.get_or_insert(admitted_at);

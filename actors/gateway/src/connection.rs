@@ -144,12 +144,12 @@ impl Connection {
         self.advance_while(node, &mut |_, _, _| true)
     }
 
-    /// Like [`Connection::advance`], but stops at an operation that `admits` rejects. Its last argument says whether further
-    /// requests have arrived.
+    /// Like [`Connection::advance`], but stops at an operation that `admits` rejects. Its last argument says how many
+    /// requests of that size have arrived behind it.
     pub(crate) fn advance_while(
         &mut self,
         node: &NodeInfo,
-        admits: &mut dyn FnMut(&Op, Demand, bool) -> bool,
+        admits: &mut dyn FnMut(&Op, Demand, usize) -> bool,
     ) -> Vec<Submission> {
         for (begun, access, has_failed) in self.replies.drain_ended() {
             let (command, took_us) = (begun.command, begun.took_us(node));
@@ -170,11 +170,8 @@ impl Connection {
                             .replies
                             .long_replies
                             .expected(pending.begun.command, &node.gauges.reply_sizes);
-                        admits(
-                            op,
-                            demand(op, pending.bytes + reply, node),
-                            self.decoder.buffered() > 0,
-                        )
+                        let followers = self.decoder.buffered().div_ceil(pending.bytes.max(1));
+                        admits(op, demand(op, pending.bytes + reply, node), followers)
                     }
                     _ => true,
                 };
@@ -217,6 +214,12 @@ impl Connection {
         }
         self.replies.flush();
         submissions
+    }
+
+    /// The command and the operation that wait to be submitted.
+    pub(crate) fn held_operation(&self) -> Option<(&'static str, &Op)> {
+        let (Work::Operate(op), pending) = self.held.as_ref()? else { return None };
+        Some((pending.begun.command, op))
     }
 
     /// Whether further requests wait for the latest users.

@@ -54,6 +54,7 @@
 mod access_log;
 mod actor;
 mod admission;
+mod bottleneck;
 mod channels;
 mod client_memory;
 pub mod cmd;
@@ -122,6 +123,7 @@ pub mod internal {
             listeners::{Ports, connect},
         },
         admission::OPERATIONS_MAX,
+        bottleneck::{Bottleneck, Crowd, LIMITS},
         pipe::Pipe,
     };
 }

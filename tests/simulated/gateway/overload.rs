@@ -53,6 +53,26 @@ fn crowd_of_pipelines_gets_no_error_from_several_groups() {
     crowd_is_served(grown());
 }
 
+#[test]
+fn info_names_the_limit_and_the_waiting_crowd_only_while_it_waits() {
+    on_each_engine(Options::servers(3), async |world| {
+        let way = Duration::from_millis(100);
+        world.net.set_delay(way, way);
+        let clients = Vec::from_iter(crowd(world, drop).map(|client| world.spawn(client)));
+        let mut other = Redis::at(world, 1);
+        world.sleep_ms(1100).await;
+        let info = other.run("INFO clients").await;
+        assert!(info.contains("quorate_limited_by:replica"), "{info}");
+        assert!(info.contains(",command=incr,waiting=") && !info.contains("crowd1"), "{info}");
+        for client in clients {
+            client.await.expect("a client has failed");
+        }
+        world.sleep_ms(1100).await;
+        let info = other.run("INFO clients").await;
+        assert!(info.contains("quorate_limited_by:none") && !info.contains("crowd0"), "{info}");
+    });
+}
+
 /// If all were admitted, the queues for their locks would outlast their deadlines.
 #[test]
 fn crowd_of_transactions_on_few_keys_gets_no_error_from_several_groups() {

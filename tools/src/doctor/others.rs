@@ -9,6 +9,7 @@ use quorate_node::config::Peer;
 
 use super::cold::ColdFacts;
 use super::finding::Finding;
+use super::load::LoadFacts;
 use super::reports::{self, Report};
 use crate::members::{self, Group, content};
 use crate::placement;
@@ -45,6 +46,7 @@ pub(super) struct Answer {
     reached_limit: Option<u64>,
     replicas_hang: bool,
     cold: Option<ColdFacts>,
+    load: Option<LoadFacts>,
 }
 
 /// A node as seen from this machine.
@@ -174,6 +176,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
         reached_limit: Some(bytes("maxmemory:"))
             .filter(|limit| is_strict && (1..=counted).contains(limit)),
         cold: ColdFacts::of(figure),
+        load: LoadFacts::of(field),
         replicas_hang: field("quorate_replicas_hang:") == Some("1"),
         version: field("quorate_version:").unwrap_or("unknown").into(),
         process: field("process_id:").and_then(|id| id.parse().ok()),
@@ -337,6 +340,7 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
         ))
     }));
     findings.extend(answers().filter_map(|(node, answer)| Some(answer.cold?.judge(node))));
+    findings.extend(answers().filter_map(|(node, answer)| Some(answer.load.as_ref()?.judge(node))));
     let versions: BTreeSet<&str> = answers().map(|(_, answer)| answer.version.as_str()).collect();
     let shown = versions.iter().copied().collect::<Vec<_>>().join(", ");
     match versions.len() {
@@ -378,6 +382,7 @@ mod tests {
             reached_limit: None,
             replicas_hang: false,
             cold: None,
+            load: None,
         };
         Machine {
             node,
@@ -445,6 +450,7 @@ mod tests {
             reached_limit: None,
             replicas_hang: false,
             cold: None,
+            load: None,
         });
         let findings = judge(&machines, &[]);
         assert_eq!(of(&findings, VERSIONS), [State::Look]);

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use quorate_gateway::{Totals, Usage};
+use quorate_gateway::{Totals, Usage, internal::LIMITS};
 use quorate_rsm::Stages;
 
 use super::families::Page;
@@ -65,6 +65,12 @@ pub(super) fn write_gateway(totals: &Totals, page: &mut Page<'_>) -> fmt::Result
     page.gauge("gateway_waiting_clients", help, totals.waiting_clients() as f64)?;
     let help = "Time that clients have waited for admission";
     page.counter("gateway_waited_seconds", help, totals.waited().as_secs_f64())?;
+    let limit = totals.bottleneck().map(|it| it.limit);
+    page.gauges(
+        "gateway_limited",
+        "1 for what limits the node while clients wait for admission",
+        LIMITS.into_iter().map(|by| ([("by", by)], f64::from(limit == Some(by)))),
+    )?;
     let help = "Connections received, including refused ones";
     page.counter("gateway_connections", help, counters.connections)?;
     let help = "Clients that were refused, because clients_max were connected";

@@ -1,6 +1,7 @@
 // Switches between the views, and polls for the one that is open. A hidden page asks nothing.
 
 import * as archive from "./archive.js";
+import * as bottleneck from "./bottleneck.js";
 import * as cold from "./cold.js";
 import { ask, byId, setText } from "./dom.js";
 import * as faults from "./faults.js";
@@ -39,6 +40,7 @@ async function showCluster() {
   overview.show(cluster.nodes, now);
   nodes.show(cluster.nodes);
   archive.show(cluster.archive);
+  bottleneck.show(cluster.load);
   cold.show(cluster.values_on_disk);
 }
 

@@ -365,6 +365,7 @@ fn the_metrics_have_names_and_types() {
         ("gateway_command_duration_seconds", "histogram"),
         ("gateway_clients", "gauge"),
         ("gateway_waiting_clients", "gauge"),
+        ("gateway_limited", "gauge"),
         ("gateway_waited_seconds", "counter"),
         ("gateway_connections", "counter"),
         ("gateway_clients_refused", "counter"),

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::timer::LOOK_EVERY;
 use crate::{
     Counters, Errors, LoadInterval, NodeInfo, Rates, Tally,
+    bottleneck::Bottleneck,
     command_stats::{Access, Completion},
     load::Load,
 };
@@ -36,6 +37,7 @@ pub struct Totals {
     pub(super) unread_bytes: AtomicU64,
     pub(super) waiting_clients: AtomicU64,
     pub(super) waited_us: AtomicU64,
+    bottleneck: Mutex<Option<Bottleneck>>,
     reads: Timings,
     writes: Timings,
     load: Mutex<Load>,
@@ -74,6 +76,16 @@ impl Totals {
     /// The time that all clients together have waited for admission.
     pub fn waited(&self) -> Duration {
         Duration::from_micros(self.waited_us.load(Relaxed))
+    }
+
+    /// What limited the node at the last sample, if clients waited then.
+    #[doc(hidden)]
+    pub fn bottleneck(&self) -> Option<Bottleneck> {
+        self.bottleneck.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_bottleneck(&self, bottleneck: Option<Bottleneck>) {
+        *self.bottleneck.lock().unwrap_or_else(PoisonError::into_inner) = bottleneck;
     }
 
     /// Latency of store reads, from parsing to reply.

@@ -2,17 +2,20 @@
 
 use std::{rc::Rc, time::Duration};
 
-use quorate_runtime::{Context, Event};
+use quorate_protocol::Role;
+use quorate_runtime::{Context, Event, internal::run_time};
 use tokio::time::Instant;
 
 use super::{
     Gateway,
     client::{Client, Clients},
     counts::{Counts, RateMeter},
+    timer::LOOK_EVERY,
 };
 use crate::{
     AccessLogCall, ConnectionId, NodeInfo, SlowLogCall, Usage,
     access_log::AccessLog,
+    bottleneck::{Bottleneck, Spent, Waiter},
     command_stats::{Access, Completion},
     resp::Value,
     slow_log::SlowLog,
@@ -21,6 +24,9 @@ use crate::{
 /// The trace event kinds for an answered read and an answered write. Their `wait` is the command's
 /// latency.
 pub const ANSWER_KINDS: [&str; 2] = ["ReadAnswered", "WriteAnswered"];
+
+/// A hot key is sought among this many keys of each waiting command.
+const KEYS_MAX: usize = 4;
 
 /// Records a store command in the trace. Omits its arguments, which may be secret.
 fn trace(id: ConnectionId, completion: &Completion, ctx: &Context<Gateway>) {
@@ -40,12 +46,15 @@ pub(super) struct Reports {
     slow_log: SlowLog,
     access_log: AccessLog,
     meter: RateMeter,
+    /// The node's times when the bottleneck was last found.
+    spent: Spent,
 }
 
 impl Reports {
     pub(super) fn new(counts: Rc<Counts>, now: Instant) -> Reports {
         let meter = RateMeter::new(now, counts.totals.counters());
-        Reports { counts, slow_log: SlowLog::default(), access_log: AccessLog::default(), meter }
+        let (slow_log, access_log, spent) = Default::default();
+        Reports { counts, slow_log, access_log, meter, spent }
     }
 
     /// Records a client's replies since the last call. Returns whether any was a redirect.
@@ -105,6 +114,38 @@ impl Reports {
         let largest = |bytes: fn(&Client) -> usize| clients.values().map(bytes).max().unwrap_or(0);
         node.gauges.client_input_max = largest(|client| client.input) as u64;
         node.gauges.client_output_max = largest(|client| client.unread) as u64;
+    }
+
+    /// Finds what has limited the node since the last time, unless that was just now.
+    pub(super) fn find_bottleneck(
+        &mut self,
+        node: &mut NodeInfo,
+        clients: &Clients,
+        lacks_memory: bool,
+        ctx: &Context<Gateway>,
+    ) {
+        let mut spent = Spent { elapsed: ctx.uptime(), ..Spent::default() };
+        if spent.elapsed < self.spent.elapsed + LOOK_EVERY / 2 {
+            return;
+        }
+        for actor in ctx.node().mailboxes() {
+            match actor.name().role {
+                Role::Gateway | Role::Clerk | Role::Rsm | Role::KvServer => {
+                    spent.executing += run_time(&actor)
+                }
+                Role::Journal | Role::Files => spent.writing += run_time(&actor),
+                _ => {}
+            }
+        }
+        let waiting = clients.values().filter(|client| client.place.is_waiting());
+        let waiters = Vec::from_iter(waiting.filter_map(|Client { connection, .. }| {
+            let ((command, op), session) = (connection.held_operation()?, connection.session());
+            let keys = op.keys().take(if node.is_sharded() { KEYS_MAX } else { 0 }).collect();
+            Some(Waiter { name: &session.name, peer: &session.peer, command, keys })
+        }));
+        let spent = spent.since(std::mem::replace(&mut self.spent, spent));
+        node.gauges.bottleneck = Bottleneck::of(&waiters, spent, lacks_memory);
+        self.counts.totals.set_bottleneck(node.gauges.bottleneck.clone());
     }
 
     /// Executes SLOWLOG or LATENCY.

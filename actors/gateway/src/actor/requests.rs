@@ -59,8 +59,8 @@ impl Requests {
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
         let (mut own_calls, mut calls) = (vec![], vec![]);
         let mut turn = self.admission.turn(id, &mut client.place);
-        let submissions = client.connection.advance_while(node, &mut |op, demand, is_pipelined| {
-            turn.takes(demand, || lane(op, demand, is_pipelined, node))
+        let submissions = client.connection.advance_while(node, &mut |op, demand, followers| {
+            turn.takes(demand, followers, || lane(op, demand, followers > 0, node))
         });
         let (mut has_more, is_refused) = (turn.is_over(), turn.is_refused());
         let operations = submissions.iter().filter(|it| matches!(it.work, Work::Operate(_)));

@@ -27,7 +27,7 @@ impl Node {
     fn submit(&mut self, id: u64) {
         let (place, lane, demand) = self.places.get_mut(&id).expect("it was added");
         let mut turn = self.admission.turn(ConnectionId(id), place);
-        let count = usize::from(turn.takes(*demand, || *lane));
+        let count = usize::from(turn.takes(*demand, 0, || *lane));
         self.refused += usize::from(turn.is_refused());
         self.in_flight.extend(turn.end(count).map(|ticket| (id, ticket)));
     }
@@ -174,10 +174,30 @@ fn nothing_more_is_admitted_while_a_long_command_runs() {
 fn turn_of_a_pipeline_ends_at_its_cost() {
     let (mut admission, mut place) = (Admission::default(), Place::default());
     let mut turn = admission.turn(ConnectionId(1), &mut place);
-    let count = (0..1000).take_while(|_| turn.takes(set(), || WRITES)).count();
+    let count = (0..1000).take_while(|_| turn.takes(set(), 1000, || WRITES)).count();
     assert!(count as u64 == TURN_COST / set().cost && turn.is_over());
     let tickets = Vec::from_iter(turn.end(count));
     assert_eq!(tickets.len(), count);
     tickets.into_iter().for_each(|ticket| admission.release(ticket, Ending::Answered));
     assert_eq!(admission.in_flight, Demand::default());
+}
+
+#[test]
+fn turn_ends_at_the_cost_for_which_it_has_queued() {
+    let (mut admission, mut place) = (Admission::default(), Place::default());
+    let mut turn = admission.turn(ConnectionId(1), &mut place);
+    assert_eq!([set(), script()].map(|it| turn.takes(it, 3, || WRITES)), [true, false]);
+}
+
+#[test]
+fn place_in_the_queue_follows_the_waiting_commands_and_not_the_earlier_ones() {
+    let mut node = Node::default();
+    node.add([0], WRITES, Demand::new(512 << 10, 3, 0));
+    let mut pipeline = Place::default();
+    assert!(!node.admission.turn(ConnectionId(1), &mut pipeline).takes(set(), 1000, || WRITES));
+    node.places.entry(0).and_modify(|(.., demand)| *demand = script());
+    node.submit(0);
+    let (_, ticket) = node.in_flight.pop_front().expect("one is in flight");
+    node.admission.release(ticket, Ending::Answered);
+    assert_eq!(node.admission.next(), Some((ConnectionId(0), Verdict::Granted(WRITES))));
 }

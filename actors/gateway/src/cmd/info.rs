@@ -7,6 +7,7 @@ use quorate_kvserver::Database;
 use super::sentinel::NAME;
 use super::spec::{Call, Spec};
 use super::{Action, action::ParseResult};
+use crate::bottleneck::CROWDS_MAX;
 use crate::channels::Kind;
 use crate::resp::Value;
 use crate::{CommandStats, Keys};
@@ -82,8 +83,14 @@ fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> 
     ]
 }
 
+const CROWDS: [&str; CROWDS_MAX] = ["quorate_crowd0", "quorate_crowd1", "quorate_crowd2"];
+
 fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
-    vec![
+    let bottleneck = node.gauges.bottleneck.as_ref();
+    let crowds = bottleneck.iter().flat_map(|it| &it.crowds).map(|crowd| {
+        format!("client={},command={},waiting={}", crowd.client, crowd.command, crowd.waiting)
+    });
+    let mut fields = vec![
         ("connected_clients", node.counters.clients.to_string()),
         ("maxclients", node.clients_max.to_string()),
         ("client_recent_max_input_buffer", node.gauges.client_input_max.to_string()),
@@ -92,7 +99,10 @@ fn clients(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("blocked_clients", node.gauges.blocked_clients.to_string()),
         ("quorate_waiting_clients", node.gauges.waiting_clients.to_string()),
         ("quorate_waited_usec", node.gauges.waited.as_micros().to_string()),
-    ]
+        ("quorate_limited_by", bottleneck.map_or("none", |it| it.limit).into()),
+    ];
+    fields.extend(CROWDS.into_iter().zip(crowds));
+    fields
 }
 
 /// Formats a byte count in Redis' human-readable form.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::connection::ReplySizes;
+use crate::{bottleneck::Bottleneck, connection::ReplySizes};
 
 /// The running program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub struct ClientGauges {
     pub(crate) waiting_clients: u64,
     /// The total time that clients have waited for it.
     pub(crate) waited: Duration,
+    /// What limited the node at the last sample.
+    pub(crate) bottleneck: Option<Bottleneck>,
     /// The number of blocked clients.
     pub(crate) blocked_clients: u64,
     /// The number of clients with CLIENT TRACKING enabled.
