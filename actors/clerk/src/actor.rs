@@ -1,6 +1,12 @@
 //! The clerk's mailbox.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use quorate_kvserver::{Message as ToServer, Served};
 use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol, families::Usage};
@@ -130,6 +136,7 @@ pub struct Clerk {
     servers: Servers,
     /// The busy time that the core knows of, and the uptime at which that was last checked.
     excused: (Duration, Duration),
+    awaits_readers: Arc<AtomicBool>,
 }
 
 impl Clerk {
@@ -146,10 +153,19 @@ impl Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
             excused: (busy_nodes(ctx.node()).excused(), ctx.uptime()),
+            awaits_readers: Arc::default(),
         }
     }
 
-    fn excuse(&mut self, ctx: &Context<Self>) {
+    /// Gives it the flag that says whether the node's clients have much to read (CLERK-12).
+    #[doc(hidden)]
+    pub fn behind_readers(self, awaits_readers: Arc<AtomicBool>) -> Self {
+        Clerk { awaits_readers, ..self }
+    }
+
+    /// Tells the core what other actors have found.
+    fn update(&mut self, ctx: &Context<Self>) {
+        self.driver.core_mut().await_readers(self.awaits_readers.load(Relaxed));
         let (busy, now) = (busy_nodes(ctx.node()), ctx.uptime());
         let total = busy.excused();
         let (known, since) = std::mem::replace(&mut self.excused, (total, now));
@@ -198,7 +214,7 @@ impl Actor for Clerk {
         {
             busy_nodes(ctx.node()).note(from.node.machine(), ctx.uptime());
         }
-        self.excuse(ctx);
+        self.update(ctx);
         self.driver
             .step_plain(ctx, &mut self.servers, |core, out| core.on_message(from, message, out));
     }
@@ -212,7 +228,7 @@ impl Actor for Clerk {
     }
 
     fn on_timer(&mut self, timer: Timer, ctx: &mut Context<Self>) {
-        self.excuse(ctx);
+        self.update(ctx);
         self.driver.step_plain(ctx, &mut self.servers, |core, out| core.on_timer(timer, out));
     }
 }

@@ -138,6 +138,12 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         }
     }
 
+    /// Says whether the node's clients have much to read (CLERK-12).
+    #[cfg_attr(not(feature = "actor"), expect(dead_code, reason = "only a running node knows it"))]
+    pub(crate) fn await_readers(&mut self, awaits_readers: bool) {
+        self.operations.await_readers(awaits_readers);
+    }
+
     fn sample(&mut self, ops: &[(u64, Stream, Op)], now: Duration) {
         if let Some(sampler) = &mut self.sampler {
             sampler.on_time(now, !self.routes.is_unsharded());

@@ -33,6 +33,8 @@
 //!     the size of such a reply, and executes nothing until the clerk asks again.
 //! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier operation, and
 //!     leave out the time in which a node was busy with commands.
+//! CLERK-12. An operation that a server has put off is repeated once the node's clients have read their replies. A new write
+//!     waits for such a write if it may have a long reply too, or before their session could forget the older one.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

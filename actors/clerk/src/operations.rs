@@ -2,6 +2,7 @@
 
 mod admission;
 mod ordering;
+mod put_off;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +23,10 @@ use quorate_protocol::{
 use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
-use self::admission::{Admission, Size};
+use self::{
+    admission::{Admission, Size},
+    put_off::PutOff,
+};
 use crate::{
     config::Config,
     messages::{Outbound, Outcome, Refusal, Stream},
@@ -117,6 +121,7 @@ pub(crate) struct Operations<U> {
     /// The operations on each hash slot so far. The counters wrap. It is empty in an unsharded store.
     load: Vec<u32>,
     admission: Option<Admission>,
+    put_off: PutOff,
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
@@ -139,6 +144,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             split: None,
             load: vec![],
             admission: None,
+            put_off: PutOff::default(),
         }
     }
 
@@ -303,6 +309,8 @@ impl<U: Clone + PartialEq> Operations<U> {
         now: Duration,
         sends: &mut Vec<Outbound<U, A>>,
     ) {
+        let due = (!self.put_off.is_empty()).then(|| self.hold_back(serials, now));
+        let serials = due.as_deref().unwrap_or(serials);
         // Usually there is only one server.
         let mut by_server: Vec<(Server, Vec<Attempt>)> = vec![];
         let (retry, mut cost) = (self.retry.get(), self.work());
@@ -381,7 +389,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let mut next = FollowUp::default();
         let (limit, oldest) = (self.limit(), self.pending.keys().next().copied().unwrap_or(0));
         for (token, answer) in answers {
-            if self.put_off(token, &answer, now, &mut next) {
+            if self.await_turn(token, &answer, now, &mut next) {
                 continue;
             }
             let serial = serial_of(token & !ASKS_SIZE);
@@ -435,6 +443,9 @@ impl<U: Clone + PartialEq> Operations<U> {
                 continue;
             }
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            if has_overtaken {
+                self.put_off.add(serial, pending.op.is_read());
+            }
             let pause = match decision {
                 Decision::Wait => continue,
                 Decision::Retry(pause) => pause,
@@ -491,6 +502,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
         self.order.unpark((pending.stream, serial));
+        self.put_off.remove(serial);
         self.withdraw(pending.header.first_serial, serial);
         Some(pending)
     }

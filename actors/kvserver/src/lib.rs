@@ -100,3 +100,9 @@ pub type PieceExtras = ChunkExtras;
 /// The former name of [`ChunkRound`].
 #[deprecated(note = "use `ChunkRound`")]
 pub type PieceRound = ChunkRound;
+
+/// What only Quorate's own crates need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::long_replies::may_have_long_reply;
+}

@@ -15,6 +15,27 @@ const HUGE_BYTES_MIN: usize = 4 << 20;
 /// About the memory that an element of a kept reply takes beyond its weight.
 const ELEMENT_BYTES: usize = 64;
 
+/// Whether an operation may copy values into its reply, and leave them in the store. A change needs a new feature level (RSM-11).
+pub fn may_have_long_reply(op: &Op) -> bool {
+    op.calls().any(|call| {
+        call.is_read
+            || call.is_script()
+            || call.command().is_some_and(|command| {
+                matches!(
+                    command.name,
+                    "georadius"
+                        | "georadiusbymember"
+                        | "getex"
+                        | "hgetex"
+                        | "sort"
+                        | "xautoclaim"
+                        | "xclaim"
+                        | "xreadgroup"
+                )
+            })
+    })
+}
+
 /// Returns the memory that a reply takes, if it counts towards a budget.
 fn counted_bytes(reply: &Reply) -> Option<usize> {
     let bytes = reply.weight();

@@ -46,6 +46,9 @@
 //! RSM-10. A spool has only applied entries, without gaps. A replica that replays one stops only at a position, and its
 //!     engine learns of those entries only by a durable checkpoint. So a spool takes no part in consensus, and need not
 //!     be durable.
+//! RSM-11. Once the replies of an entry, or of the reads that are answered together, are long, the further commands are
+//!     [`Outcome::Early`] and have no effect. The first is always executed. Every replica puts off the same writes, and
+//!     none below feature level 6.
 //!
 //! # Deviations
 //! - Every replica takes commands and proposes them (2015 Lab 3B); the engine deals with leaders. A
@@ -91,6 +94,7 @@ mod pace;
 mod reads;
 mod replay;
 mod replica;
+mod reply_budget;
 mod sessions;
 mod state_machine;
 #[cfg(test)]

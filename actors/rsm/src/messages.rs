@@ -44,7 +44,7 @@ pub enum Outcome<R> {
     Done(R),
     /// Applied once earlier, but the reply is no longer cached.
     Forgotten,
-    /// Not executed, because its predecessor was not. The client can retry.
+    /// Not executed, because its predecessor was not, or because the replies before it were long. The client can retry.
     Early,
     /// Rejected because too many requests are pending. It will never be executed.
     Busy,

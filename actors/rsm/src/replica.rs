@@ -18,6 +18,7 @@ use crate::{
         Admission, At, Caller, ColdValues, Context, Effects, Input, Plan, Policy, ReplicatedMachine,
     },
     messages::{Outcome, Request},
+    reply_budget::ReplyBudget,
     sessions::{EXPIRY_MS, RecentScopes, STALE_MS, Scopes, Verdict},
 };
 
@@ -41,6 +42,10 @@ pub struct Replica<M: ReplicatedMachine> {
     pace: Option<u64>,
     /// Speeds up the search for a predecessor. It is not replicated.
     recent: RecentScopes,
+    /// The replies to the present entry's writes.
+    written: ReplyBudget,
+    /// Those to its reads, which may differ between replicas.
+    read: ReplyBudget,
 }
 
 /// A replica's complete state at one log position.
@@ -149,6 +154,8 @@ impl<M: ReplicatedMachine> Replica<M> {
             last_requests,
             pace: None,
             recent: RecentScopes::default(),
+            written: ReplyBudget::default(),
+            read: ReplyBudget::default(),
         }
     }
 
@@ -174,6 +181,8 @@ impl<M: ReplicatedMachine> Replica<M> {
             last_requests,
             pace: None,
             recent: RecentScopes::default(),
+            written: ReplyBudget::default(),
+            read: ReplyBudget::default(),
         }
     }
 
@@ -290,6 +299,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             self.last_requests = index;
         }
         self.pace = batch.pace;
+        (self.written, self.read) = Default::default();
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
         let mut result = BatchResult {
@@ -324,9 +334,16 @@ impl<M: ReplicatedMachine> Replica<M> {
         effects: &mut Effects<M>,
     ) -> Outcome<M::Reply> {
         let Request { client_id, serial, acked_below, after, command } = request;
-        let Replica { machine, scopes, level, recent, .. } = self;
+        let Replica { machine, scopes, level, recent, written, read, .. } = self;
+        let weigher = M::Policy::reply_weigher(&command);
         if M::is_read(&command) && !M::Policy::must_defer(machine, &command) {
-            return Outcome::Done(M::Policy::read_in_log(machine, at, &command));
+            // It may change the state, so it runs in any case.
+            let reply = M::Policy::read_in_log(machine, at, &command);
+            if read.puts_off::<M>(&command) {
+                return Outcome::Early;
+            }
+            read.count(weigher, &reply);
+            return Outcome::Done(reply);
         }
         let scope = match M::Policy::admit(machine, &command) {
             Admission::Accepted { scope } => scope,
@@ -350,7 +367,8 @@ impl<M: ReplicatedMachine> Replica<M> {
         let is_early = after > 0
             && self.holes == 0
             && session.is_none_or(|session| !session.has(after))
-            && !is_done_elsewhere();
+            && !is_done_elsewhere()
+            || *level >= FeatureLevel::REPLY_BUDGET && written.puts_off::<M>(&command);
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
         match verdict {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,
@@ -358,6 +376,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             Verdict::Apply => {
                 let caller = Caller { scope, client_id, serial, after };
                 let reply = machine.apply(command, Context::new(at, caller, scopes, effects));
+                written.count(weigher, &reply);
                 scopes.get_mut(scope).applied(
                     client_id,
                     serial,

@@ -36,6 +36,11 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         quorate_protocol::encode(command).len()
     }
 
+    /// See [`Policy::reply_weigher`].
+    fn reply_weigher(_command: &Self::Command) -> Option<fn(&Self::Reply) -> usize> {
+        None
+    }
+
     /// Whether this reply means that a blocking read has no data yet. The rsm then holds the read
     /// until data arrives or it times out.
     fn is_awaited(_read: &Self::Command, _answer: &Self::Reply) -> bool {
@@ -328,6 +333,10 @@ impl<M: StateMachine> Policy<M> for Adapter {
         M::weight(command)
     }
 
+    fn reply_weigher(command: &M::Command) -> Option<fn(&M::Reply) -> usize> {
+        M::reply_weigher(command)
+    }
+
     fn frees_room(command: &M::Command) -> bool {
         M::frees_room(command)
     }
@@ -497,6 +506,11 @@ mod tests {
             *command == 0
         }
 
+        /// The replies to reads and to command 7 have 5 MiB.
+        fn reply_weigher(command: &u8) -> Option<fn(&u64) -> usize> {
+            matches!(command, 0 | 7).then_some(|_| 5 << 20)
+        }
+
         fn scope(&self, command: &u8) -> u16 {
             u16::from(*command)
         }
@@ -564,6 +578,34 @@ mod tests {
         let mut effects = Effects::default();
         replica.notify(Input::Flush, &mut effects);
         assert!(effects.outbox.is_some_and(|outbox| outbox.is::<u8>()));
+    }
+
+    #[test]
+    fn entry_puts_commands_off_behind_long_replies_on_every_replica_but_only_from_its_level() {
+        // Returns the places of the commands that are put off, and the number of writes.
+        let apply = |level, ownership| {
+            let request = |(serial, command)| Request {
+                client_id: 7,
+                serial,
+                acked_below: 0,
+                after: 0,
+                command,
+            };
+            let requests = Vec::from_iter((1..).zip([0_u8, 0, 0, 7, 7, 7, 5]).map(request));
+            let mut replica = Replica::new(Calls::default(), FeatureLevel::NEWEST);
+            [1, 2].map(|seq| {
+                let batch = Batch { level, ..Batch::of(requests.clone()) };
+                let id = ProposalId { node: NodeId(1), life: 5, seq };
+                let proposal = Proposal::new(id, quorate_protocol::encode(&batch));
+                let result = replica.apply(Index(seq), &proposal, ownership).unwrap().unwrap();
+                let early = (0..).zip(result.outcomes).filter(|(_, it)| *it == Outcome::Early);
+                (Vec::from_iter(early.map(|(place, _)| place)), result.writes)
+            })
+        };
+        let (old, new) = (FeatureLevel::ONE_STORE, FeatureLevel::REPLY_BUDGET);
+        assert_eq!(apply(new, Ownership::Own), [(vec![2, 5], 3), (vec![2], 1)]);
+        assert_eq!(apply(new, Ownership::Foreign), [(vec![], 3), (vec![], 1)]);
+        assert_eq!(apply(old, Ownership::Own), [(vec![2], 4), (vec![2], 0)]);
     }
 
     #[test]

@@ -137,6 +137,7 @@ impl CommandPath {
             };
             let budget = tier.clone().map(|tier| clerk_budget(tier, totals.clone()));
             let clerk = Clerk::new(clerk_config, servers, ctx).within(budget);
+            let clerk = clerk.behind_readers(totals.awaits_readers());
             if finds_families { clerk.sampling(ctx) } else { clerk }
         });
         (cache, abort)

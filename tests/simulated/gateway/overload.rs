@@ -73,6 +73,44 @@ fn info_names_the_limit_and_the_waiting_crowd_only_while_it_waits() {
     });
 }
 
+/// The admission has learned that the replies are short. So it lets all commands in at once, and the replicas put most of them off.
+fn sudden_long_replies_keep_their_order(options: Options) {
+    const CLIENTS: u32 = 6;
+    const LONG: usize = 3_000_000;
+    on_each_engine(options, async |world| {
+        let script = |key: &str, bytes: usize| {
+            let count = "redis.call('incr',KEYS[1])";
+            format!("EVAL return({count}..string.rep('.',{bytes})) 1 {key}")
+        };
+        let mut clients = vec![];
+        for client in 0..CLIENTS {
+            let (mut redis, key) = (Redis::at(world, 1), format!("{{k}}{client}"));
+            redis.run(&format!("SETRANGE {{k}}long {} x; GET {key}", LONG - 1)).await;
+            redis.run(&script(&key, 0)).await;
+            let (long, count) = (script(&key, LONG), format!("INCR {key}"));
+            clients.push(Box::pin(async move {
+                let replies = redis.run(&format!("{long}; {count}; {long}")).await;
+                assert_eq!(replies.replace('.', ""), "2; 3; 4");
+                assert_eq!(redis.run("GET {k}long; GET {k}long").await.len(), 2 * LONG + 2);
+            }) as Task);
+        }
+        all(world, clients).await;
+        for client in 0..CLIENTS {
+            assert_eq!(Redis::at(world, 2).run(&format!("GET {{k}}{client}")).await, "4");
+        }
+    });
+}
+
+#[test]
+fn commands_behind_sudden_long_replies_take_effect_once_and_in_order() {
+    sudden_long_replies_keep_their_order(Options::servers(3));
+}
+
+#[test]
+fn commands_behind_sudden_long_replies_take_effect_once_and_in_order_in_a_sharded_store() {
+    sudden_long_replies_keep_their_order(grown());
+}
+
 /// If all were admitted, the queues for their locks would outlast their deadlines.
 #[test]
 fn crowd_of_transactions_on_few_keys_gets_no_error_from_several_groups() {

@@ -171,7 +171,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Handles an answer that puts a large operation off, and returns whether it was one.
-    pub(super) fn put_off(
+    pub(super) fn await_turn(
         &mut self,
         token: u64,
         answer: &Answer<Reply>,
@@ -221,7 +221,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Restarts the time limits of these operations, and of the writes that may wait behind them.
-    fn prolong(&mut self, serials: impl IntoIterator<Item = u64>, now: Duration) {
+    pub(super) fn prolong(&mut self, serials: impl IntoIterator<Item = u64>, now: Duration) {
         let (limit, mut all) = (self.limit(), Vec::from_iter(serials));
         let writes = all.iter().map(|serial| &self.pending[serial]).filter(|it| !it.op.is_read());
         let streams = BTreeSet::from_iter(writes.map(|it| it.stream));

@@ -1,7 +1,10 @@
 //! Tests CLERK-1 to CLERK-8 against scripted servers.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -10,7 +13,7 @@ use quorate_kvserver::{
     KvError, Message as ToServer, Op, Reply, Served, Value, Version, commands::errors,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_rsm::{Outcome as Answer, Request};
+use quorate_rsm::{Outcome as Answer, REPLIES_MAX, Request};
 use quorate_runtime::{
     CrashMode, Directory, Envelope, Limits, Mailbox, Node, PendingActor, Sender, Transport,
 };
@@ -52,6 +55,7 @@ struct Scene {
     clerk: Mailbox<Message>,
     wire: Wire,
     outcomes: Arc<Mutex<Outcomes>>,
+    awaits_readers: Arc<AtomicBool>,
 }
 
 impl Scene {
@@ -111,13 +115,15 @@ fn scene_with(sessions: bool, deadline: Option<Duration>, test: impl AsyncFnOnce
         let transport: Arc<dyn Transport> = Arc::new(wire.clone());
         let retry = Duration::from_millis(100);
         let config = Config { retry, deadline, under_way_max: 4, sessions };
+        let awaits_readers = Arc::<AtomicBool>::default();
+        let flag = awaits_readers.clone();
         pending.spawn(move |ctx| {
             let servers = Directory::new(NodeId(9), Role::KvServer, transport.clone());
             let layout = Layout::Whole { group: GroupId(1), nodes: vec![NodeId(1), NodeId(2)] };
             let servers = Servers { layout, servers, started: None, configured: None };
-            Clerk::new(config, servers, ctx)
+            Clerk::new(config, servers, ctx).behind_readers(flag.clone())
         });
-        test(Scene { node, clerk, wire, outcomes: Arc::default() }).await;
+        test(Scene { node, clerk, wire, outcomes: Arc::default(), awaits_readers }).await;
     });
 }
 
@@ -140,6 +146,59 @@ fn retry_keeps_its_serial_and_goes_to_the_next_server() {
         assert_eq!(scene.reported(), [(7, Outcome::Done(stored(1)))]);
         scene.after(1000).await;
         assert!(scene.sent().is_empty(), "an answered operation is not sent again");
+    });
+}
+
+#[test]
+fn operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up_no_other() {
+    scene(Some(Duration::from_secs(1)), async |scene| {
+        scene.awaits_readers.store(true, Relaxed);
+        scene.submit(vec![(7, get())]);
+        scene.after(1).await;
+        scene.answer(&scene.sent()[0], Answer::Early);
+        scene.after(5000).await;
+        assert!(scene.sent().is_empty() && scene.reported().is_empty());
+        scene.submit(vec![(8, put("a"))]);
+        scene.after(1).await;
+        scene.answer(&scene.sent()[0], Answer::Done(stored(1)));
+        scene.awaits_readers.store(false, Relaxed);
+        scene.after(60).await;
+        scene.answer(&scene.sent()[0], Answer::Done(stored(2)));
+        scene.after(1).await;
+        assert_eq!(
+            scene.reported(),
+            [(8, Outcome::Done(stored(1))), (7, Outcome::Done(stored(2)))]
+        );
+    });
+}
+
+#[test]
+fn write_that_was_put_off_is_repeated_before_its_session_forgets_it() {
+    scene(None, async |scene| {
+        let submit = |stream, op| {
+            let (ops, reply) = (vec![(stream, stream, op)], Sender::from_fn(|_, _| {}));
+            scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
+        };
+        scene.awaits_readers.store(true, Relaxed);
+        submit(1, put("first"));
+        scene.after(1).await;
+        scene.answer(&scene.sent()[0], Answer::Early);
+        let mut overtakers = 0;
+        loop {
+            submit(2, put("other"));
+            scene.after(1).await;
+            let sent = scene.sent();
+            let Some(other) = sent.iter().find(|it| it.request.serial > 1) else { break };
+            scene.answer(other, Answer::Done(stored(1)));
+            overtakers += 1;
+            assert!(overtakers < REPLIES_MAX && sent.len() == 1);
+        }
+        scene.after(200).await;
+        let first = scene.sent().pop().expect("it is repeated");
+        assert!(first.request.serial == 1 && overtakers > REPLIES_MAX / 4);
+        scene.answer(&first, Answer::Done(stored(1)));
+        scene.after(110).await;
+        assert!(scene.sent().iter().any(|it| it.request.serial > 1));
     });
 }
 

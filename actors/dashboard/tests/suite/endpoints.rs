@@ -413,7 +413,7 @@ fn the_metrics_have_names_and_types() {
     ] {
         assert_eq!(shown.types[&format!("quorate_{family}")], kind, "{family}");
     }
-    assert_eq!(shown.types.len(), 32 + 38 + 7);
+    assert_eq!(shown.types.len(), 32 + 38 + 8);
     let labels = "{node=\"n1\",actor=\"n1/g1/acceptor\",kind=\"Ping\"}";
     let ping = |what| format!("quorate_actor_messages_{what}_total{labels}");
     assert_eq!(shown.samples[&ping("enqueued")], 1.0);
@@ -482,7 +482,9 @@ fn cluster_endpoint_lists_the_nodes() {
     let node = json!({ "node": 1, "reachable": true, "older": false, "behind": null });
     let archive = scene.get("/debug/archive").json();
     assert_eq!(archive["state"], "off");
-    let expected = json!({ "node": 1, "cluster": "test", "nodes": [node], "archive": archive });
+    let load = json!({ "limited_by": null, "crowds": [], "waiting_clients": 0, "waited_us": 0 });
+    let expected =
+        json!({ "node": 1, "cluster": "test", "nodes": [node], "archive": archive, "load": load });
     assert_eq!(scene.get("/debug/cluster").json(), expected);
 }
 

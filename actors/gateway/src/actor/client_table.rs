@@ -161,7 +161,7 @@ impl ClientTable {
             self.close(id, node);
         }
         self.shed_unread(node);
-        self.report_unread();
+        self.report_unread(node);
     }
 
     /// The bytes of the replies that clients are reading.
@@ -169,8 +169,10 @@ impl ClientTable {
         self.unread.saturating_sub(self.stalled)
     }
 
-    fn report_unread(&self) {
-        self.config.counts.totals.unread_bytes.store(self.being_read() as u64, Relaxed);
+    fn report_unread(&self, node: &NodeInfo) {
+        let totals = &self.config.counts.totals;
+        totals.unread_bytes.store(self.being_read() as u64, Relaxed);
+        totals.awaits_readers.store(self.unread > 0 && self.room(node).awaits_readers, Relaxed);
     }
 
     /// The memory for further operations.
@@ -224,7 +226,7 @@ impl ClientTable {
         let is_stalled =
             |client: &&Client| client.only_writes && now >= client.active + STALLED_AFTER;
         self.stalled = self.clients.values().filter(is_stalled).map(|client| client.unread).sum();
-        self.report_unread();
+        self.report_unread(node);
         for id in self.logins.overdue(now, self.config.login_deadline) {
             self.turn_away(id, logins::TOO_LATE, node);
         }
@@ -254,7 +256,7 @@ impl ClientTable {
         }
         node.monitors.remove(&id.0);
         self.unread -= client.unread;
-        self.report_unread();
+        self.report_unread(node);
         self.throttle.forget(id, &client);
         self.closed.push(id);
         self.count(node);

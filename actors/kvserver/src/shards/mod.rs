@@ -48,6 +48,7 @@ use crate::{
     Key, KvError, Op, RedisCall, Reply, Store, Value,
     backup::Capture,
     loans::{Loans, Outputs, Parts},
+    long_replies::may_have_long_reply,
 };
 
 /// The session scope for commands that belong to no shard.
@@ -216,6 +217,11 @@ impl StateMachine for Machine {
             Command::Loan { message, .. } => message.weight(),
             _ => 0,
         }
+    }
+
+    fn reply_weigher(command: &Command) -> Option<fn(&Reply) -> usize> {
+        let may_be_long = matches!(command, Command::Op(op) if may_have_long_reply(op));
+        may_be_long.then_some(Reply::weight)
     }
 
     fn frees_room(command: &Command) -> bool {

@@ -14,6 +14,7 @@ use crate::{
     cold_reads::DiskWork,
     machine::{Admission, Answer, At, Policy, ReplicatedMachine},
     messages::Outcome,
+    reply_budget::ReplyBudget,
 };
 
 impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
@@ -55,7 +56,12 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let machine = self.replica.machine();
         let at = self.at(out.now);
         let (mut answered, mut undecided) = (Vec::with_capacity(reads.len()), vec![]);
+        let mut budget = ReplyBudget::default();
         for Read { request, waiter } in reads {
+            if budget.puts_off::<M>(&request.command) {
+                answered.push((waiter, Outcome::Early));
+                continue;
+            }
             let answer = match M::is_read(&request.command) {
                 true => M::Policy::read(machine, at, &request.command),
                 false => Answer::Undecided,
@@ -72,7 +78,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 },
             };
             match reply {
-                Some(reply) => answered.push((waiter, Outcome::Done(reply))),
+                Some(reply) => {
+                    budget.count(M::Policy::reply_weigher(&request.command), &reply);
+                    answered.push((waiter, Outcome::Done(reply)));
+                }
                 None => undecided.push((request, waiter)),
             }
         }

@@ -13,6 +13,13 @@ pub trait Policy<M: ReplicatedMachine> {
         quorate_protocol::encode(command).len()
     }
 
+    /// Returns the function that tells the bytes of this command's reply, if its client repeats a command that is
+    /// [`Outcome::Early`](crate::Outcome::Early). Such commands are put off behind long replies. The bytes of a write's reply must be
+    /// the same on every replica, and in every version.
+    fn reply_weigher(_command: &M::Command) -> Option<fn(&M::Reply) -> usize> {
+        None
+    }
+
     /// Whether a command only deletes data. Such commands are accepted while the log has any space
     /// left, so that clients can free space.
     fn frees_room(_command: &M::Command) -> bool {
