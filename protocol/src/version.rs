@@ -23,6 +23,8 @@ use serde::{Deserialize, Serialize};
 /// | 14 | d58e55a | `Query` and `Reply` between debug endpoints |
 /// | 15 | dc7f360 | the operations of feature level 5; memory in the placement's reports; `Leading` and `Relaying` between gateways |
 /// | 16 | d25a698 | the stamps of hybrid clocks between cluster actors; stamps in batches; `Report` and `Decision` between archivers |
+/// | 17 | 64d3c8d | spools |
+/// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -71,6 +73,7 @@ impl fmt::Display for Protocol {
 /// | 3 | 33573d9 | operations on keys of several shards and groups |
 /// | 4 | 44caa65 | a store is sharded, its groups change, and its shards move while it serves |
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
+/// | 6 | bc5a6619 | an entry puts commands off behind long replies |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
