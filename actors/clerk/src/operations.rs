@@ -485,6 +485,9 @@ impl<U: Clone + PartialEq> Operations<U> {
     fn finish(&mut self, serial: u64, outcome: Outcome, server: Option<Server>) {
         let Some(pending) = self.remove(serial) else { return };
         let Pending { op, header, stream, first_part, size, .. } = *pending;
+        if let (false, Outcome::Done(reply)) = (op.is_read(), &outcome) {
+            self.put_off.on_written(serial, reply);
+        }
         self.learn_size(&op, size, &outcome);
         self.order.on_ended(stream);
         let Some(first) = first_part else {

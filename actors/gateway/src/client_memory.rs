@@ -75,6 +75,23 @@ mod tests {
     }
 
     #[test]
+    fn replies_that_wait_for_their_reader_are_counted_before_they_are_encoded() {
+        let mut node = NodeInfo::default();
+        (node.gauges.memory_bytes, node.counters.clients) = (512 << 20, 1000);
+        let connection = &mut Connection::new(Session::new(1, String::new(), String::new(), 0));
+        connection.feed(b"GET a\r\n");
+        let short = connection.advance(&node)[0].seq;
+        connection.complete(short, Outcome::Done(Reply::Redis(Value::Null)));
+        connection.feed(&b"GET a\r\n".repeat(100));
+        assert_eq!(serve(connection, &node), 100);
+        assert!(connection.output_bytes() < MIB && connection.outcome_bytes() > 9_000_000);
+        while connection.has_output() {
+            connection.drain_output(&mut BytesMut::new());
+        }
+        assert_eq!(connection.outcome_bytes(), 0);
+    }
+
+    #[test]
     fn replies_wait_for_their_reader_and_its_requests_are_still_taken() {
         let mut node = NodeInfo::default();
         node.gauges.memory_bytes = 512 << 20;

@@ -463,6 +463,11 @@ impl Connection {
         self.replies.output_bytes()
     }
 
+    /// Bytes of the replies that are not encoded yet.
+    pub(crate) fn outcome_bytes(&self) -> usize {
+        self.replies.outcome_bytes
+    }
+
     /// Whether there is something for the client to read.
     pub fn has_output(&self) -> bool {
         self.replies.has_output()

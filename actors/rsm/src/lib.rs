@@ -120,3 +120,9 @@ pub use state_machine::{Restore, Restoring, StateMachine};
 
 /// The former name of [`StateChanged`].
 pub type Stirred = StateChanged;
+
+/// What only Quorate's own crates need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::reply_budget::REPLY_BYTES_MAX;
+}

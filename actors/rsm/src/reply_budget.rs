@@ -2,8 +2,8 @@
 
 use crate::machine::{Policy, ReplicatedMachine};
 
-/// Since it decides which commands of an entry take effect, a new value needs a new feature level.
-const BYTES_MAX: usize = 8 << 20;
+/// The bytes of replies after which commands are put off. Since it decides which commands of an entry take effect, a new value needs a new feature level.
+pub const REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// The bytes of the replies so far.
 #[derive(Clone, Debug, Default)]
@@ -12,7 +12,7 @@ pub(crate) struct ReplyBudget(usize);
 impl ReplyBudget {
     /// Whether a command has to come again in a later step.
     pub(crate) fn puts_off<M: ReplicatedMachine>(&self, command: &M::Command) -> bool {
-        self.0 > BYTES_MAX && M::Policy::reply_weigher(command).is_some()
+        self.0 > REPLY_BYTES_MAX && M::Policy::reply_weigher(command).is_some()
     }
 
     /// Counts a reply with the weigher of its command.

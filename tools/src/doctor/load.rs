@@ -36,7 +36,7 @@ impl LoadFacts {
         };
         let (crowds, waited_s) = (self.crowds.join(", "), self.waited_s);
         let text = format!(
-            "n{node} is limited by {limit}, and clients wait: {crowds}; {waited_s} s since its start"
+            "n{node} is limited by {limit}, and clients wait: {crowds}; all waits add up to {waited_s} s"
         );
         Finding::look("load", text, advice)
     }
@@ -55,7 +55,7 @@ mod tests {
             quorate_crowd0:client=worker,command=set,waiting=90\n\
             quorate_crowd1:client=[::1],command=get,waiting=2";
         let text = "n2 is limited by its disk, and clients wait: 90 of worker with set, \
-            2 of [::1] with get; 7 s since its start";
+            2 of [::1] with get; all waits add up to 7 s";
         assert_eq!(of(info).unwrap().judge(2).text, text);
     }
 }

@@ -173,6 +173,29 @@ fn operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up
 }
 
 #[test]
+fn scripts_wait_for_older_operations_while_the_replicas_keep_long_replies() {
+    scene(None, async |scene| {
+        let script = || Op::command(["eval", "return 1", "0"]);
+        let ops = vec![(1, 1, put("slow")), (2, 2, script()), (3, 3, script())];
+        let reply = Sender::from_fn(|_, _| {});
+        scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
+        scene.after(1).await;
+        let sent = scene.sent();
+        scene.awaits_readers.store(true, Relaxed);
+        scene.answer(&sent[2], Answer::Early);
+        scene.answer(&sent[1], Answer::Done(Reply::Redis(Value::bulk(vec![0; 9 << 20]))));
+        scene.after(1).await;
+        scene.awaits_readers.store(false, Relaxed);
+        scene.after(60).await;
+        assert!(scene.sent().is_empty());
+        scene.answer(&sent[0], Answer::Done(stored(1)));
+        scene.after(1).await;
+        let again = scene.sent().into_iter().map(|it| (it.request.serial, it.request.acked_below));
+        assert_eq!(Vec::from_iter(again), [(3, 3)]);
+    });
+}
+
+#[test]
 fn write_that_was_put_off_is_repeated_before_its_session_forgets_it() {
     scene(None, async |scene| {
         let submit = |stream, op| {

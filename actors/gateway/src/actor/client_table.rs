@@ -155,7 +155,11 @@ impl ClientTable {
             return self.close(id, node);
         }
         report(client, self.logins.has(id), node);
-        let unread = client.writing + client.connection.output_bytes();
+        let unread = match client.writing + client.connection.output_bytes() {
+            // Its other replies wait for a command, which may in turn wait for readers.
+            0 => 0,
+            encoded => encoded + client.connection.outcome_bytes(),
+        };
         self.unread = self.unread - std::mem::replace(&mut client.unread, unread) + unread;
         if client.connection.is_finished() && client.writing == 0 {
             self.close(id, node);

@@ -83,19 +83,21 @@ impl LongReplies {
         self.in_flight += usize::from(returns_values(command));
     }
 
-    pub(super) fn end(&mut self, command: &'static str, reply: &Value) {
+    /// Returns the bytes of the reply, or 0 if it cannot be long.
+    pub(super) fn end(&mut self, command: &'static str, reply: &Value) -> usize {
         if !returns_values(command) {
-            return;
+            return 0;
         }
         self.in_flight -= 1;
+        let bytes = reply.weight();
         // An error tells nothing about the data.
         if !matches!(reply, Value::Error(_)) {
-            let bytes = reply.weight();
             self.bytes = Some(revised(self.bytes, bytes));
             if std::mem::replace(&mut self.command, command) != command {
                 self.news = Some((command, bytes));
             }
         }
+        bytes
     }
 }
 

@@ -45,8 +45,8 @@ const LOCAL_BYTES_MAX: usize = 1024 * 1024;
 enum Answer {
     /// The request is in flight.
     Pending(Pending),
-    /// Its outcome has arrived.
-    Outcome(Value, Protocol),
+    /// Its outcome has arrived. It counts with these bytes.
+    Outcome(Value, Protocol, usize),
     /// An encoded immediate reply. Empty if the reply is suppressed.
     Encoded(Bytes),
     /// A push message queued between replies.
@@ -69,6 +69,8 @@ pub(super) struct ReplyQueue {
     first: Seq,
     /// Bytes of the entries in `answers` that are already encoded.
     local_bytes: usize,
+    /// Bytes of those that are outcomes.
+    pub(super) outcome_bytes: usize,
     /// The bytes of the operations in flight.
     operation_bytes: usize,
     /// Encoded output for the client, in order.
@@ -91,6 +93,7 @@ impl ReplyQueue {
             answers: VecDeque::new(),
             first: Seq(0),
             local_bytes: 0,
+            outcome_bytes: 0,
             operation_bytes: 0,
             output: BytesMut::new(),
             output_bytes_max: OUTPUT_BYTES_MAX,
@@ -261,12 +264,15 @@ impl ReplyQueue {
         let has_failed = matches!(value, Value::Error(_));
         self.ended.push((pending.begun.clone(), pending.access(), has_failed));
         self.under_way.end(&pending.footprint);
-        self.long_replies.end(pending.begun.command, &value);
+        let bytes = self.long_replies.end(pending.begun.command, &value);
         self.operation_bytes -= pending.bytes;
         self.tally.count(&value);
         *answer = match pending.silent {
             true => Answer::Encoded(Bytes::new()),
-            false => Answer::Outcome(value, pending.protocol),
+            false => {
+                self.outcome_bytes += bytes;
+                Answer::Outcome(value, pending.protocol, bytes)
+            }
         };
     }
 
@@ -292,7 +298,8 @@ impl ReplyQueue {
             let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
             match self.answers.front() {
                 None | Some(Answer::Pending(_)) => break,
-                Some(Answer::Outcome(value, protocol)) => {
+                Some(Answer::Outcome(value, protocol, bytes)) => {
+                    self.outcome_bytes -= bytes;
                     resp::encode(value, *protocol, &mut self.output);
                 }
                 Some(Answer::Encoded(bytes) | Answer::Pushed(bytes)) => {
