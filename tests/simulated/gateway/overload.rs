@@ -95,6 +95,10 @@ fn sudden_long_replies_keep_their_order(options: Options) {
             }) as Task);
         }
         all(world, clients).await;
+        let mut reader = Redis::at(world, 1);
+        reader.run("GET {k}0").await;
+        let replies = reader.run(&format!("{}GET {{k}}0", "GET {k}long; ".repeat(4))).await;
+        assert_eq!(replies.replace('\0', ""), "x; x; x; x; 4");
         for client in 0..CLIENTS {
             assert_eq!(Redis::at(world, 2).run(&format!("GET {{k}}{client}")).await, "4");
         }

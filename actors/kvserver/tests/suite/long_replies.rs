@@ -14,6 +14,33 @@ fn is_refused(reply: &Reply) -> bool {
     matches!(reply, Reply::Redis(Value::Error(text)) if text.starts_with(b"ERR not executed"))
 }
 
+/// RSM-11. Replicas of two versions would apply different commands if any of this changed without a new feature level.
+#[test]
+fn feature_level_6_fixes_which_writes_are_put_off_and_what_their_replies_weigh() {
+    let weigher = |op: Op| Machine::reply_weigher(&op.into());
+    let put_off = [
+        "eval x 0",
+        "fcall f 0",
+        "georadius k 0 0 1 m store d",
+        "georadiusbymember k a 1 m store d",
+        "getex k persist",
+        "hgetex k persist fields 1 a",
+        "sort k store d",
+        "xautoclaim k g c 0 0",
+        "xclaim k g c 0 1-1",
+        "xreadgroup group g c streams k 0",
+    ];
+    assert!(put_off.iter().all(|line| weigher(op(line)).is_some()));
+    let others = ["set k v get", "incr k", "getdel k", "lpop k 9", "lmove k d left left"];
+    assert!(weigher(atomic(&others)).is_none());
+    let weigh = weigher(atomic(&["incr k", "get k"])).expect("it reads a value");
+    let list = Value::Array(vec![Value::bulk("abc"), Value::Integer(7)]);
+    let map = Value::Map(vec![(Value::bulk("a"), Value::Null)]);
+    let replies = [list, map, Value::OK].map(Reply::Redis);
+    assert_eq!(replies.each_ref().map(weigh), [27, 25, 10]);
+    assert_eq!(weigh(&Reply::Each(replies.into())), 62);
+}
+
 #[test]
 fn transaction_with_too_long_replies_has_no_effect() {
     let mut store = on_disk(None);
