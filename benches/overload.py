@@ -2,8 +2,8 @@
 """Overloads a store with crowds of clients, while one more client sends a `SET` at a time. It exits with 1 after an error or an election.
 
 A store is a binary of Quorate, or `redis-server`. Each gets a control group for each node, so this needs the right to create those.
-`LOAD:CLIENTS` changes a load's clients, and `+` runs loads together. The arguments of the loads `keys`, `lexical`, `pending`, `unnamed`
-and `queued` do not tell that their replies have 10 MB.
+`LOAD:CLIENTS` changes a load's clients, and `+` runs loads together. The arguments of the loads in `LONG_REPLIES` do not tell that their
+replies have 8 to 10 MB.
 """
 
 import argparse
@@ -34,11 +34,14 @@ LOADS: dict[str, tuple[int, list[str]]] = {
 }
 UNNAMED = "EVAL \"return redis.call('zrange', 'names', 0, -1)\" 0"
 LONG_REPLIES: dict[str, tuple[int, list[str]]] = {
-    "keys": (500, ["--command=KEYS 0*"]),
-    "lexical": (500, ["--command=ZRANGEBYLEX names - +"]),
-    "pending": (500, ["--command=XREADGROUP GROUP group reader STREAMS stream 0"]),
-    "unnamed": (500, [f"--command={UNNAMED}"]),
-    "queued": (500, [f"--command={command}" for command in ("MULTI", UNNAMED, "EXEC")]),
+    "keys": (100, ["--command=KEYS 0*"]),
+    "lexical": (100, ["--command=ZRANGEBYLEX names - +"]),
+    "pending": (100, ["--command=XREADGROUP GROUP group reader STREAMS stream 0"]),
+    "unnamed": (100, [f"--command={UNNAMED}"]),
+    "geographic": (100, ["--command=GEOSEARCH places FROMLONLAT 0 0 BYRADIUS 1 km"]),
+    "piped": (20, ["--command=EVAL \"return redis.call('zrange', KEYS[1], 0, -1)\" 1 names", "--pipeline=8"]),
+    "items": (100, [f"--command={command}" for command in ("MULTI", "INCR c:__key__", "LINDEX items 0", "EXEC")]),
+    "queued": (100, [f"--command={command}" for command in ("MULTI", UNNAMED, "EXEC")]),
 }
 
 
@@ -75,17 +78,22 @@ class Store:
             self.debug.append(node["debug"].removeprefix("http://"))
 
     def add_names(self, database: int) -> None:
-        """Writes 10 MB of names as keys, as a sorted set, and as the pending entries of a stream."""
+        """Writes 10 MB of names as keys, as a sorted set, as places and as the pending entries of a stream, and an item of 8 MB."""
         client = self.servers[0].client()
         for number in {0, database}:
             client.execute_command("SELECT", number)
             client.xgroup_create("stream", "group", mkstream=True)
         for first in range(0, 10_000, 100):
+            names = [b"%01000d" % number for number in range(first, first + 100)]
+            client.mset(dict.fromkeys(names, 1))
+            client.zadd("names", dict.fromkeys(names, 0))
+            client.geoadd("places", [word for name in names for word in (0, 0, name)])
             pipeline = client.pipeline(transaction=False)
-            for name in (b"%01000d" % number for number in range(first, first + 100)):
-                pipeline.set(name, 1).zadd("names", {name: 0}).xadd("stream", {"name": name})
+            for name in names:
+                pipeline.xadd("stream", {"name": name})
             pipeline.execute()
         client.xreadgroup("group", "reader", {"stream": ">"})
+        client.rpush("items", b"v" * 8_000_000)
 
     def pages(self) -> list[str]:
         """The metrics of each node."""

@@ -10,7 +10,7 @@ use quorate_gateway::{
 };
 use quorate_persistence::ColdTier;
 use quorate_protocol::{Name, NodeId, Role};
-use quorate_runtime::{Mailbox, PendingActor, Sender};
+use quorate_runtime::{Mailbox, PendingActor, Sender, internal::command_time};
 use quorate_shardmaster::Site;
 use tokio::task::AbortHandle;
 
@@ -19,11 +19,12 @@ use crate::{
     error::HostingError,
     frontend::{
         clients::describe,
-        command_path::{CommandPath, Machine},
+        command_path::{CommandPath, Machine, report_busy},
     },
     group::{
         actors::{Facilities, Services},
         settings::first_stage,
+        watchdog,
     },
     members::{
         peer_directory::PeerDirectory,
@@ -43,8 +44,8 @@ pub struct Frontend {
     totals: Arc<Totals>,
     /// Takes the news that a peer is up or down.
     pub peer_events: Sender<(NodeId, bool)>,
-    /// They stop the two actors.
-    pub aborts: [AbortHandle; 2],
+    /// They stop its actors and tasks.
+    pub aborts: Vec<AbortHandle>,
 }
 
 impl Frontend {
@@ -102,6 +103,8 @@ pub fn spawn(
     };
     let hosted = spawn_in_node(services, config, list, state)?;
 
+    let report = watchdog::report(node.clone(), report_busy(transport.clone(), members.clone()));
+    let report = command_time(&node).get().map(|_| actix_rt::spawn(report).abort_handle());
     let path = CommandPath {
         settings,
         name,
@@ -115,11 +118,19 @@ pub fn spawn(
     };
     let (counts, peer_events) = (Counts::default(), path.peer_events(link_events));
     let totals = counts.totals();
-    let (newest, clerk) = path.start_clerk(pending_clerk, cold, totals.clone());
+    let (newest, clerk) = path.start_clerk(pending_clerk, cold);
     let machine = machine(&path.settings, path.look(&newest));
     let wiring = Rc::new(path.wire_gateway(machine, listener, counts)());
     let actor = pending_gateway.spawn(move |_| gateway(wiring.clone(), None, &reachable.get()));
-    Ok((hosted, Frontend { gateway: mailbox, totals, peer_events, aborts: [clerk, actor] }))
+    Ok((
+        hosted,
+        Frontend {
+            gateway: mailbox,
+            totals,
+            peer_events,
+            aborts: [clerk, actor].into_iter().chain(report).collect(),
+        },
+    ))
 }
 
 fn machine(settings: &NodeConfig, look: Sender<()>) -> Machine {

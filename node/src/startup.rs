@@ -28,7 +28,7 @@ use quorate_gateway::{Counts, HttpSink, Message as ToGateway, Totals};
 use quorate_placement::Message as ToPlacement;
 use quorate_protocol::{Division, FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Changed, Stages};
-use quorate_runtime::{Mailbox, PendingActor, Sender, Transport};
+use quorate_runtime::{Mailbox, PendingActor, Sender, Transport, internal::ledger};
 use tokio::{
     sync::Semaphore,
     time::{sleep, timeout},
@@ -51,6 +51,7 @@ use crate::{
     group::{
         actors::{Directories, Facilities, Services},
         settings::{SHARDS, first_groups, first_stage, group_config},
+        watchdog,
     },
     host::{
         busy_poll,
@@ -189,8 +190,9 @@ impl<'a> Wiring<'a> {
         let (stage, outside) = (first_stage(&resources.config), name(Role::Outside));
         let members = tracker::start(peer_directory, stage, division, subscribers, outside);
         let report = report_busy(Arc::new(links.clone()), members.clone());
-        let (consensus, consensus_thread) =
-            ConsensusThread::start(site(&resources.extras).memory_bytes, report);
+        let ((consensus, consensus_thread), node) = (ConsensusThread::start(), host.node.clone());
+        ledger(&node).fit_logs(site(&resources.extras).memory_bytes);
+        consensus.run(move || _ = actix_rt::spawn(watchdog::report(node, report)));
         let wiring = Wiring {
             resources,
             ports,
@@ -280,8 +282,7 @@ impl<'a> Groups<'a> {
         let Wiring { host, clerk, gateway, monitor, links, members, inboxes, .. } = &self.wiring;
         let counts = Counts::default();
         let totals = counts.totals();
-        let (newest, _) =
-            self.command_path().start_clerk(actors.clerk, host.cold.clone(), totals.clone());
+        let (newest, _) = self.command_path().start_clerk(actors.clerk, host.cold.clone());
         let (http, connections) = tokio::sync::mpsc::channel(quorate_dashboard::CONNECTIONS_MAX);
         self.start_gateway((actors.gateway, http), actors.listener, &newest, counts)?;
         let asked = gateway.clone();

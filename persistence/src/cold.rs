@@ -3,13 +3,14 @@
 //! A replica holds a handle for each image that has one of its cold values. Sweeps leave such an image alone, also when
 //! no manifest names it any more. Nothing here is durable: a restart finds the values in the newest checkpoint again.
 
+mod charges;
+mod deprecated;
 mod fetcher;
 mod intake;
 pub(crate) mod outline;
 mod pages;
 mod pins;
 pub(crate) mod scratch;
-mod transit;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,9 +31,9 @@ use quick_cache::{
 };
 use quorate_protocol::{
     Name,
-    cold::{Block, BlockFile, ColdImage, Hole, MissingBlock},
+    cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Transit},
 };
-use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender};
+use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender, internal::ledger};
 use tokio::task::AbortHandle;
 
 use self::{
@@ -70,8 +71,6 @@ const UNSPILLED_PART: u64 = 5;
 const UNSPILLED_BYTES_MIN: u64 = 2048;
 /// One request fetches at most this many bytes, or half of the cache. More would push each other out of it.
 const FETCHED_BYTES_MIN: u64 = 16 << 20;
-/// The logs of replicas that load take at most this part of the budget.
-const INTAKE_PART: u64 = 4;
 /// The states that are being replaced take at most this part of the budget.
 const COPY_PART: u64 = 8;
 /// The logs take at most this part of a memory limit.
@@ -117,13 +116,10 @@ struct Shared {
     limit_bytes: AtomicU64,
     warm_bytes_max: AtomicU64,
     unspilled_bytes_max: AtomicU64,
-    /// What the cache has given up for large operations, and the uptime until which it does.
+    /// What the cache has given up for the ledger and for large operations, and the uptime until which it does.
     lent_bytes: AtomicU64,
     lent_until_ms: AtomicU64,
-    /// The sum of all [`Intake`]s, and its bound.
-    intake_bytes: AtomicU64,
-    intake_bytes_max: AtomicU64,
-    pressure: Mutex<Option<intake::Pressure>>,
+    pressure: Mutex<Option<charges::Pressure>>,
 }
 
 /// The replicas by their checkpoint directories.
@@ -135,8 +131,6 @@ struct Replica {
     images: BTreeMap<Numbered, Weak<ImageFile>>,
     resident_bytes: u64,
     limit_bytes: u64,
-    /// The log that waits for the checkpoint that it writes.
-    unsaved_log_bytes: u64,
     /// Whether it reads a checkpoint, whose size in memory is not known yet.
     is_loading: bool,
 }
@@ -165,6 +159,8 @@ impl ColdTier {
         let blocks = (budget_bytes / 4096).clamp(16, 1 << 20) as usize;
         let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
         let cache = Blocks::with(blocks, budget_bytes.max(1), Weight, hasher, lifecycle).into();
+        // The budget is half of the memory.
+        ledger(node).fit_logs(budget_bytes.saturating_mul(2));
         let (node, replicas) = (node.clone(), Mutex::default());
         let shared = Shared {
             node,
@@ -180,9 +176,7 @@ impl ColdTier {
             pages: PageFiles::new(dir, budget_bytes < TESTING_BYTES),
             opened: 0.into(),
             lent_bytes: 0.into(),
-            intake_bytes: 0.into(),
             pressure: Mutex::default(),
-            intake_bytes_max: (budget_bytes.max(transit::BUDGET_BYTES_MIN) / INTAKE_PART).into(),
             lent_until_ms: 0.into(),
             unspilled_bytes_max: UNSPILLED_BYTES_MIN.into(),
             limit_bytes: u64::MAX.into(),
@@ -261,12 +255,13 @@ impl ColdTier {
         mut blocks: Vec<MissingBlock>,
         done: impl FnOnce(Pins) + Send + 'static,
     ) {
-        self.lend(0);
         let (most, mut bytes) = (FETCHED_BYTES_MIN.max(lock(&self.0.cache).capacity() / 2), 0);
         blocks.retain(|missing| {
             bytes += u64::from(missing.block.bytes);
             bytes <= most
         });
+        // Even the smallest memory has some room to work.
+        self.lend(Transit::COPIES * bytes.saturating_sub(LIMIT_BYTES_MIN));
         let tier = self.0.clone();
         self.0.fetcher.send(from, Fetch::new(blocks, move || done(Pins::claim(tier))));
     }
@@ -322,8 +317,7 @@ impl ColdTier {
         };
         let step = (budget / STEPS).max(1);
         // A lower memory limit has left room already.
-        let lent = (self.0.lent_bytes.load(Relaxed) + self.log_excess(replicas))
-            .saturating_sub(self.0.budget_bytes - budget);
+        let lent = self.0.lent_bytes.load(Relaxed).saturating_sub(self.0.budget_bytes - budget);
         let capacity = (free.saturating_sub(reserved + lent) / step).max(1) * step;
         let mut cache = lock(&self.0.cache);
         if cache.capacity() != capacity {

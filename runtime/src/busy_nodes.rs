@@ -14,7 +14,7 @@ use std::{
 
 use quorate_protocol::NodeId;
 
-/// The nodes with a replica that is executing commands, and lets messages wait. Times are the local node's uptime.
+/// The nodes with a replica that lets commands wait, because it executes others or has no credit. Times are the local node's uptime.
 #[derive(Debug, Default)]
 pub struct BusyNodes {
     reported_at: Mutex<BTreeMap<NodeId, Duration>>,

@@ -68,6 +68,8 @@ pub struct Context<A: Actor> {
     began: Instant,
     flush: Flush,
     crash_pending: bool,
+    /// The virtual time that the commands of this step take.
+    pub(crate) owed_time: Duration,
 }
 
 impl<A: Actor> Context<A> {
@@ -88,6 +90,7 @@ impl<A: Actor> Context<A> {
             began: Instant::now(),
             flush: Flush::No,
             crash_pending: false,
+            owed_time: Duration::ZERO,
         }
     }
 

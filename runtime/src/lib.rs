@@ -32,6 +32,7 @@ mod context;
 mod driver;
 mod durable_actor;
 mod gate;
+mod ledger;
 mod mailbox;
 mod plain_actor;
 mod registry;
@@ -62,11 +63,33 @@ pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers,
 /// What only Quorate's own crates need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::busy_nodes::BusyNodes;
+    pub use crate::{
+        busy_nodes::BusyNodes,
+        ledger::{Charge, Kind, Ledger},
+    };
+
+    /// Locks the ledger of a node's memory.
+    pub fn ledger(node: &crate::Node) -> std::sync::MutexGuard<'_, Ledger> {
+        node.ledger()
+    }
 
     /// The nodes that `node` knows to be busy.
     pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {
         node.busy_nodes()
+    }
+
+    /// The virtual time that a command takes. Only a simulator sets it.
+    pub fn command_time(node: &crate::Node) -> &std::sync::OnceLock<std::time::Duration> {
+        node.command_time()
+    }
+
+    /// Says that a step has executed commands. On virtual time, the actor handles nothing more until they have taken theirs.
+    pub fn note_commands(ctx: &mut crate::Context<impl crate::Actor>, commands: u64) {
+        ctx.owed_time += ctx
+            .node()
+            .command_time()
+            .get()
+            .map_or_else(Default::default, |it| *it * commands as u32);
     }
 
     /// The time that an actor has spent in all its steps.

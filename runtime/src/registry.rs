@@ -21,6 +21,7 @@ use crate::{
     busy_nodes::BusyNodes,
     clock::HybridClock,
     gate::Gate,
+    ledger::Ledger,
     mailbox::{Inspection, Sender},
     stats::Stats,
     trace::Tracer,
@@ -125,6 +126,8 @@ struct Shared {
     hybrid_clock: Arc<HybridClock>,
     busy_links: Arc<BusyLinks>,
     busy_nodes: BusyNodes,
+    ledger: Mutex<Ledger>,
+    command_time: OnceLock<Duration>,
     gate: Gate,
     seed: u64,
     limits: Limits,
@@ -162,6 +165,8 @@ impl Node {
             hybrid_clock: Arc::default(),
             busy_links: Arc::default(),
             busy_nodes: BusyNodes::default(),
+            ledger: Mutex::default(),
+            command_time: OnceLock::new(),
             gate: Gate::default(),
             seed,
             limits,
@@ -209,6 +214,14 @@ impl Node {
 
     pub(crate) fn busy_nodes(&self) -> &BusyNodes {
         &self.0.busy_nodes
+    }
+
+    pub(crate) fn command_time(&self) -> &OnceLock<Duration> {
+        &self.0.command_time
+    }
+
+    pub(crate) fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
+        self.0.ledger.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// The clock that orders events across nodes.

@@ -115,6 +115,9 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         } else if let Some(cause) = self.ctx.claim_flush() {
             self.flush(cause);
         }
+        if !self.ctx.owed_time.is_zero() {
+            context.wait(wrap_future(tokio::time::sleep(std::mem::take(&mut self.ctx.owed_time))));
+        }
         if self.worked >= SLICE {
             self.worked = Duration::ZERO;
             context.wait(wrap_future(yield_now()));
@@ -380,7 +383,8 @@ impl Future for Supervisor {
                 return Poll::Pending;
             }
             this.armed = None;
-            if this.alarm.get().is_some() {
+            // The tick sets it again. An actor that waits would else get one after another.
+            if this.alarm.take().is_some() {
                 this.context.tick();
             }
         }

@@ -145,8 +145,8 @@ fn replica_needs_further_checkpoints_if_the_log_is_not_spooled() {
 
 #[test]
 #[ignore = "long"]
-fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
-    for_each_seed("cold halt", 1, |seed| {
+fn stuck_checkpoint_slows_the_writes_until_its_group_goes_on_without_it() {
+    for_each_seed("stuck checkpoint", 1, |seed| {
         for engine in ENGINES {
             run(seed, Options { engine, step_bytes: 1, ..options() }, async |world| {
                 let client = filled(&world, &[LATE]).await;
@@ -154,21 +154,26 @@ fn stuck_checkpoint_halts_the_writes_and_then_pauses_only_its_replica() {
                 for key in 0..KEYS {
                     client.append(&format!("k{key}"), "!").await;
                 }
-                let delay = Duration::from_millis(300);
+                let delay = Duration::from_millis(1500);
                 world.disk(LATE).set_sync_delay(delay..=delay);
                 let rsm = world.node(LATE).replica().expect("it runs").group.rsm.clone();
                 rsm.send(rsm.name(), ToRsm::TakeCheckpoint);
-                let (mut most, mut longest) = (0, Duration::ZERO);
+                let (mut most, mut times) = (0, vec![]);
                 for round in 0..200 {
                     let begin = world.elapsed();
                     client.put("k0", format!("{round:032000}")).await;
                     world.sleep_ms(100).await;
-                    longest = longest.max(world.elapsed() - begin);
+                    times.push(world.elapsed() - begin);
                     most = most.max(status(&world, LATE).await.log_bytes);
                 }
+                let [longest, last] =
+                    [times.iter().max(), times.last()].map(|it| it.unwrap().as_secs());
                 assert!(
-                    most < 40 * LOG_BYTES && (25..45).contains(&longest.as_secs()),
-                    "{engine:?}: {most} bytes, {longest:?}"
+                    most < 32 * LOG_BYTES && longest > 2 && last == 0,
+                    "{engine:?}: {most} bytes, {times:?}"
+                );
+                assert!(
+                    status(&world, LATE).await.applied + 50 < status(&world, PEER).await.applied
                 );
                 world.disk(LATE).set_sync_delay(Duration::ZERO..=Duration::ZERO);
                 assert_eq!(

@@ -167,8 +167,9 @@ fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
     };
     for_each_seed("cold pace", 1, |seed| {
         for engine in ENGINES {
-            let (paced, free) = (unsaved(seed, engine, Some(1 << 19)), unsaved(seed, engine, None));
-            assert!(paced < free / 2, "{paced} bytes with a pace, {free} without");
+            let (limited, free) =
+                (unsaved(seed, engine, Some(1 << 19)), unsaved(seed, engine, None));
+            assert!(limited < free / 2, "{limited} bytes with a credit, {free} without");
         }
     });
 }

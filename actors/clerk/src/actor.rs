@@ -1,25 +1,19 @@
 //! The clerk's mailbox.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use quorate_kvserver::{Message as ToServer, Served};
 use quorate_protocol::{Core, GroupId, Name, NodeId, Protocol, families::Usage};
 use quorate_runtime::{
-    Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender, internal::busy_nodes,
+    Actor, Context, Directory, Driver, Effects, Inspection, Mailbox, Sender,
+    internal::{Kind, busy_nodes, ledger},
 };
 use quorate_shardmaster::{Configuration, Message as ToMaster};
 
 use crate::{
-    config::Config,
+    config::{Config, MemoryBudget},
     core::{ClerkCore, Contacts, Timer},
     messages::{CallOutcomes, Inbound, Outbound, Outcomes},
-    turns::MemoryBudget,
 };
 
 type User = Sender<Outcomes>;
@@ -136,7 +130,6 @@ pub struct Clerk {
     servers: Servers,
     /// The busy time that the core knows of, and the uptime at which that was last checked.
     excused: (Duration, Duration),
-    awaits_readers: Arc<AtomicBool>,
 }
 
 impl Clerk {
@@ -153,19 +146,12 @@ impl Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
             excused: (busy_nodes(ctx.node()).excused(), ctx.uptime()),
-            awaits_readers: Arc::default(),
         }
-    }
-
-    /// Gives it the flag that says whether the node's clients have much to read (CLERK-12).
-    #[doc(hidden)]
-    pub fn behind_readers(self, awaits_readers: Arc<AtomicBool>) -> Self {
-        Clerk { awaits_readers, ..self }
     }
 
     /// Tells the core what other actors have found.
     fn update(&mut self, ctx: &Context<Self>) {
-        self.driver.core_mut().await_readers(self.awaits_readers.load(Relaxed));
+        self.driver.core_mut().await_readers(ledger(ctx.node()).is_spent(Kind::Replies));
         let (busy, now) = (busy_nodes(ctx.node()), ctx.uptime());
         let total = busy.excused();
         let (known, since) = std::mem::replace(&mut self.excused, (total, now));

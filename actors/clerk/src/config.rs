@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_protocol::cold::Transit;
+
 /// The settings of a clerk.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
@@ -16,4 +18,15 @@ pub struct Config {
     /// versioned Puts. Its `retry` should far exceed an election, since a retried Put may end as
     /// [`Outcome::Maybe`](crate::Outcome::Maybe).
     pub sessions: bool,
+}
+
+/// The memory that a node has for one operation.
+#[non_exhaustive]
+pub struct MemoryBudget(pub(crate) u64);
+
+impl MemoryBudget {
+    /// Only [`Transit::logged_bytes_max`] counts. Servers count their replies, so the clerk reserves no memory for those.
+    pub fn new(transit: Transit, _reserve: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
+        MemoryBudget(transit.logged_bytes_max)
+    }
 }

@@ -14,21 +14,18 @@ use quorate_shardmaster::{Command, Configuration, Notice};
 pub use crate::session::{AnswerContext, Attempts, Decision, Session, serial_of};
 use crate::{
     calls::Calls,
-    config::Config,
+    config::{Config, MemoryBudget},
     masters::Masters,
     messages::{Inbound, MAY_BUNDLE, Outbound, Outcome, Refusal, Stream},
     operations::{Operations, too_long},
     routes::Routes,
     streams::{Conditions, Streams},
     submission::{Completion, Header, Submission, UNORDERED},
-    turns::MemoryBudget,
     usage::Sampler,
     waits::Waits,
 };
 
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// Nothing tells the clerk when clients have read their replies, so it asks this often while operations wait for memory.
-const MEMORY_POLL: Duration = Duration::from_millis(20);
 /// The streams may hold this many times as many operations as may be under way.
 const HELD_FACTOR: usize = 32;
 
@@ -114,9 +111,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.sampler.get_or_insert_default();
     }
 
-    /// Makes large operations take turns (CLERK-10).
+    /// Makes the clerk refuse operations that exceed the budget.
     pub fn limit_memory(&mut self, budget: MemoryBudget) {
-        self.operations.limit_memory(budget);
+        self.operations.bytes_max = budget.0;
     }
 
     /// The hottest keys, and those that are used together.
@@ -190,7 +187,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 since,
                 may_bundle,
                 first_serial: 0,
-                waited: Duration::ZERO,
+                is_receipt: false,
             };
             match stream {
                 UNORDERED => self.place(Submission { op, header }),
@@ -509,11 +506,8 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
-        let fresh = self.operations.take_fresh(&self.routes, out.now);
+        let fresh = self.operations.take_fresh(&self.routes);
         self.send(&fresh, out);
-        if self.operations.awaits_memory() {
-            self.wake_within(MEMORY_POLL, out);
-        }
         if std::mem::take(&mut self.waits_changed) {
             self.send_waits(out);
         }

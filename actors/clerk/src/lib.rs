@@ -29,8 +29,8 @@
 //! limits of other operations.
 //! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep the
 //!     order of one server's answers. The answer to a long read of cold values says that it is out of that order.
-//! CLERK-10. With a [`MemoryBudget`], an operation with a large request or reply runs only in its turn. The server tells
-//!     the size of such a reply, and executes nothing until the clerk asks again.
+//! CLERK-10. A read of several groups learns the size of large values before it gets them. So it is refused before they
+//!     exceed a reply together.
 //! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier operation, and
 //!     leave out the time in which a node was busy with commands.
 //! CLERK-12. An operation that a server has put off is repeated once the node's clients have read their replies. A new write
@@ -77,14 +77,12 @@ mod session;
 mod spanning;
 mod streams;
 mod submission;
-mod turns;
 mod usage;
 mod waits;
 
 pub use crate::core::Timer;
 #[cfg(feature = "actor")]
 pub use actor::{Clerk, Layout, Message, Servers};
-pub use config::Config;
+pub use config::{Config, MemoryBudget};
 pub use messages::*;
 pub use submission::UNORDERED;
-pub use turns::MemoryBudget;

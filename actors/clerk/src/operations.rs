@@ -1,6 +1,5 @@
 //! Pending operations: their serials, retries, deadlines and outcomes.
 
-mod admission;
 mod ordering;
 mod put_off;
 
@@ -12,7 +11,7 @@ use std::{
 
 use quorate_kvserver::{
     HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX,
-    translated,
+    Value, translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, NodeId,
@@ -23,12 +22,10 @@ use quorate_protocol::{
 use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
-use self::{
-    admission::{Admission, Size},
-    put_off::PutOff,
-};
+use self::put_off::{Kept, PutOff, SHORT_BYTES_MAX};
 use crate::{
     config::Config,
+    gather,
     messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
     progress::Progress,
@@ -41,6 +38,10 @@ use crate::{
 
 /// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
 const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
+/// The time for which waiting does not count towards a deadline.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// An operation that waits at its coordinator is retried after this much silence, and has twice as long beyond its deadline.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The cost of one key, field or member, expressed as an equivalent number of bytes.
 const ITEM_COST: usize = 64;
 
@@ -66,7 +67,8 @@ struct Pending<U> {
     server: Option<Server>,
     attempts: Attempts,
     timeout: AdaptiveTimeout,
-    size: Size,
+    /// Whether it fetches values whose size is not known yet (CLERK-10).
+    asks_size: bool,
 }
 
 impl<U> Pending<U> {
@@ -120,8 +122,10 @@ pub(crate) struct Operations<U> {
     split: Option<Duration>,
     /// The operations on each hash slot so far. The counters wrap. It is empty in an unsharded store.
     load: Vec<u32>,
-    admission: Option<Admission>,
+    /// The size of the largest request.
+    pub(crate) bytes_max: u64,
     put_off: PutOff,
+    kept: Kept<U>,
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
@@ -143,9 +147,14 @@ impl<U: Clone + PartialEq> Operations<U> {
             shards: 1,
             split: None,
             load: vec![],
-            admission: None,
+            bytes_max: u64::MAX,
             put_off: PutOff::default(),
+            kept: Kept::new(),
         }
+    }
+
+    pub(crate) fn await_readers(&mut self, awaits_readers: bool) {
+        self.put_off.awaits_readers = awaits_readers;
     }
 
     pub(crate) fn client_id(&self) -> u64 {
@@ -163,6 +172,16 @@ impl<U: Clone + PartialEq> Operations<U> {
             && op.is_read()
             && op.slots().next().is_some()
             && spanning::only_shard(op, &self.families, shards).1.is_none()
+    }
+
+    /// Returns the error for a request that the node's memory cannot take.
+    pub(crate) fn refuse_size(&self, op: &Op) -> Option<Reply> {
+        let most = self.bytes_max;
+        (most < u64::MAX && op.weight() as u64 > most).then(|| {
+            Reply::Redis(Value::error(format!(
+                "ERR the command or transaction exceeds {most} bytes, and was not executed: split it, or give the node more memory"
+            )))
+        })
     }
 
     /// Adds an operation. The routes must know the number of shards.
@@ -229,7 +248,6 @@ impl<U: Clone + PartialEq> Operations<U> {
         let (round, parts) = match next {
             Next::Send(round, parts) => (round, parts),
             Next::Finish(op, outcome) => {
-                self.end_turn(header.first_serial);
                 let submission = Submission { op, header };
                 return self.completed.push(Completion { submission, outcome, server });
             }
@@ -261,7 +279,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             self.order.on_write(shard, serial);
         }
         let mut pending = Box::new(Pending {
-            size: self.size_of(&op),
+            asks_size: first_part.is_some() && matches!(op, Op::Fetch { .. }),
             op,
             shard,
             scope,
@@ -276,27 +294,24 @@ impl<U: Clone + PartialEq> Operations<U> {
         });
         self.cost += pending.cost();
         self.parts += usize::from(first_part.is_some());
-        pending.limit = (pending.header.waited + self.limit()).min(AGE_MAX);
+        pending.limit = self.limit();
         self.pending.insert(serial, pending);
         self.fresh.push(serial);
     }
 
     /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty() || self.order.has_advances() || self.may_admit()
+        !self.fresh.is_empty() || self.order.has_advances()
     }
 
     /// Takes the serials of the unparked and the unsent operations.
-    pub(crate) fn take_fresh(&mut self, routes: &Routes, now: Duration) -> Vec<u64> {
+    pub(crate) fn take_fresh(&mut self, routes: &Routes) -> Vec<u64> {
         let mut fresh = std::mem::take(&mut self.fresh);
         // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
         fresh.retain(|serial| self.pending.get(serial).is_some_and(|p| is_unsent(p)));
         if self.order.has_advances() {
             fresh.splice(..0, self.release(routes));
-        }
-        if self.may_admit() {
-            fresh.splice(..0, self.take_admitted(now));
         }
         fresh
     }
@@ -309,14 +324,14 @@ impl<U: Clone + PartialEq> Operations<U> {
         now: Duration,
         sends: &mut Vec<Outbound<U, A>>,
     ) {
+        self.send_receipts(routes, now);
         let due = (!self.put_off.is_empty()).then(|| self.hold_back(serials, now));
         let serials = due.as_deref().unwrap_or(serials);
         // Usually there is only one server.
         let mut by_server: Vec<(Server, Vec<Attempt>)> = vec![];
-        let (retry, mut cost) = (self.retry.get(), self.work());
+        let (retry, cost) = (self.retry.get(), self.cost as u64);
         for &serial in serials {
-            let Some(&Pending { stream, shard, size, .. }) =
-                self.pending.get(&serial).map(Box::as_ref)
+            let Some(&Pending { stream, shard, .. }) = self.pending.get(&serial).map(Box::as_ref)
             else {
                 continue;
             };
@@ -326,12 +341,6 @@ impl<U: Clone + PartialEq> Operations<U> {
                 continue;
             }
             self.order.unpark((stream, serial));
-            if size.awaits_turn() {
-                if !self.admit(serial) {
-                    continue;
-                }
-                cost = self.work();
-            }
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             pending.retry_at = now + pending.timeout.time(retry, cost);
             pending.server = routes.find(Lane::Operations, shard, now);
@@ -359,7 +368,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             let pending = &self.pending[&attempt.serial];
             (
                 pending.attempts.token(attempt.serial)
-                    | pending.size.token_flags(self.pending.len()),
+                    | if pending.asks_size { ASKS_SIZE } else { 0 },
                 attempt,
                 pending,
             )
@@ -389,16 +398,20 @@ impl<U: Clone + PartialEq> Operations<U> {
         let mut next = FollowUp::default();
         let (limit, oldest) = (self.limit(), self.pending.keys().next().copied().unwrap_or(0));
         for (token, answer) in answers {
-            if self.await_turn(token, &answer, now, &mut next) {
-                continue;
-            }
             let serial = serial_of(token & !ASKS_SIZE);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
+            if let (true, Answer::Done(reply)) = (token & ASKS_SIZE != 0, &answer)
+                && let Some(bytes) = reply.noticed_size()
+            {
+                self.on_size(serial, token, bytes.into(), &mut next);
+                continue;
+            }
             let (op, age) = (&pending.op, now - pending.header.since);
             let may_detach = || matches!(op, Op::Redis(_)) && op.is_read();
             if matches!(&answer, Answer::Done(reply) if *reply == Reply::SCANNING) {
                 if !may_detach() {
-                    self.on_progress(serial, now);
+                    pending.retry_at = pending.retry_at.max(now + SILENCE_MAX);
+                    self.prolong([serial], now + 2 * SILENCE_MAX);
                     continue;
                 }
                 pending.limit = pending.limit.max(age + limit).min(AGE_MAX);
@@ -444,7 +457,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             }
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             if has_overtaken {
-                self.put_off.add(serial, pending.op.is_read());
+                self.put_off.held[usize::from(pending.op.is_read())].insert(serial);
+                self.put_off.writes.extend((!pending.op.is_read()).then_some(serial));
             }
             let pause = match decision {
                 Decision::Wait => continue,
@@ -464,10 +478,6 @@ impl<U: Clone + PartialEq> Operations<U> {
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
-                    if let Size::Admitted(_) = pending.size {
-                        // A further round must not inherit the time that this one has waited.
-                        pending.header.waited = age;
-                    }
                     self.finish(serial, outcome, server);
                     continue;
                 }
@@ -479,16 +489,36 @@ impl<U: Clone + PartialEq> Operations<U> {
                 next.pause = Some(next.pause.map_or(pause, |other| other.min(pause)));
             }
         }
+        self.send_receipts(routes, now);
         next
+    }
+
+    /// Asks again for values whose size is known now, unless they are too large.
+    fn on_size(&mut self, serial: u64, token: u64, bytes: u64, next: &mut FollowUp) {
+        let Some(pending) = self.pending.get_mut(&serial).filter(|it| it.attempts.is_last(token))
+        else {
+            return;
+        };
+        // The size counts the keys too.
+        let values = bytes.saturating_sub(pending.op.weight() as u64);
+        if pending.first_part.is_some_and(|first| !self.spanning.accepts(first, values)) {
+            return self.finish(serial, gather::too_many_values(), None);
+        }
+        pending.asks_size = false;
+        pending.attempts.on_refusal(Duration::ZERO);
+        next.redirects.push(serial);
     }
 
     fn finish(&mut self, serial: u64, outcome: Outcome, server: Option<Server>) {
         let Some(pending) = self.remove(serial) else { return };
-        let Pending { op, header, stream, first_part, size, .. } = *pending;
-        if let (false, Outcome::Done(reply)) = (op.is_read(), &outcome) {
-            self.put_off.on_written(serial, reply);
+        let Pending { op, header, stream, first_part, .. } = *pending;
+        if let (false, true, Outcome::Done(reply)) = (op.is_read(), self.config.sessions, &outcome)
+            && let bytes @ SHORT_BYTES_MAX.. = reply.weight()
+        {
+            self.put_off.kept_bytes += bytes;
+            self.kept
+                .insert(serial, (Submission { op: op.clone(), header: header.clone() }, bytes));
         }
-        self.learn_size(&op, size, &outcome);
         self.order.on_ended(stream);
         let Some(first) = first_part else {
             return self.follow(Next::Finish(op, outcome), header, server);
@@ -505,9 +535,24 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.parts -= usize::from(pending.first_part.is_some());
         self.session.close(pending.scope, serial);
         self.order.unpark((pending.stream, serial));
-        self.put_off.remove(serial);
-        self.withdraw(pending.header.first_serial, serial);
+        let PutOff { writes, held, .. } = &mut self.put_off;
+        held.iter_mut().chain([writes]).for_each(|set| _ = set.remove(&serial));
         Some(pending)
+    }
+
+    /// Restarts the time limits of these operations, and of the writes that may wait behind them.
+    fn prolong(&mut self, serials: impl IntoIterator<Item = u64>, now: Duration) {
+        let (limit, mut all) = (self.limit(), Vec::from_iter(serials));
+        let writes = all.iter().map(|serial| &self.pending[serial]).filter(|it| !it.op.is_read());
+        let streams = BTreeSet::from_iter(writes.map(|it| it.stream));
+        all.extend(streams.into_iter().flat_map(|stream| self.session.writes(stream)));
+        for serial in all {
+            if let Some(pending) =
+                self.pending.get_mut(&serial).filter(|it| now < it.header.since + WAIT_MAX)
+            {
+                pending.limit = pending.limit.max(now - pending.header.since + limit).min(AGE_MAX);
+            }
+        }
     }
 
     /// Extends all deadlines by the time in which a node was busy. The retries at the busy nodes wait as well.
@@ -545,18 +590,14 @@ impl<U: Clone + PartialEq> Operations<U> {
     /// Gives up the operations whose deadline is at or before `time`.
     pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
         self.follow_progress(time);
-        self.keep_waiting(time);
         let limit = self.limit();
         for serial in
             self.serials(|pending| pending.header.since + pending.limit.max(limit) <= time)
         {
             let pending = &self.pending[&serial];
-            let is_crowded_out =
-                pending.size.awaits_turn() && time >= pending.header.since + admission::WAIT_MAX;
             // The groups have answered an earlier round, which may have waited for its keys.
             let is_later_round = pending.first_part > Some(pending.header.first_serial);
             let reason = match reason {
-                _ if is_crowded_out => Refusal::Busy,
                 Refusal::NoQuorum if is_later_round => Refusal::KeysUnavailable,
                 reason => reason,
             };
@@ -610,7 +651,6 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(crate) fn needs_configuration(&self) -> bool {
         self.pending
             .values()
-            .filter(|pending| !pending.size.awaits_turn())
             .any(|pending| pending.server.is_none() || pending.attempts.doubts_group())
     }
 
@@ -626,7 +666,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     /// The time limit of a new operation. It grows with the pending work.
     pub(crate) fn limit(&self) -> Duration {
         let shortest = self.config.deadline.unwrap_or(AGE_MAX);
-        AdaptiveTimeout::default().time(shortest, self.work()).min(AGE_MAX)
+        AdaptiveTimeout::default().time(shortest, self.cost as u64).min(AGE_MAX)
     }
 
     fn serials(&self, matches: impl Fn(&Pending<U>) -> bool) -> Vec<u64> {

@@ -32,8 +32,8 @@ pub(crate) struct Header<U> {
     pub(crate) may_bundle: bool,
     /// The serial of its first part, once it has one.
     pub(crate) first_serial: u64,
-    /// The time that its large parts have taken, which extends the deadline.
-    pub(crate) waited: Duration,
+    /// Whether it only acknowledges a reply, so nobody waits for it.
+    pub(crate) is_receipt: bool,
 }
 
 /// A submission that has its outcome.
@@ -48,6 +48,7 @@ impl<U: PartialEq> Header<U> {
     /// Reports the outcome. Consecutive outcomes for one user share a message.
     pub(crate) fn report<A>(self, outcome: Outcome, sends: &mut Vec<Outbound<U, A>>) {
         match sends.last_mut() {
+            _ if self.is_receipt => {}
             Some(Outbound::Outcomes(user, list)) if *user == self.user => {
                 list.push((self.token, outcome))
             }

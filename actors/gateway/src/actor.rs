@@ -167,9 +167,9 @@ impl Gateway {
 
     /// Gives their turns to the waiting clients for which there is room.
     fn admit_waiting(&mut self, ctx: &mut Context<Self>) {
-        while let Some((id, verdict)) = self.requests.admission.next() {
-            if let Some(client) = self.clients.get_mut(&id) {
-                let waited = client.place.decide(verdict, ctx.uptime());
+        while let Some(id) = self.requests.admission.next() {
+            if let Some(since) = self.clients.get_mut(&id).and_then(|it| it.waits_since.take()) {
+                let waited = ctx.uptime().saturating_sub(since);
                 self.config.counts.totals.waited_us.fetch_add(waited.as_micros() as u64, Relaxed);
                 self.advance(id, ctx);
             }
@@ -544,7 +544,6 @@ impl Actor for Gateway {
                 }
                 self.ask_for_blocked(ctx);
                 self.clients.look(&mut self.info, ctx.now());
-                self.requests.admission.forget_idle();
                 self.sweep();
                 // This runs without clients too, so a new client's INFO is current.
                 self.look(ctx);

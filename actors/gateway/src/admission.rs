@@ -1,8 +1,8 @@
 //! Decides when a connection may submit its commands (GATEWAY-10). The others wait in their sockets.
 //!
 //! Connections take *turns*. A turn begins at once if its [`Lane`] has room, and else waits in the lane's fair queue, where a
-//! cheap turn overtakes dear ones. A lane has room while its window has, and while it holds less of the node's memory and
-//! operations than is still free. So a lane that is stuck never takes all (Choudhury and Hahne's dynamic thresholds).
+//! cheap turn overtakes dear ones. A lane has room while its window has, and while it holds less of the node's memory
+//! than is still free. So a lane that is stuck never takes all (Choudhury and Hahne's dynamic thresholds).
 //!
 //! Each lane keeps at least one turn in flight. So the groups share their lanes, or the delay would grow with their number. Only
 //! a group that does not answer gets lanes of its own.
@@ -11,7 +11,6 @@ mod window;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::{AddAssign, SubAssign},
     time::Duration,
 };
 
@@ -20,7 +19,7 @@ use quorate_protocol::GroupId;
 use self::window::Window;
 use crate::ConnectionId;
 
-/// The operations that all lanes may have in flight. The last turn may add some.
+/// The operations that all lanes may have in flight, since each holds at least this part of the memory. The last turn may add some.
 pub const OPERATIONS_MAX: usize = 8192;
 /// A turn ends at this cost, at the latest. An operation with more bytes is *large*.
 const TURN_COST: u64 = 128 << 10;
@@ -32,13 +31,10 @@ const SCRIPT_COST: u64 = TURN_COST / 4;
 const LOAN_COST: u64 = RESERVE_COST / 2;
 /// Beside its window, a lane has this much room for cheap turns. So a lock does not wait for a turn behind a bulk load.
 const RESERVE_COST: u64 = 8 << 10;
-/// A lane that has been idle for this long is forgotten. Its group may have moved, or be gone.
-const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// What operations take while they are in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Demand {
-    operations: u64,
     /// Their requests, and their expected replies.
     bytes: u64,
     /// Their expected work, as a number of bytes. It need only be roughly in proportion, since the window adapts.
@@ -49,7 +45,7 @@ impl Demand {
     /// The demand of one operation.
     pub(crate) fn new(bytes: usize, items: usize, scripts: usize) -> Demand {
         let cost = bytes as u64 + ITEM_COST * items as u64 + SCRIPT_COST * scripts as u64;
-        Demand { operations: 1, bytes: bytes as u64, cost }
+        Demand { bytes: bytes as u64, cost }
     }
 
     /// The demand of the same operation if its keys are in several groups.
@@ -59,22 +55,6 @@ impl Demand {
 
     pub(crate) fn is_large(self) -> bool {
         self.bytes > TURN_COST
-    }
-}
-
-impl AddAssign for Demand {
-    fn add_assign(&mut self, other: Demand) {
-        self.operations += other.operations;
-        self.bytes += other.bytes;
-        self.cost += other.cost;
-    }
-}
-
-impl SubAssign for Demand {
-    fn sub_assign(&mut self, other: Demand) {
-        self.operations -= other.operations;
-        self.bytes -= other.bytes;
-        self.cost -= other.cost;
     }
 }
 
@@ -96,45 +76,17 @@ pub(crate) struct Lane {
     pub(crate) is_large: bool,
 }
 
-/// The answer to a connection that has waited.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The answer to a connection's next operation.
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Verdict {
-    Granted(Lane),
-    /// The lane has answered nothing for a whole deadline. The commands get an error, and are not executed.
-    Refused(Lane),
+    Admitted(Ticket),
+    /// It must not ask again until [`Admission::next`] names it.
+    Waits,
+    /// The lane has answered nothing for a whole deadline. The operation gets an error, and is not executed.
+    Refused,
 }
 
-impl Verdict {
-    /// Whether it holds for an operation that now belongs to this lane. Its expected reply may have changed during the wait,
-    /// or its group may have fallen silent.
-    fn suits(self, now: Lane) -> bool {
-        let Verdict::Granted(lane) = self else { return true };
-        lane.is_large == now.is_large
-            && !matches!((lane.scope, now.scope), (Scope::Pool, Scope::Group(_)))
-    }
-}
-
-/// A connection's state in the admission.
-#[derive(Debug, Default)]
-pub(crate) struct Place {
-    /// Since when it waits for a turn.
-    waits_since: Option<Duration>,
-    verdict: Option<Verdict>,
-}
-
-impl Place {
-    pub(crate) fn is_waiting(&self) -> bool {
-        self.waits_since.is_some()
-    }
-
-    /// Ends the wait, and returns how long it took.
-    pub(crate) fn decide(&mut self, verdict: Verdict, now: Duration) -> Duration {
-        self.verdict = Some(verdict);
-        self.waits_since.take().map_or(Duration::ZERO, |since| now.saturating_sub(since))
-    }
-}
-
-/// An admitted operation's share of its turn.
+/// The room of an admitted operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
     lane: Lane,
@@ -148,6 +100,17 @@ pub(crate) struct Ticket {
     is_in_reserve: bool,
 }
 
+/// What the connection whose requests are being read may do.
+#[derive(Clone, Copy, Debug, Default)]
+enum Turn {
+    #[default]
+    None,
+    Granted(Lane),
+    Refused(Scope),
+    /// With its last ticket, and the cost that is left.
+    Begun(Ticket, u64),
+}
+
 /// How an operation has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
@@ -157,23 +120,23 @@ pub(crate) enum Ending {
     Rejected,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Queue {
     window: Window,
-    in_flight: Demand,
-    /// The cost in flight that is not in the window.
+    /// The memory of its operations in flight.
+    bytes: u64,
+    /// The cost in flight that has found no room in the window.
     reserve_used: u64,
     /// By the virtual time at which their turns would end if all were served at once, and then by arrival.
     waiting: BTreeSet<(u128, u64, ConnectionId)>,
-    /// The cost that each waiting connection would have been served so far, with 32 binary places.
+    /// The cost that each waiting connection would have been served so far, with 24 binary places.
     virtual_time: u128,
-    used_at: Duration,
     /// When the first turn after the last answer began, here or in the pool.
     silent_since: Option<Duration>,
 }
 
 /// The memory that clients hold outside the admission, and the bound for what is admitted.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Room {
     pub(crate) bytes_max: u64,
     /// Whether large replies must wait until clients have read earlier ones.
@@ -181,34 +144,19 @@ pub(crate) struct Room {
 }
 
 /// The admission of a node, as a pure state machine.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Admission {
     lanes: BTreeMap<Lane, Queue>,
-    in_flight: Demand,
+    /// The memory of all operations in flight.
+    bytes: u64,
     arrivals: u64,
-    refused: Vec<(ConnectionId, Lane)>,
+    refused: Vec<(ConnectionId, Scope)>,
+    turn: Turn,
     room: Room,
     now: Duration,
     excused: Duration,
     /// The time without that in which a node was busy. Work that waits for a long command is not overdue.
     patient_time: Duration,
-}
-
-impl Default for Admission {
-    fn default() -> Admission {
-        let (lanes, in_flight, refused, now) = Default::default();
-        let room = Room { bytes_max: u64::MAX, awaits_readers: false };
-        Admission {
-            lanes,
-            in_flight,
-            arrivals: 0,
-            refused,
-            room,
-            now,
-            excused: now,
-            patient_time: now,
-        }
-    }
 }
 
 impl Admission {
@@ -228,69 +176,107 @@ impl Admission {
 
     /// Whether connections wait for memory, and not for earlier work.
     pub(crate) fn lacks_memory(&self) -> bool {
-        let (_, room) = self.free();
-        self.lanes.iter().any(|(lane, it)| !it.waiting.is_empty() && !it.has_memory(*lane, room))
+        self.lanes
+            .iter()
+            .any(|(lane, it)| !it.waiting.is_empty() && !it.has_memory(*lane, self.free()))
     }
 
-    /// Returns the turn of a connection, which has not begun yet.
-    pub(crate) fn turn<'a>(&'a mut self, id: ConnectionId, place: &'a mut Place) -> Turn<'a> {
-        let (scope, used) = (Scope::Store, Demand::default());
-        Turn { admission: self, id, place, verdict: None, scope, cost_max: 0, used, is_over: false }
+    /// Decides on a connection's next operation. About `followers` like it have arrived behind it.
+    pub(crate) fn admit(
+        &mut self,
+        id: ConnectionId,
+        demand: Demand,
+        followers: usize,
+        lane: impl Fn() -> Lane,
+    ) -> Verdict {
+        let (mut ticket, left) = match self.turn {
+            Turn::Begun(last, left) if demand.cost <= left => {
+                (Ticket { is_first: false, ..last }, left)
+            }
+            Turn::Refused(scope) if lane().scope == scope => return Verdict::Refused,
+            turn => {
+                let (own, all) = (lane(), demand.cost.saturating_mul(1 + followers as u64));
+                let (lane, cost) = (self.route(own), all.min(TURN_COST).max(demand.cost));
+                // Its expected reply may have changed during the wait, or its group may have fallen silent.
+                let is_granted = matches!(turn, Turn::Granted(granted) if granted == lane);
+                let Some(is_in_reserve) =
+                    is_granted.then_some(false).or_else(|| self.request(id, lane, cost))
+                else {
+                    return Verdict::Waits;
+                };
+                let admitted_at = self.now;
+                self.queue(own).silent_since.get_or_insert(admitted_at);
+                (
+                    Ticket {
+                        lane,
+                        scope: own.scope,
+                        demand,
+                        period: 0,
+                        admitted_at,
+                        is_first: true,
+                        is_in_reserve,
+                    },
+                    cost,
+                )
+            }
+        };
+        let bytes = demand.bytes.max(self.room.bytes_max / OPERATIONS_MAX as u64);
+        self.bytes += bytes;
+        let queue = self.queue(ticket.lane);
+        queue.bytes += bytes;
+        queue.reserve_used += if ticket.is_in_reserve { demand.cost } else { 0 };
+        queue.virtual_time += u128::from((demand.cost << 24) / (queue.waiting.len() as u64 + 1));
+        (ticket.demand, ticket.period) =
+            (Demand { bytes, ..demand }, queue.window.begin(demand.cost));
+        self.turn = Turn::Begun(ticket, left - demand.cost);
+        Verdict::Admitted(ticket)
     }
 
-    /// Returns the next waiting connection that can go on. It must take its turn before the next call.
-    pub(crate) fn next(&mut self) -> Option<(ConnectionId, Verdict)> {
-        if let Some((id, lane)) = self.refused.pop() {
-            return Some((id, Verdict::Refused(lane)));
-        }
+    /// Ends the turn of a connection that has nothing more to submit now.
+    pub(crate) fn end_turn(&mut self) {
+        self.turn = Turn::None;
+    }
+
+    /// Returns the next waiting connection that can go on. It has the turn.
+    pub(crate) fn next(&mut self) -> Option<ConnectionId> {
         let (clocks, free) = (self.clocks(), self.free());
-        self.lanes.iter_mut().filter(|(_, it)| !it.waiting.is_empty()).find_map(|(lane, queue)| {
+        let refused = self.refused.pop().map(|(id, scope)| (id, Turn::Refused(scope)));
+        let mut queues = self.lanes.iter_mut().filter(|(_, it)| !it.waiting.is_empty());
+        let granted = |(lane, queue): (&Lane, &mut Queue)| {
             queue.window.on_time(clocks(*lane));
-            let first = queue.has_room(*lane, free).then(|| queue.waiting.pop_first());
-            Some((first??.2, Verdict::Granted(*lane)))
-        })
+            let has_room = queue.window.has_room() && queue.has_memory(*lane, free);
+            Some((has_room.then(|| queue.waiting.pop_first())??.2, Turn::Granted(*lane)))
+        };
+        let (id, turn) = refused.or_else(|| queues.find_map(granted)).unzip();
+        self.turn = turn.unwrap_or_default();
+        id
     }
 
     /// Frees the room of an operation.
     pub(crate) fn release(&mut self, ticket: Ticket, ending: Ending) {
         let Ticket { lane, scope, demand, period, admitted_at, is_first, is_in_reserve } = ticket;
         let delay = (is_first && ending == Ending::Answered).then(|| self.now - admitted_at);
-        self.in_flight -= demand;
-        let mut queue = self.queue(lane);
-        queue.in_flight -= demand;
-        let reserved = if is_in_reserve { demand.cost } else { 0 };
-        queue.reserve_used -= reserved;
-        let is_overdue = queue.window.end(demand.cost - reserved, period, delay);
-        let own = Lane { scope, ..lane };
-        if own != lane {
-            queue = self.queue(own);
-        }
-        let is_silent = queue.silent_since.is_some_and(|since| since <= admitted_at);
+        self.bytes -= demand.bytes;
+        let queue = self.queue(lane);
+        queue.bytes -= demand.bytes;
+        queue.reserve_used -= if is_in_reserve { demand.cost } else { 0 };
+        let is_overdue = queue.window.end(demand.cost, period, delay);
+        let own = self.lanes.entry(Lane { scope, ..lane }).or_default();
+        let is_silent = own.silent_since.is_some_and(|since| since <= admitted_at);
         match ending {
-            Ending::Answered => queue.silent_since = None,
+            Ending::Answered => own.silent_since = None,
             // Otherwise each window of waiting commands would take another deadline to fail.
             Ending::Unanswered if is_overdue && is_silent => {
-                let waiting = std::mem::take(&mut queue.waiting).into_iter();
-                self.refused.extend(waiting.map(|(.., id)| (id, own)));
+                let waiting = std::mem::take(&mut own.waiting).into_iter();
+                self.refused.extend(waiting.map(|(.., id)| (id, scope)));
             }
             Ending::Unanswered | Ending::Rejected => {}
         }
     }
 
-    /// Forgets the lanes that have long been idle. Call it periodically.
-    pub(crate) fn forget_idle(&mut self) {
-        self.lanes.retain(|_, queue| {
-            queue.in_flight.operations > 0
-                || !queue.waiting.is_empty()
-                || self.now < queue.used_at + IDLE_MAX
-        });
-    }
-
-    /// The operations and the memory that no lane holds.
-    fn free(&self) -> (u64, Room) {
-        let bytes_max = self.room.bytes_max.saturating_sub(self.in_flight.bytes);
-        let operations = (OPERATIONS_MAX as u64).saturating_sub(self.in_flight.operations);
-        (operations, Room { bytes_max, ..self.room })
+    /// The memory that no lane holds.
+    fn free(&self) -> Room {
+        Room { bytes_max: self.room.bytes_max.saturating_sub(self.bytes), ..self.room }
     }
 
     /// The time of each lane's window. That of the pool never stops, so a long command holds up no other group.
@@ -311,134 +297,30 @@ impl Admission {
 
     fn queue(&mut self, lane: Lane) -> &mut Queue {
         let time = self.clocks()(lane);
-        let queue = self.lanes.entry(lane).or_insert_with(|| Queue {
-            window: Window::new(time),
-            in_flight: Demand::default(),
-            reserve_used: 0,
-            waiting: BTreeSet::new(),
-            virtual_time: 0,
-            used_at: self.now,
-            silent_since: None,
-        });
-        queue.used_at = self.now;
+        let queue = self.lanes.entry(lane).or_default();
         queue.window.on_time(time);
         queue
     }
 
-    /// Returns whether a turn may begin at once. Otherwise the connection waits.
-    fn request(&mut self, id: ConnectionId, lane: Lane, cost: u64) -> bool {
+    /// Returns whether a turn that may begin at once is in the reserve. Otherwise the connection waits.
+    fn request(&mut self, id: ConnectionId, lane: Lane, cost: u64) -> Option<bool> {
         self.arrivals += 1;
         let (free, arrival) = (self.free(), self.arrivals);
         let queue = self.queue(lane);
-        let may_begin = queue.waiting.is_empty() && queue.has_room(lane, free)
-            || queue.reserve_used + cost <= RESERVE_COST;
-        if !may_begin {
-            queue.waiting.insert((queue.virtual_time + (u128::from(cost) << 32), arrival, id));
+        let fits =
+            queue.waiting.is_empty() && queue.window.has_room() && queue.has_memory(lane, free);
+        if fits || queue.reserve_used + cost <= RESERVE_COST {
+            return Some(!fits);
         }
-        may_begin
+        queue.waiting.insert((queue.virtual_time + u128::from(cost << 24), arrival, id));
+        None
     }
 }
 
 impl Queue {
-    fn has_room(&self, lane: Lane, (operations, room): (u64, Room)) -> bool {
-        self.in_flight.operations < operations.max(1)
-            && self.window.has_room()
-            && self.has_memory(lane, room)
-    }
-
     fn has_memory(&self, lane: Lane, room: Room) -> bool {
         // An empty lane always goes on, however large its operation is.
-        self.in_flight.bytes < room.bytes_max.max(1) && !(lane.is_large && room.awaits_readers)
-    }
-}
-
-/// The operations that a connection submits together.
-pub(crate) struct Turn<'a> {
-    admission: &'a mut Admission,
-    id: ConnectionId,
-    place: &'a mut Place,
-    /// `None` until it has begun.
-    verdict: Option<Verdict>,
-    /// The scope of its first operation.
-    scope: Scope,
-    /// The cost for which it has queued.
-    cost_max: u64,
-    used: Demand,
-    is_over: bool,
-}
-
-impl Turn<'_> {
-    /// Whether the connection's next operation may join the turn. About `followers` like it have arrived behind it.
-    pub(crate) fn takes(
-        &mut self,
-        demand: Demand,
-        followers: usize,
-        lane: impl FnOnce() -> Lane,
-    ) -> bool {
-        match self.verdict {
-            None if self.place.is_waiting() => return false,
-            None => {
-                let all = demand.cost.saturating_mul(1 + followers as u64);
-                let (own, cost) = (lane(), all.min(TURN_COST).max(demand.cost));
-                self.cost_max = cost;
-                let lane = self.admission.route(own);
-                let verdict = self.place.verdict.filter(|it| it.suits(lane));
-                if verdict.is_none() && !self.admission.request(self.id, lane, cost) {
-                    self.place.waits_since = Some(self.admission.now);
-                    return false;
-                }
-                (self.verdict, self.scope) = (verdict.or(Some(Verdict::Granted(lane))), own.scope);
-            }
-            Some(Verdict::Granted(_)) => {
-                self.is_over = self.used.cost + demand.cost > self.cost_max
-            }
-            Some(Verdict::Refused(refused)) => self.is_over = lane().scope != refused.scope,
-        }
-        if !self.is_over {
-            self.used += demand;
-        }
-        !self.is_over
-    }
-
-    /// Whether the connection has more to submit than the turn took.
-    pub(crate) fn is_over(&self) -> bool {
-        self.is_over
-    }
-
-    /// Whether its operations must get an error instead.
-    pub(crate) fn is_refused(&self) -> bool {
-        matches!(self.verdict, Some(Verdict::Refused(_)))
-    }
-
-    /// Ends the turn, whose work has become `count` operations. Returns a ticket for each.
-    pub(crate) fn end(self, count: usize) -> impl Iterator<Item = Ticket> + use<> {
-        let has_waited = self.place.verdict.take().is_some();
-        let first = match self.verdict {
-            Some(Verdict::Granted(lane)) if count > 0 => {
-                Some(self.charge(lane, count as u64, has_waited))
-            }
-            _ => None,
-        };
-        let others = first.map(|first| Ticket { is_first: false, ..first });
-        first.into_iter().chain(others.into_iter().cycle()).take(count)
-    }
-
-    fn charge(self, lane: Lane, count: u64, has_waited: bool) -> Ticket {
-        let Turn { admission, scope, used, .. } = self;
-        let each = Demand { operations: 1, bytes: used.bytes / count, cost: used.cost / count };
-        let all = Demand { operations: count, bytes: each.bytes * count, cost: each.cost * count };
-        admission.in_flight += all;
-        let admitted_at = admission.now;
-        admission.queue(Lane { scope, ..lane }).silent_since.get_or_insert(admitted_at);
-        let queue = admission.queue(lane);
-        queue.in_flight += all;
-        queue.virtual_time += (u128::from(all.cost) << 32) / (queue.waiting.len() as u128 + 1);
-        let is_in_window = has_waited || queue.waiting.is_empty() && queue.window.has_room();
-        let is_in_reserve = !is_in_window;
-        let reserved = if is_in_reserve { all.cost } else { 0 };
-        queue.reserve_used += reserved;
-        let period = queue.window.begin(all.cost - reserved);
-        Ticket { lane, scope, demand: each, period, admitted_at, is_first: true, is_in_reserve }
+        self.bytes < room.bytes_max.max(1) && !(lane.is_large && room.awaits_readers)
     }
 }
 

@@ -4,7 +4,10 @@
 
 use crate::{NodeInfo, socket::READ_BYTES};
 
-const MIB: usize = 1 << 20;
+/// The unread replies of all clients take no more on any machine.
+pub(crate) const UNREAD_BYTES_MAX: usize = 1 << 30;
+/// Nor do one client's replies in flight.
+pub(crate) const REPLY_BYTES_MAX: usize = 16 << 20;
 /// Most commands are shorter.
 const FREE_INPUT_MIN: usize = 4096;
 /// Less would slow a pipeline down.
@@ -25,31 +28,29 @@ pub(crate) struct ClientMemory {
     pub(crate) shares_values: bool,
 }
 
-impl ClientMemory {
-    pub(crate) const USUAL: ClientMemory = ClientMemory {
-        input: 256 * MIB,
-        free_input: READ_BYTES,
-        unread: 1024 * MIB,
-        replies: 16 * MIB,
-        shares_values: true,
-    };
+impl Default for ClientMemory {
+    fn default() -> ClientMemory {
+        ClientMemory::within(usize::MAX, 1, true)
+    }
+}
 
+impl ClientMemory {
     pub(crate) fn of(node: &NodeInfo) -> ClientMemory {
-        let usual = ClientMemory::USUAL;
         // With values on disk, a lower `maxmemory` takes the place of this half.
         let half =
             node.replicas.cold.map_or(node.gauges.memory_bytes / 2, |it| it.resident_bytes_max);
-        if half == 0 {
-            return usual;
-        }
-        let budget = (half as usize).max(128 * MIB);
-        let share = budget / 32 / node.counters.clients.max(1) as usize;
+        let budget = if half == 0 { usize::MAX } else { (half as usize).max(128 << 20) };
+        ClientMemory::within(budget, node.counters.clients.max(1), node.replicas.cold.is_none())
+    }
+
+    fn within(budget: usize, clients: u64, shares_values: bool) -> ClientMemory {
+        let share = budget / 32 / clients as usize;
         ClientMemory {
-            input: usual.input.min(budget / 16),
-            free_input: (2 * share).clamp(FREE_INPUT_MIN, usual.free_input),
-            unread: (budget / 2).min(usual.unread),
-            replies: share.clamp(REPLY_BYTES_MIN, usual.replies),
-            shares_values: node.replicas.cold.is_none(),
+            input: (budget / 16).min(UNREAD_BYTES_MAX / 4),
+            free_input: (2 * share).clamp(FREE_INPUT_MIN, READ_BYTES),
+            unread: (budget / 2).min(UNREAD_BYTES_MAX),
+            replies: share.clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX),
+            shares_values,
         }
     }
 }
@@ -62,6 +63,8 @@ mod tests {
 
     use super::*;
     use crate::{Connection, Session};
+
+    const MIB: usize = 1 << 20;
 
     /// Answers all that the connection submits with a value of 100 KB. Returns the number of commands.
     fn serve(connection: &mut Connection, node: &NodeInfo) -> usize {
@@ -101,7 +104,7 @@ mod tests {
         let mut served = serve(connection, &node);
         assert!(!connection.wants_input());
         // The client has not read for a while.
-        connection.allow_output(ClientMemory::USUAL.unread);
+        connection.allow_output(UNREAD_BYTES_MAX);
         assert!(serve(connection, &node) == 0 && connection.wants_input());
         while connection.has_output() {
             assert!(connection.output_bytes() < 3 * MIB);

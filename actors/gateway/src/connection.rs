@@ -18,10 +18,11 @@ mod submission;
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
-use quorate_kvserver::{Key, Need, Op, RedisCall, Reply, Version, Watched};
+use quorate_kvserver::{
+    Key, Need, Op, RedisCall, Reply, Version, Watched, internal::may_have_long_reply,
+};
 use quorate_shardmaster::Reply as ShardmasterReply;
 
-pub(crate) use self::long_replies::ReplySizes;
 use self::{
     pending::{Pending, Responder, changes_users, lost, of_reads},
     reply_queue::ReplyQueue,
@@ -166,10 +167,11 @@ impl Connection {
                 let is_paused = node.pauses(true) && !matches!(work, Work::Gateway(_));
                 let mut is_admitted = || match &work {
                     Work::Operate(op) => {
-                        let reply = self
-                            .replies
-                            .long_replies
-                            .expected(pending.begun.command, &node.gauges.reply_sizes);
+                        let reply = if pending.may_be_long {
+                            self.replies.long_replies.expected()
+                        } else {
+                            0
+                        };
                         let followers = self.decoder.buffered().div_ceil(pending.bytes.max(1));
                         admits(op, demand(op, pending.bytes + reply, node), followers)
                     }
@@ -607,6 +609,7 @@ impl Connection {
             footprint,
             changes_users,
             may_block: self.may_wait.is_some(),
+            may_be_long: matches!(&work, Work::Operate(op) if may_have_long_reply(op)),
             bytes,
             begun,
         };

@@ -20,7 +20,11 @@ mod shell;
 mod spool;
 pub(crate) mod stages;
 
-use std::{any::Any, time::Duration};
+use std::{
+    any::Any,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use quorate_persistence::{ColdTier, Intake};
 use quorate_protocol::{
@@ -28,7 +32,10 @@ use quorate_protocol::{
     log::{Chosen, Event, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Driver, Sender};
+use quorate_runtime::{
+    Actor, Context, Driver, Sender,
+    internal::{Charge, Kind, busy_nodes, note_commands},
+};
 
 use self::{
     backlog::Backlog,
@@ -48,6 +55,7 @@ use self::{
 };
 use crate::{
     core::{Inbound, RsmCore, Timer},
+    credit::LOW,
     machine::ReplicatedMachine,
     messages::Status,
 };
@@ -116,6 +124,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     log,
                     reply: mailbox.sender(),
                     cold: None,
+                    unsaved: Charge::new(ctx.node(), Kind::Unsaved),
                 },
                 proposals,
                 watcher,
@@ -149,6 +158,14 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self
     }
 
+    /// Makes the replica count its commands here, also within a step.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn counting(mut self, executed: Arc<AtomicU64>) -> Self {
+        self.driver.core_mut().executed = executed;
+        self
+    }
+
     fn step(
         &mut self,
         ctx: &mut Context<Self>,
@@ -158,14 +175,25 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let is_blind = is_planted(Bug::StampIgnoresCauses);
         let stamp_ms = if is_blind { node.wall_ms() } else { node.stamp_ms() };
         self.driver.core_mut().set_stamp(stamp_ms, node.hybrid_clock().latest_ms() > 0);
-        let pace = self.shell.checkpoints.pace(ctx.uptime(), &self.shell.ports);
-        self.driver.core_mut().set_pace(pace.into_iter().chain(self.spool.pace()).min());
+        let own = self.shell.checkpoints.credit.filter(|_| !self.is_stuck(ctx.uptime()));
+        self.driver.core_mut().credit.own = own.into_iter().chain(self.spool.credit()).min();
         self.driver.core_mut().set_replaying(self.replaying.has_more());
         self.driver.step_plain(ctx, &mut self.shell, step);
         self.fetch_for_reads();
+        if self.driver.core().lacks_credit(ctx.uptime()) {
+            busy_nodes(ctx.node()).note(ctx.name().node.machine(), ctx.uptime());
+        }
         if std::mem::take(&mut self.shell.has_notified) {
             ctx.observe(self.driver.core().machine());
         }
+    }
+
+    /// Whether the group should go on without this replica, whose checkpoint may never end. It cannot while another is behind.
+    fn is_stuck(&self, now: Duration) -> bool {
+        self.shell.checkpoints.is_slow(now)
+            && self.shell.checkpoints.is_outrun(&self.shell.ports)
+            && !self.spool.is_needed()
+            && self.driver.core().credit.elsewhere(now) >= LOW
     }
 
     fn deliver(&mut self, message: Inbound<M, Client<M>>, ctx: &mut Context<Self>) {
@@ -200,7 +228,9 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             Event::Chosen { entries, .. } if is_kept => entries.clone(),
             _ => vec![],
         };
+        let commands = self.driver.core().commands();
         self.deliver(Inbound::Engine(event), ctx);
+        note_commands(ctx, self.driver.core().commands() - commands);
         applied.retain(|entry| (next..self.driver.core().next()).contains(&entry.index));
         self.add_to_spool(&applied);
         let (core, ports) = (self.driver.core(), &self.shell.ports);
@@ -216,7 +246,6 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         self.loader.on_progress(core.next(), ports);
         self.shell.checkpoints.observe(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.save_if_needed(ctx);
-        self.shell.checkpoints.weigh_log(ctx.uptime(), &self.shell.ports);
         self.watch_idleness(ctx);
     }
 
@@ -272,13 +301,12 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     fn watch_files(&mut self, ctx: &mut Context<Self>) {
         self.replay(ctx);
-        let loading = match self.replaying.has_more()
-            || self.held.is_long()
-            || self.shell.checkpoints.is_stuck(ctx.uptime())
-        {
-            true => Loading::Reading,
-            false => self.loader.loading(),
-        };
+        self.shell.checkpoints.charge_log(&self.shell.ports);
+        let loading =
+            match self.replaying.has_more() || self.held.is_long() || self.is_stuck(ctx.uptime()) {
+                true => Loading::Reading,
+                false => self.loader.loading(),
+            };
         if let Some(bound) = &mut self.log_bound {
             bound.update(self.shell.checkpoints.last().index, loading, ctx.name(), ctx.uptime());
         }
@@ -389,12 +417,6 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
         match timer {
             Timer::Files => {
                 self.remind_peers(ctx);
-                if self.spool.is_needed()
-                    || self.driver.core().pace().is_critical_elsewhere(ctx.uptime())
-                {
-                    self.shell.checkpoints.prolong_halt(ctx.uptime());
-                }
-                self.shell.checkpoints.weigh_log(ctx.uptime(), &self.shell.ports);
                 self.loader.retry(self.backlog.is_some(), &self.shell.ports);
                 if let Some(index) = self.shell.checkpoints.saving() {
                     self.shell.ports.probe(index);

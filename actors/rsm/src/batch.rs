@@ -40,15 +40,16 @@ pub struct Batch<C> {
     pub(crate) stamp_ms: u64,
     /// The bytes a second to which its proposer asks the others to slow their writes. Requires feature level 5.
     #[serde(default)]
-    pub(crate) pace: Option<u64>,
+    pub(crate) credit: Option<u64>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl<C: Serialize> Serialize for Batch<C> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, pace } = self;
-        if pace.is_some() {
-            (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, pace)
+        let Batch { time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, credit } =
+            self;
+        if credit.is_some() {
+            (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms, credit)
                 .serialize(serializer)
         } else if *stamp_ms > 0 {
             (time_ms, once, requests, level, checksum, sets_time_at, stamp_ms).serialize(serializer)
@@ -76,7 +77,7 @@ impl<C> Batch<C> {
             checksum: false,
             sets_time_at: None,
             stamp_ms: 0,
-            pace: None,
+            credit: None,
         }
     }
 

@@ -13,12 +13,13 @@ use quorate_protocol::cold::MissingBlock;
 use crate::{
     batch::{Read, Waiter},
     machine::{At, ColdValues, DetachedRead, ReplicatedMachine},
+    reply_budget::REPLY_BYTES_MAX,
 };
 
 /// Reads share a fetch up to this size. A larger one could push its own blocks out of the cache.
 const FETCH_BYTES: u64 = 1 << 20;
-/// Each long read keeps an old state in memory.
-const DETACHED_MAX: usize = 32;
+/// Each long read keeps an old state in memory, and then its reply.
+const DETACHED_MAX: usize = 2;
 /// A long read that has failed so often may be the cause of the crashes.
 const ATTEMPTS_MAX: u8 = 4;
 /// After this time the disk may hang, so the client should try another replica.
@@ -32,7 +33,9 @@ pub(crate) enum DiskWork<R> {
 
 /// An rsm's reads, by the number of the work that they wait for.
 pub(crate) struct ColdReads<M: ReplicatedMachine, A> {
-    by_fetch: BTreeMap<u64, Vec<Read<M, A>>>,
+    /// With the bytes that are fetched for them.
+    by_fetch: BTreeMap<u64, (Vec<Read<M, A>>, u64)>,
+    fetched_bytes: u64,
     /// The long reads, each with the count of its attempts.
     detached: BTreeMap<u64, (Read<M, A>, u8)>,
     last_number: u64,
@@ -42,24 +45,24 @@ pub(crate) struct ColdReads<M: ReplicatedMachine, A> {
 
 impl<M: ReplicatedMachine, A> Default for ColdReads<M, A> {
     fn default() -> Self {
-        ColdReads { by_fetch: [].into(), detached: [].into(), last_number: 0, work: vec![] }
+        let (by_fetch, detached, work) = Default::default();
+        ColdReads { by_fetch, fetched_bytes: 0, detached, last_number: 0, work }
     }
 }
 
 impl<M: ReplicatedMachine, A> ColdReads<M, A> {
     pub(crate) fn len(&self) -> usize {
-        self.by_fetch.values().map(Vec::len).sum::<usize>() + self.detached.len()
+        self.by_fetch.values().map(|(reads, _)| reads.len()).sum::<usize>() + self.detached.len()
     }
 
-    /// Takes those of `reads` that would wait for the disk. Returns the waiters to refuse, as when `max` wait already.
+    /// Takes those of `reads` that would wait for the disk. Returns the waiters to put off, because the disk has enough to do (RSM-11).
     pub(crate) fn put_aside(
         &mut self,
         reads: &mut Vec<Read<M, A>>,
         values: &mut dyn ColdValues<M::Command, M::Reply>,
         at: At,
-        max: usize,
     ) -> Vec<Waiter<A>> {
-        let (mut refused, is_full) = (vec![], self.len() >= max);
+        let mut refused = vec![];
         let (mut cold, mut blocks, mut missing, mut bytes) = (vec![], vec![], vec![], 0);
         for read in std::mem::replace(reads, Vec::with_capacity(reads.len())) {
             let command = &read.request.command;
@@ -68,7 +71,7 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
             match is_long.then(|| values.detach(at, command)).flatten() {
                 Some(run) => refused.extend(self.detach(read, run)),
                 None if missing.is_empty() => reads.push(read),
-                None if is_full => refused.push(read.waiter),
+                None if self.fetched_bytes > REPLY_BYTES_MAX as u64 => refused.push(read.waiter),
                 None => {
                     bytes += missing.iter().map(|it| u64::from(it.block.bytes)).sum::<u64>();
                     blocks.append(&mut missing);
@@ -93,8 +96,10 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
     }
 
     fn fetch(&mut self, reads: Vec<Read<M, A>>, blocks: Vec<MissingBlock>) {
+        let bytes = blocks.iter().map(|it| u64::from(it.block.bytes)).sum();
         let number = self.request(DiskWork::Fetch(blocks));
-        self.by_fetch.insert(number, reads);
+        self.by_fetch.insert(number, (reads, bytes));
+        self.fetched_bytes += bytes;
     }
 
     /// Returns the waiter if there is no room.
@@ -126,7 +131,7 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
                 let number = self.request(DiskWork::Scan(run));
                 self.detached.insert(number, (read, attempts + 1));
             } else {
-                self.by_fetch.insert(number, vec![read]);
+                self.by_fetch.insert(number, (vec![read], 0));
             }
         }
     }
@@ -144,7 +149,9 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
 
     /// Takes the reads that have waited for a fetch.
     pub(crate) fn take_fetched(&mut self, number: u64) -> Vec<Read<M, A>> {
-        self.by_fetch.remove(&number).unwrap_or_default()
+        let (reads, bytes) = self.by_fetch.remove(&number).unwrap_or_default();
+        self.fetched_bytes -= bytes;
+        reads
     }
 
     /// Takes the client of a long read that has ended.
@@ -154,7 +161,7 @@ impl<M: ReplicatedMachine, A> ColdReads<M, A> {
 
     pub(crate) fn into_reads(self) -> impl Iterator<Item = Read<M, A>> {
         let detached = self.detached.into_values().map(|(read, _)| read);
-        self.by_fetch.into_values().flatten().chain(detached)
+        self.by_fetch.into_values().flat_map(|(reads, _)| reads).chain(detached)
     }
 }
 

@@ -3,7 +3,11 @@
 mod installing;
 mod reading;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quorate_persistence::Room;
@@ -16,17 +20,15 @@ use quorate_protocol::{
 use crate::{
     agenda::Agenda,
     batch::{OwnBatch, Read, RequestId, Waiter},
+    credit::Credit,
     deferred::Deferred,
     log_time::LogTime,
     machine::{
         Admission, ColdValues, Effects, Input, Policy, ReplicatedMachine, Section, Statistics,
     },
-    messages::{
-        ASKS_SIZE, Changed, IS_CROWDED, Outbox, Outcome, Placing, Request, StateChanged, Status,
-    },
+    messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
     own_batches::OwnBatches,
-    pace::Pace,
     reads::WaitingReads,
 };
 pub use crate::{
@@ -38,6 +40,9 @@ pub use crate::{
 
 /// Minimum timeout of a blocking read. The maximum is twice as long.
 pub const AWAITED_FOR: Duration = Duration::from_millis(400);
+
+/// A replica whose commands wait for credit for this long is busy. That is well within a deadline.
+const UNPAID_MAX: Duration = Duration::from_millis(200);
 
 /// Estimated size of a log entry without its command: id, index, and term or ballot.
 const ENTRY_BYTES: u64 = 48;
@@ -95,9 +100,13 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     reads: WaitingReads<M, A>,
     deferred: Deferred<A>,
     agenda: Agenda,
-    pace: Pace,
+    pub(crate) credit: Credit,
+    /// Since when the next command has waited for credit.
+    unpaid_since: Option<Duration>,
     timers: BTreeSet<Timer>,
     counts: Counts,
+    /// The commands so far. The core only writes it: another thread sees there that a long step advances.
+    pub(crate) executed: Arc<AtomicU64>,
     tracks_changes: bool,
     /// The first index that was committed after the replica began to follow its leader. The
     /// listener gets no changes from earlier entries. The first read barrier supplies the index.
@@ -130,9 +139,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             reads: WaitingReads::default(),
             deferred: Deferred::default(),
             agenda: Agenda::default(),
-            pace: Pace::default(),
+            credit: Credit::default(),
+            unpaid_since: None,
             timers: BTreeSet::new(),
             counts: Counts::default(),
+            executed: Arc::default(),
             tracks_changes: false,
             live_from: None,
             is_stopped: false,
@@ -162,21 +173,21 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         self.replica.cold_values().filter(|_| self.has_cold_tier)
     }
 
-    /// Limits the bytes that each replica of the group proposes in a second.
-    pub(crate) fn set_pace(&mut self, bytes_per_s: Option<u64>) {
-        self.pace.set_own(bytes_per_s);
+    /// The number of writes that were applied.
+    pub(crate) fn commands(&self) -> u64 {
+        self.counts.commands
     }
 
-    /// The paces of the group's replicas.
-    pub(crate) fn pace(&self) -> &Pace {
-        &self.pace
+    /// Whether commands have long waited for credit.
+    pub(crate) fn lacks_credit(&self, now: Duration) -> bool {
+        self.unpaid_since.is_some_and(|since| now >= since + UNPAID_MAX)
     }
 
-    /// The pace to announce, if one is due and may enter the log.
-    fn pace_news(&self, now: Duration) -> Option<u64> {
+    /// The credit to announce, if one is due and may enter the log.
+    fn credit_news(&self, now: Duration) -> Option<u64> {
         let may_enter =
             self.level() >= FeatureLevel::ONE_STORE && !self.is_full && !self.is_stopped;
-        self.pace.news(now).filter(|_| may_enter)
+        self.credit.news(now).filter(|_| may_enter)
     }
 
     pub(crate) fn set_replaying(&mut self, is_replaying: bool) {
@@ -267,7 +278,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             return out.send(Outbound::Answers(reply, answers));
         }
         let since = out.now;
-        let (mut refused, is_critical) = (vec![], self.pace.is_critical(out.now));
+        let mut refused = vec![];
         for (token, request) in requests {
             // A command that the local state refuses would probably be refused when applied. Not
             // proposing it guarantees that it has no effect.
@@ -286,17 +297,13 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 refused.push((token, Outcome::Full));
                 continue;
             }
-            if is_critical
+            if self.lacks_credit(out.now)
                 && self.replica.cold_values().is_some_and(|it| it.can_wait(&request.command))
             {
                 refused.push((token, Outcome::Busy));
                 continue;
             }
             let skips_log = is_read && !self.limits.reads_in_log;
-            if !skips_log && let Some(notice) = self.size_notice(token, &request.command) {
-                refused.push((token, Outcome::Done(notice)));
-                continue;
-            }
             let waiter = Waiter { token, reply: Some(reply.clone()), since };
             if is_doubtful || self.lacks_level(&request.command).is_some() {
                 // This replica may lag. It must pass a read barrier before it can refuse the
@@ -328,12 +335,6 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         out.want_drained();
     }
 
-    /// The reply to a large command whose client has asked for the size first.
-    fn size_notice(&mut self, token: u64, command: &M::Command) -> Option<M::Reply> {
-        let values = self.replica.cold_values().filter(|_| token & ASKS_SIZE != 0)?;
-        values.size_notice(command, token & IS_CROWDED != 0)
-    }
-
     /// RSM-8. Returns a refusal if a command may not enter the log yet, because some members cannot
     /// decode it.
     fn lacks_level(&self, command: &M::Command) -> Option<M::Reply> {
@@ -347,17 +348,13 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Proposes queued commands, and requests a barrier for new reads.
     fn pump(&mut self, out: &mut Out<Self>) {
-        self.pace.watch_halt(out.now);
-        while let Some(waiter) =
-            self.own.withdraw_next(|bytes, since| self.pace.refuses(bytes, since, out.now))
-        {
-            Self::answer_all([waiter], &Outcome::Busy, out);
-        }
         while self.own.has_room(&self.limits) {
-            let paused_until = self.pace.paused_until(self.own.next_bytes(), out.now);
-            match self.own.batch_deadline(&self.limits).map(|at| at.max(paused_until)) {
+            let due = self.own.batch_deadline(&self.limits);
+            let credit = self.credit.available(out.now);
+            self.unpaid_since = due.and(credit.err()).and(self.unpaid_since.or(Some(out.now)));
+            match due.map(|at| at.max(credit.err().unwrap_or_default())) {
                 _ if self.agenda.needs_batch(self.level()) => {}
-                _ if self.pace_news(out.now).is_some() => {}
+                _ if self.credit_news(out.now).is_some() => {}
                 Some(at) if at <= out.now => {}
                 Some(at) => {
                     self.arm(Timer::Gathered, at - out.now, out);
@@ -365,8 +362,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 }
                 None => break,
             }
-            self.propose(out);
+            self.propose(credit.ok(), out);
         }
+        // Without room, they wait for the group, which may have lost its majority.
+        self.unpaid_since.take_if(|_| !self.own.has_room(&self.limits));
         if let Some((requests, waiters)) = self.offers.take(&self.limits) {
             let command = self.encode(Batch { once: true, ..Batch::of(requests) }, out.now);
             out.send(Outbound::Engine(self.offers.offer(command, waiters)));
@@ -380,24 +379,22 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
     }
 
-    fn propose(&mut self, out: &mut Out<Self>) {
-        let batch_bytes_max = self.limits.batch_bytes_max.min(self.pace.batch_bytes_max(out.now));
-        let paused_until = self.pace.paused_until(self.own.next_bytes(), out.now);
-        let (requests, waiters) = match paused_until > out.now {
-            true => (vec![], vec![]),
-            false => self.own.take_next(&Limits { batch_bytes_max, ..self.limits }),
-        };
+    fn propose(&mut self, credit: Option<usize>, out: &mut Out<Self>) {
+        let (requests, waiters) = credit.map_or_else(Default::default, |credit| {
+            let batch_bytes_max = self.limits.batch_bytes_max.min(credit);
+            self.own.take_next(&Limits { batch_bytes_max, ..self.limits })
+        });
         if let Some(oldest) = waiters.first() {
             out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
         }
         let ids = requests.iter().map(Request::id).collect();
         let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
         let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
-        let pace = self.pace_news(out.now);
-        let batch = Batch { level, checksum, sets_time_at, pace, ..Batch::of(requests) };
+        let credit = self.credit_news(out.now);
+        let batch = Batch { level, checksum, sets_time_at, credit, ..Batch::of(requests) };
         let command = self.encode(batch, out.now);
         let bytes = if waiters.is_empty() { 0 } else { command.len() };
-        self.pace.on_proposed(bytes, pace.is_some(), out.now);
+        self.credit.on_proposed(bytes, credit.is_some(), out.now);
         let id = self.own.propose(OwnBatch {
             command: command.clone(),
             requests: ids,
@@ -552,7 +549,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let is_offered = self.offers.is_offered(id);
         let ownership =
             if is_offered { Ownership::Own } else { self.own.in_flight().ownership(id) };
-        let result = self.replica.apply_with(index, proposal, ownership, effects);
+        let result = self.replica.apply_with(index, proposal, ownership, (effects, &self.executed));
         // Below this level no replica can correct log time, so all follow the leader's clock.
         let follows = level < FeatureLevel::ONE_STORE && self.replica.time_ms() > time_ms;
         let restarts = !level.is_first() && (follows || self.replica.last_requests() == index);
@@ -580,8 +577,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     ) {
         self.counts.commands += result.writes;
         self.counts.duplicates += result.duplicates;
-        if let Some(pace) = self.replica.pace().filter(|_| id.node != self.node) {
-            self.pace.learn(id.node, pace, out.now);
+        if let Some(credit) = self.replica.credit().filter(|_| id.node != self.node) {
+            self.credit.learn(id.node, credit, out.now);
         }
         if result.wants_checksum {
             out.send(Outbound::Checksum(index, self.machine().snapshot(Section::Whole)));

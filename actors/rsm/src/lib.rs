@@ -29,8 +29,8 @@
 //! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between
 //!     the last two checkpoints, is kept for replicas that lag slightly. It is also discarded when
 //!     the group is idle, or when the log would exceed `log_bytes_max`. While another replica
-//!     fetches and loads a large checkpoint, the log may grow to 16 times that limit. A replica with values on
-//!     disk takes no entries while its node's logs are at their bound and it loads a checkpoint.
+//!     fetches and loads a large checkpoint, the log may grow to 16 times that limit. A replica
+//!     takes no entries while those that wait for it have spent their room in the node's ledger.
 //! RSM-6. The state in a checkpoint is a function of its index. An image is named by its part and
 //!     the last entry that changed it, and the name determines its bytes. So a replica never writes
 //!     or fetches an image twice. A delta has a name that no other replica gives, and is added only
@@ -81,6 +81,7 @@ mod batch_sources;
 mod checkpoint;
 mod cold_reads;
 pub mod core;
+mod credit;
 mod deferred;
 mod deprecated;
 mod io;
@@ -90,7 +91,6 @@ pub mod machine;
 mod messages;
 mod offers;
 mod own_batches;
-mod pace;
 mod reads;
 mod replay;
 mod replica;

@@ -113,7 +113,7 @@ pub trait ColdValues<C, R> {
     /// What the client of such a read or command gets now and then, so that it keeps waiting.
     fn progress_notice(&self) -> R;
 
-    /// Returns a reply that only tells the expected size, if the command is large; see [`ASKS_SIZE`](crate::ASKS_SIZE).
+    /// Returns a reply that only tells the size of a read's values, if they are large; see [`ASKS_SIZE`](crate::ASKS_SIZE).
     fn size_notice(&self, command: &C, is_crowded: bool) -> Option<R>;
 
     /// Drops some values that the last planned checkpoint has written, and returns whether more remain. That checkpoint is

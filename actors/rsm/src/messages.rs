@@ -137,5 +137,5 @@ pub struct Status {
 /// A flag in a request's token. A command that would copy many bytes is then not executed, and its client gets their number
 /// instead. An older rsm ignores the flag.
 pub const ASKS_SIZE: u64 = 1 << 63;
-/// A flag beside [`ASKS_SIZE`]: the client has many commands under way, so fewer bytes count as many.
+/// A flag beside [`ASKS_SIZE`]: the client has many commands under way. Older clerks set it, and it has no effect.
 pub const IS_CROWDED: u64 = 1 << 15;

@@ -7,7 +7,7 @@ use quorate_protocol::{NodeId, log::ProposalId};
 use crate::{
     batch::{BatchParts, OwnBatch, Queue, RequestId, Waiter, next_batch},
     limits::Limits,
-    machine::{Policy, ReplicatedMachine},
+    machine::ReplicatedMachine,
     messages::Request,
     replica::{InFlight, Ownership},
 };
@@ -97,22 +97,6 @@ impl<M: ReplicatedMachine, A> OwnBatches<M, A> {
         if let Some(former) = former {
             *former = Waiter { since: former.since, ..waiter };
         }
-    }
-
-    /// The size of the oldest queued request, or 0.
-    pub(crate) fn next_bytes(&self) -> usize {
-        self.queue.front().map_or(0, |(request, _)| M::Policy::weight(&request.command))
-    }
-
-    /// Removes the oldest queued request if `goes` holds for its size and its arrival. Returns its waiter.
-    pub(crate) fn withdraw_next(
-        &mut self,
-        goes: impl FnOnce(usize, Duration) -> bool,
-    ) -> Option<Waiter<A>> {
-        self.queue.front().filter(|(_, waiter)| goes(self.next_bytes(), waiter.since))?;
-        let (request, waiter) = self.queue.pop_front()?;
-        self.open.remove(&request.id());
-        Some(waiter)
     }
 
     /// Takes the requests for the next batch.

@@ -2,7 +2,14 @@
 //!
 //! The rsm's core, disaster recovery and the exactly-once model all use this code.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
 
 use quorate_persistence::Image;
 use quorate_protocol::{
@@ -38,8 +45,8 @@ pub struct Replica<M: ReplicatedMachine> {
     holes: u64,
     /// The last entry with requests that this replica has applied. It is not replicated.
     last_requests: Index,
-    /// The pace that the last batch announced. It is not replicated.
-    pace: Option<u64>,
+    /// The credit that the last batch announced. It is not replicated.
+    credit: Option<u64>,
     /// Speeds up the search for a predecessor. It is not replicated.
     recent: RecentScopes,
     /// The replies to the present entry's writes.
@@ -152,7 +159,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
-            pace: None,
+            credit: None,
             recent: RecentScopes::default(),
             written: ReplyBudget::default(),
             read: ReplyBudget::default(),
@@ -179,7 +186,7 @@ impl<M: ReplicatedMachine> Replica<M> {
             level_max,
             holes: 0,
             last_requests,
-            pace: None,
+            credit: None,
             recent: RecentScopes::default(),
             written: ReplyBudget::default(),
             read: ReplyBudget::default(),
@@ -239,8 +246,8 @@ impl<M: ReplicatedMachine> Replica<M> {
         self.last_requests
     }
 
-    pub(crate) fn pace(&self) -> Option<u64> {
-        self.pace
+    pub(crate) fn credit(&self) -> Option<u64> {
+        self.credit
     }
 
     pub(crate) fn holes(&self) -> u64 {
@@ -267,16 +274,16 @@ impl<M: ReplicatedMachine> Replica<M> {
         proposal: &Proposal,
         ownership: Ownership,
     ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
-        self.apply_with(index, proposal, ownership, &mut Effects::default())
+        self.apply_with(index, proposal, ownership, (&mut Effects::default(), &AtomicU64::new(0)))
     }
 
-    /// Like [`Replica::apply`], but keeps the machine's effects.
+    /// Like [`Replica::apply`], but keeps the machine's effects, and counts each request as it ends.
     pub(crate) fn apply_with(
         &mut self,
         index: Index,
         proposal: &Proposal,
         ownership: Ownership,
-        effects: &mut Effects<M>,
+        (effects, executed): (&mut Effects<M>, &AtomicU64),
     ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
         self.pass(index);
         let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
@@ -298,7 +305,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         if !batch.requests.is_empty() {
             self.last_requests = index;
         }
-        self.pace = batch.pace;
+        self.credit = batch.credit;
         (self.written, self.read) = Default::default();
         let is_own = ownership != Ownership::Foreign;
         let outcomes = Vec::with_capacity(if is_own { batch.requests.len() } else { 0 });
@@ -314,6 +321,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         M::Policy::prefetch(&self.machine, batch.requests.iter().map(|request| &request.command));
         for request in batch.requests {
             let outcome = self.execute(at, request, is_stale, ownership, &mut result, effects);
+            executed.fetch_add(1, Relaxed);
             if is_own {
                 result.outcomes.push(outcome);
             }

@@ -9,15 +9,17 @@ use std::{
     time::Duration,
 };
 
-use quorate_clerk::{Clerk, Config as ClerkConfig, Layout, Message as ToClerk, Servers};
+use quorate_clerk::{
+    Clerk, Config as ClerkConfig, Layout, MemoryBudget, Message as ToClerk, Servers,
+};
 use quorate_gateway::{
     AccessControl, ConnectionId, Counts, Manage, MembershipOutcome, Message as ToGateway, NodeInfo,
-    Redirect as GatewayRedirect, Totals, Usage,
+    Redirect as GatewayRedirect, Usage,
     internal::{OPERATIONS_MAX, Wiring},
 };
 use quorate_kvserver::{Served, users::Users};
 use quorate_persistence::ColdTier;
-use quorate_protocol::{GroupId, Name, NodeId, Role};
+use quorate_protocol::{GroupId, Name, NodeId, Role, cold::Pager};
 use quorate_rsm::Changed;
 use quorate_runtime::{Link, Mailbox, Peers, PendingActor, Sender, Transport};
 use quorate_shardmaster::Configuration;
@@ -34,7 +36,6 @@ use crate::{
         actors::Directories,
         settings::{GROUP, groups, masters},
     },
-    host::cold::clerk_budget,
     members::{reachable::Reachable, tracker::Members},
     published::Publisher,
     replicas::set::Replicas,
@@ -87,7 +88,6 @@ impl CommandPath {
         &self,
         actor: PendingActor<Clerk>,
         tier: Option<ColdTier>,
-        totals: Arc<Totals>,
     ) -> (ConfigurationCache, AbortHandle) {
         let CommandPath { settings, gateway, members, .. } = self;
         let (me, directories) = (self.name.node, self.directories.clone());
@@ -135,9 +135,8 @@ impl CommandPath {
                 started: Some(started.clone()),
                 configured: Some(configured.clone()),
             };
-            let budget = tier.clone().map(|tier| clerk_budget(tier, totals.clone()));
+            let budget = tier.as_ref().map(|tier| MemoryBudget::new(tier.transit(), |_| true));
             let clerk = Clerk::new(clerk_config, servers, ctx).within(budget);
-            let clerk = clerk.behind_readers(totals.awaits_readers());
             if finds_families { clerk.sampling(ctx) } else { clerk }
         });
         (cache, abort)

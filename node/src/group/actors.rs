@@ -1,6 +1,6 @@
 //! Wires the actors of one replica together: its engine, snapshot transfer, rsm and server.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use quorate_clerk::Message as ToClerk;
 use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
@@ -17,6 +17,7 @@ use quorate_rsm::{
 };
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
+    internal::command_time,
 };
 use quorate_shardmaster::{Askers, Message as ToMaster, ShardMaster, ShardMasterActor};
 use quorate_snapshots::{
@@ -130,20 +131,24 @@ fn replica<M: ReplicatedMachine>(
     let reply = config.room.clone().unwrap_or_else(|| rsm.sender());
     journal.send(rsm.name(), JournalMessage::Watch { group: config.group, reply });
     let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
-    let intake = cold.clone().map(Intake::new);
-    let guarded = intake.as_ref().map(|intake| intake.transport(transport.clone()));
-    let guarded = guarded.unwrap_or_else(|| transport.clone());
+    let intake = cold.clone().map_or_else(|| Intake::of_node(node, 1), Intake::new);
     let (own, settings, shared) = (node.clone(), config.clone(), journal.clone());
-    let start = move |transport: &_| engine(&own, &settings, transport, &shared, events);
-    let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } = match &consensus {
-        Some(thread) => {
-            watchdog::start_engine(thread, (node.clone(), rsm.stats().clone()), guarded, start)
-        }
-        None => start(&guarded),
+    let guarded = intake.transport(transport.clone());
+    let executed = Arc::<AtomicU64>::default();
+    let is_watched = consensus.is_some() || command_time(node).get().is_some();
+    let watch = is_watched.then(|| {
+        watchdog::watch(node.clone(), (rsm.stats().clone(), executed.clone()), intake.clone())
+    });
+    let start = move || {
+        let mut engine = engine(&own, &settings, &guarded, &shared, events);
+        engine.aborts.extend(watch.map(|watch| actix_rt::spawn(watch).abort_handle()));
+        engine
     };
-    if let Some(intake) = &intake {
-        inboxes.values_mut().for_each(|inbox| *inbox = intake.inbox(inbox.clone()));
-    }
+    let Engine { proposals, log, links, bytes, mut inboxes, mut aborts, .. } = match consensus {
+        Some(thread) => thread.run(start),
+        None => start(),
+    };
+    inboxes.values_mut().for_each(|inbox| *inbox = intake.inbox(inbox.clone()));
     let (raised, shared) = (rsm.clone(), journal.clone());
     let raise = Sender::from_fn(move |from, (to, reply)| {
         let reply = follow_level(shared.clone(), reply);
@@ -176,9 +181,10 @@ fn replica<M: ReplicatedMachine>(
     let (transport, machines) = (transport.clone(), config.machines());
     aborts.push(rsm_actor.spawn(move |ctx| {
         RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
+            .counting(executed.clone())
             .with_cold_tier(cold.clone())
             .with_peers(transport.clone(), machines.clone())
-            .with_intake(intake.clone(), log_bytes.clone())
+            .with_intake(Some(intake.clone()), log_bytes.clone())
     }));
     Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
 }

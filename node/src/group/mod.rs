@@ -8,4 +8,4 @@ pub(crate) mod paxos;
 pub(crate) mod raft;
 pub(crate) mod settings;
 pub(crate) mod timeouts;
-mod watchdog;
+pub(crate) mod watchdog;

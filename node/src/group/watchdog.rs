@@ -1,41 +1,29 @@
 //! Watches a replica from its engine's thread, and tells a busy replica from a hung one.
 //!
-//! The engine of a busy replica goes on, and the node reports the delay so that no deadline counts it. The engine of a hung
-//! one is cut off from its peers. They take that for a partition, so they elect another leader, and its log stops growing.
+//! The engine of a busy replica goes on, and the node reports the delay so that no deadline counts it. The [`Intake`] cuts off the
+//! engine of a hung one.
 
 use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use quorate_protocol::Name;
+use quorate_persistence::Intake;
+use quorate_protocol::{Name, Role};
 use quorate_runtime::{
-    ActorView, DecodeError, Envelope, Inbox, Node, Stats, Transport,
+    ActorView, Node, Sender, Stats,
     internal::{BusyNodes, busy_nodes},
 };
 use tokio::time::sleep;
 
-use crate::{group::config::Engine, host::consensus::ConsensusThread};
-
 /// Two looks fit into the time that a report covers.
 const LOOK_EVERY: Duration = BusyNodes::REPORTED_AFTER.checked_div(2).expect("2 is not 0");
-/// A replica that has handled no message for this long counts as hung.
+/// A replica that has ended no step and no command for this long counts as hung.
 const HUNG_AFTER: Duration = Duration::from_secs(10);
-
-/// The state of a replica, as its mailbox shows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    Responsive,
-    /// It lets messages wait.
-    Busy,
-    /// It is busy, and its engine is too far ahead.
-    Behind,
-    Hung,
-}
 
 /// The counters at one look.
 #[derive(Clone, Copy, Default)]
@@ -43,6 +31,7 @@ struct Sample {
     at: Duration,
     enqueued: u64,
     handled: u64,
+    executed: u64,
     /// The age of the replica's present step.
     step: Duration,
     /// The bytes that the engine has received.
@@ -50,7 +39,6 @@ struct Sample {
 }
 
 /// Judges a replica by successive samples.
-#[derive(Default)]
 struct Judge {
     /// The samples whose messages are not all handled, oldest first.
     unhandled: VecDeque<Sample>,
@@ -59,109 +47,73 @@ struct Judge {
 }
 
 impl Judge {
-    fn look(&mut self, now: Sample, backlog_bytes_max: u64) -> Verdict {
-        if now.handled > self.advanced.handled || now.handled == now.enqueued {
+    fn new(at: Duration) -> Judge {
+        Judge { unhandled: [].into(), advanced: Sample { at, ..Sample::default() } }
+    }
+
+    /// Returns the bytes by which the replica lags if it is busy, and whether it hangs.
+    fn look(&mut self, now: Sample) -> (Option<u64>, bool) {
+        let is_idle = now.handled == now.enqueued && now.step < LOOK_EVERY;
+        if is_idle || now.handled > self.advanced.handled || now.executed > self.advanced.executed {
             self.advanced = now;
         }
         if self.unhandled.back().is_none_or(|last| last.enqueued < now.enqueued) {
             self.unhandled.push_back(now);
         }
-        while self.unhandled.front().is_some_and(|first| first.enqueued <= now.handled) {
-            self.unhandled.pop_front();
-        }
+        self.unhandled.retain(|it| it.enqueued > now.handled);
         let oldest = self.unhandled.front().unwrap_or(&now);
-        if now.step.max(now.at - self.advanced.at) >= HUNG_AFTER {
-            Verdict::Hung
-        } else if now.step.max(now.at - oldest.at) < BusyNodes::REPORTED_AFTER {
-            Verdict::Responsive
-        } else if now.received - oldest.received > backlog_bytes_max {
-            Verdict::Behind
-        } else {
-            Verdict::Busy
-        }
+        let is_busy = now.step.max(now.at - oldest.at) >= BusyNodes::REPORTED_AFTER;
+        let is_hung = now.at - self.advanced.at >= HUNG_AFTER;
+        (is_busy.then(|| now.received - oldest.received), is_hung)
     }
 }
 
-/// Lies between an engine and its peers. The engine, the links and the watchdog use it on one thread.
-#[derive(Default)]
-struct Switch {
-    is_off: AtomicBool,
-    received: AtomicU64,
-}
-
-struct Switched<T: ?Sized>(Arc<Switch>, Arc<T>);
-
-impl Inbox for Switched<dyn Inbox> {
-    fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
-        if self.0.is_off.load(Relaxed) {
-            return Ok(());
-        }
-        self.0.received.fetch_add(body.len() as u64, Relaxed);
-        self.1.deliver(from, body)
-    }
-}
-
-impl Transport for Switched<dyn Transport> {
-    fn send(&self, envelope: Envelope) {
-        if !self.0.is_off.load(Relaxed) {
-            self.1.send(envelope);
-        }
-    }
-}
-
-/// Runs `start` on the thread of consensus, and has the engine that it starts watch `replica`.
-pub(super) fn start_engine(
-    thread: &ConsensusThread,
-    (node, replica): (Node, Arc<Stats>),
-    transport: Arc<dyn Transport>,
-    start: impl FnOnce(&Arc<dyn Transport>) -> Engine + Send + 'static,
-) -> Engine {
-    let settings = thread.clone();
-    thread.run(move || {
-        let switch = Arc::<Switch>::default();
-        let mut engine = start(&(Arc::new(Switched(switch.clone(), transport)) as _));
-        for inbox in engine.inboxes.values_mut() {
-            *inbox = Arc::new(Switched(switch.clone(), inbox.clone()));
-        }
-        engine.aborts.push(actix_rt::spawn(watch(node, replica, switch, settings)).abort_handle());
-        engine
-    })
-}
-
-async fn watch(node: Node, replica: Arc<Stats>, switch: Arc<Switch>, thread: ConsensusThread) {
-    let (mut judge, name) = (Judge::default(), replica.name());
-    judge.advanced.at = node.uptime();
+/// Watches a replica for as long as it runs.
+pub(super) async fn watch(
+    node: Node,
+    (replica, executed): (Arc<Stats>, Arc<AtomicU64>),
+    intake: Intake,
+) {
+    let (mut judge, mut was_closed) = (Judge::new(node.uptime()), false);
     loop {
         sleep(LOOK_EVERY).await;
         let ActorView { enqueued, handled, busy, .. } = replica.actor();
         let step = Duration::from_nanos(busy.map_or(0, |step| step.age_ns));
-        let (at, received) = (node.uptime(), switch.received.load(Relaxed));
-        let sample = Sample { at, enqueued, handled, step, received };
-        let verdict = judge.look(sample, thread.backlog_bytes_max);
-        if matches!(verdict, Verdict::Busy | Verdict::Behind) {
+        let (at, received, executed) = (node.uptime(), intake.received(), executed.load(Relaxed));
+        let (lag, is_hung) = judge.look(Sample { at, enqueued, handled, executed, step, received });
+        intake.note_lag(lag, is_hung);
+        if lag.is_some() && !is_hung {
             busy_nodes(&node).note(node.id(), at);
-            thread.report_busy.send(name, ());
         }
-        let was_off = switch.is_off.load(Relaxed);
-        // It stays off until the replica has caught up, so that its peers see no flapping.
-        let is_off = verdict != Verdict::Responsive && (was_off || verdict != Verdict::Busy);
-        switch.is_off.store(is_off, Relaxed);
-        if is_off && !was_off {
-            tracing::warn!(group = %name.group, "the replica hangs or is far behind: its group goes on without it");
+        if !std::mem::replace(&mut was_closed, intake.is_closed()) && was_closed {
+            tracing::warn!(group = %replica.name().group, "the replica hangs or is far behind: its group goes on without it");
+        }
+    }
+}
+
+/// Tells the `others` whenever this node has been busy.
+pub(crate) async fn report(node: Node, others: Sender<()>) {
+    loop {
+        let since = node.uptime();
+        sleep(LOOK_EVERY).await;
+        if busy_nodes(&node).was_busy(node.id(), since) {
+            others.send(Name::of_node(node.id(), Role::Outside), ());
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Verdict::*, *};
+    use super::*;
+
+    const RESPONSIVE: (Option<u64>, bool) = (None, false);
 
     /// Judges samples of a time in milliseconds, the enqueued and handled messages, and the received bytes.
-    fn verdicts<const N: usize>(samples: [[u64; 4]; N]) -> [Verdict; N] {
-        let mut judge = Judge::default();
+    fn verdicts<const N: usize>(samples: [[u64; 4]; N]) -> [(Option<u64>, bool); N] {
+        let mut judge = Judge::new(Duration::ZERO);
         samples.map(|[ms, enqueued, handled, received]| {
             let at = Duration::from_millis(ms);
-            judge.look(Sample { at, enqueued, handled, received, step: Duration::ZERO }, 1000)
+            judge.look(Sample { at, enqueued, handled, received, ..Sample::default() })
         })
     }
 
@@ -174,20 +126,36 @@ mod tests {
             [30_000, 2, 1, 0],
             [30_100, 2, 2, 0],
         ];
-        assert_eq!(verdicts(samples), [Responsive, Responsive, Busy, Hung, Responsive]);
+        assert_eq!(
+            verdicts(samples),
+            [RESPONSIVE, RESPONSIVE, (Some(0), false), (Some(0), true), RESPONSIVE]
+        );
     }
 
     #[test]
     fn replica_with_a_long_queue_never_hangs_but_may_fall_behind() {
         let samples =
             [[0, 90, 1, 0], [9000, 95, 2, 500], [18_000, 99, 3, 1001], [18_100, 99, 90, 1001]];
-        assert_eq!(verdicts(samples), [Responsive, Busy, Behind, Busy]);
+        assert_eq!(
+            verdicts(samples),
+            [None, Some(500), Some(1001), Some(501)].map(|lag| (lag, false))
+        );
+    }
+
+    #[test]
+    fn long_step_hangs_only_once_its_commands_stop_ending() {
+        let mut judge = Judge::new(Duration::ZERO);
+        let hangs = [(9, 1), (18, 2), (27, 2), (28, 2)].map(|(seconds, executed)| {
+            let at = Duration::from_secs(seconds);
+            judge.look(Sample { at, step: at, executed, ..Sample::default() }).1
+        });
+        assert_eq!(hangs, [false, false, false, true]);
     }
 
     #[test]
     fn replica_that_keeps_up_with_a_stream_is_responsive() {
         let samples =
             [[0, 10, 5, 0], [100, 20, 15, 5000], [200, 30, 25, 9000], [300, 40, 35, 20_000]];
-        assert_eq!(verdicts(samples), [Responsive; 4]);
+        assert_eq!(verdicts(samples), [RESPONSIVE; 4]);
     }
 }

@@ -2,9 +2,7 @@
 
 use std::{env, sync::Arc};
 
-use quorate_clerk::MemoryBudget;
-use quorate_gateway::Totals;
-use quorate_persistence::{ColdTier, Scratch};
+use quorate_persistence::Scratch;
 use quorate_protocol::cold::Pager;
 
 use crate::{
@@ -30,11 +28,6 @@ const REPLAY_PART: u64 = 32;
 pub fn scratch() -> Arc<dyn Pager> {
     let dir = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
     Arc::new(Scratch::new(dir.into(), memory_bytes(&Extras::default()) / REPLAY_PART))
-}
-
-/// Returns the memory for large operations. They share it with the gateway's unread replies.
-pub(crate) fn clerk_budget(tier: ColdTier, gateway: Arc<Totals>) -> MemoryBudget {
-    MemoryBudget::new(tier.transit(), move |bytes| tier.reserve(bytes, gateway.unread_bytes()))
 }
 
 /// Whether the machine or a control group has little memory left.

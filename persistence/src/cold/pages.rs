@@ -16,7 +16,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 
-use super::{BLOCK_BYTES_MIN, ColdTier, Fetch, Key, Loaded, lock, transit};
+use super::{BLOCK_BYTES_MIN, ColdTier, Fetch, Key, Loaded, charges, lock};
 use crate::{
     disk::{DiskError, DiskFile},
     files,
@@ -217,7 +217,7 @@ impl Pager for ColdTier {
     }
 
     fn transit(&self) -> Transit {
-        transit::limits(self.0.budget_bytes)
+        charges::limits(self.0.budget_bytes)
     }
 
     fn page_bytes(&self) -> usize {

@@ -291,12 +291,11 @@ fn parts_of_files_are_served_without_the_files_actor() {
 }
 
 #[test]
-fn log_above_its_allowance_halts_only_under_memory_pressure() {
+fn log_above_its_allowance_has_no_room_only_under_memory_pressure() {
     with_image(async |_, _, tier, _| {
-        let halts =
-            || [BUDGET_BYTES, 2 * BUDGET_BYTES].map(|bytes| tier.set_unsaved_log(dir(), bytes));
-        assert_eq!(halts(), [false, false]);
+        let are_full = || [BUDGET_BYTES, 2 * BUDGET_BYTES].map(|bytes| tier.is_exhausted_by(bytes));
+        assert_eq!(are_full(), [false, false]);
         tier.watch_pressure(|| true);
-        assert_eq!(halts(), [false, true]);
+        assert_eq!(are_full(), [false, true]);
     });
 }

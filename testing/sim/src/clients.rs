@@ -8,14 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use quorate_clerk::{
-    Administered, Clerk, Config, Layout, MemoryBudget, Message as ToClerk, Outcome, Refusal,
-    Servers, Stream,
+    Administered, Clerk, Config, Layout, Message as ToClerk, Outcome, Refusal, Servers, Stream,
 };
 use quorate_kvserver::{
     KvError, Op, RedisCall, Reply, Value, Version, Versioned,
     commands::errors::{NO_KEY, OTHER_VERSION},
 };
-use quorate_protocol::{Name, NodeId, Role, cold::Transit, families::Families};
+use quorate_protocol::{Name, NodeId, Role, families::Families};
 use quorate_runtime::{Directory, Mailbox, Node, PendingActor, Sender, Transport};
 use quorate_shardmaster::{Command, Reply as Answer};
 use tokio::{
@@ -64,13 +63,6 @@ pub struct Client {
     retrier: Option<Calls>,
 }
 
-/// The memory of a clerk beside values on disk. Most operations are large, and now and then there is no room.
-fn small_budget(node: Node) -> MemoryBudget {
-    MemoryBudget::new(Transit::new(64, 1024, u64::MAX), move |_| {
-        node.uptime().as_millis() % 97 >= 7
-    })
-}
-
 impl Client {
     /// Creates a clerk that tries these servers in turn, forever.
     pub fn new(world: &World, servers: Vec<NodeId>) -> Self {
@@ -101,7 +93,6 @@ impl Client {
         if grows {
             clerk.send(name, ToClerk::Nodes(MASTERS, world.shuffled()));
         }
-        let takes_turns = sessions && !world.budgets.borrow().is_empty();
         let retrier = (world.entrance.get() == Entrance::Gateway)
             .then(|| Retrier::spawn(world, me, &servers, sessions));
         let abort = pending.spawn(move |ctx| {
@@ -124,7 +115,6 @@ impl Client {
                 configured: None,
             };
             Clerk::new(config, servers, ctx)
-                .within(takes_turns.then(|| small_budget(ctx.node().clone())))
         });
         Client { ctx, clerk, abort, retrier }
     }

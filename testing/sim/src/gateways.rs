@@ -1,6 +1,6 @@
 //! Servers with a gateway and a clerk of their own, as in a real node.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, rc::Rc, time::Duration};
 
 use quorate_node::config::NodeConfig;
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
@@ -47,6 +47,11 @@ impl Entrance {
             }
         }
     }
+}
+
+/// Makes each write take this long at every replica that starts from now on. Those get watchdogs, as in a real node.
+pub fn set_command_time(world: &World, time: Duration) {
+    world.command_time.set(Some(time));
 }
 
 impl World {

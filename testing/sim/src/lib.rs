@@ -63,5 +63,8 @@ pub use world::{CHECKPOINTS, ENGINES, World, run};
 /// What only Quorate's own tests need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{connection::Connection, gateways::Entrance};
+    pub use crate::{
+        connection::Connection,
+        gateways::{Entrance, set_command_time},
+    };
 }

@@ -21,7 +21,7 @@ use quorate_protocol::{
     Configuration, FeatureLevel, GroupId, Incarnation, Member, Name, NodeId, Protocol, Role,
     log::Index,
 };
-use quorate_runtime::{Mailbox, Node, PendingActor, Sender, Transport};
+use quorate_runtime::{Mailbox, Node, PendingActor, Sender, Transport, internal::command_time};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
@@ -255,6 +255,7 @@ impl World {
         assert!(!self.runs(node), "{node} runs already");
         self.begin(node);
         let ctx = self.ctx_of(node);
+        self.command_time.get().into_iter().for_each(|time| _ = command_time(&ctx).set(time));
         let owners = JournalSubscribers::default();
         let mut aborts = vec![];
         let journal = self.journal(&ctx, &owners, &mut aborts);

@@ -72,6 +72,7 @@ pub struct World {
     /// Set if the servers run archivers.
     pub(crate) archiving: Rc<RefCell<Option<Archiving>>>,
     pub(crate) entrance: Rc<Cell<Entrance>>,
+    pub(crate) command_time: Rc<Cell<Option<Duration>>>,
     clients: Rc<RefCell<u32>>,
     epoch: tokio::time::Instant,
     members: Rc<BTreeMap<GroupId, Vec<NodeId>>>,
@@ -194,6 +195,7 @@ impl World {
             budgets: Rc::default(),
             archiving: Rc::default(),
             entrance: Rc::default(),
+            command_time: Rc::default(),
             clients: Rc::default(),
             epoch: tokio::time::Instant::now(),
             members: Rc::new(members),

@@ -26,10 +26,16 @@ const FORMED_MS: u64 = 5000;
 
 /// Runs a test with every engine and seed. All configured groups have joined the store, or it has grown to all its servers.
 fn on_each_engine(options: Options, test: impl AsyncFn(&World)) {
+    prepared(options, |_| {}, test);
+}
+
+/// Like [`on_each_engine`]. `prepare` runs before any server starts.
+fn prepared(options: Options, prepare: impl Fn(&World), test: impl AsyncFn(&World)) {
     for_each_seed("a test of the gateway", 1, |seed| {
         for engine in ENGINES {
             println!("{engine}, seed {seed}");
             run(seed, Options { engine, expects_loss: false, ..options }, async |world| {
+                prepare(&world);
                 form(&world).await;
                 test(&world).await;
             });

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_protocol::NodeId;
-use quorate_sim::{Options, World};
+use quorate_sim::{Options, World, internal::set_command_time};
 
-use super::{Redis, Task, all, grown, on_each_engine, pipeline};
+use super::{Redis, Task, all, grown, on_each_engine, pipeline, prepared};
 
 const CLIENTS: usize = 40;
 const COMMANDS: usize = 1000;
@@ -51,6 +51,50 @@ fn crowd_of_pipelines_gets_no_error_and_lets_another_client_pass() {
 #[test]
 fn crowd_of_pipelines_gets_no_error_from_several_groups() {
     crowd_is_served(grown());
+}
+
+/// Runs these clients at each of the first three nodes. Each appends to a key of its own, and checks every reply.
+async fn append_everywhere(world: &World, (clients, commands, bytes): (u32, usize, usize)) {
+    let leader = world.leader().await;
+    let tasks = (0..3 * clients).map(|client| {
+        let mut redis = Redis::at(world, 1 + client % 3);
+        let append = format!("APPEND k{client} {}", "v".repeat(bytes));
+        Box::pin(async move {
+            let replies = redis.run(&pipeline(vec![append; commands])).await;
+            assert_eq!(replies, pipeline((1..=commands).map(|n| (n * bytes).to_string())));
+        }) as Task
+    });
+    all(world, tasks).await;
+    assert_eq!(world.leader().await, leader);
+}
+
+#[test]
+fn crowd_of_costly_commands_causes_no_error_and_no_election() {
+    for options in [Options::servers(3), grown()] {
+        let costly = |world: &World| set_command_time(world, Duration::from_millis(10));
+        prepared(options, costly, async |world| {
+            let began = world.elapsed();
+            append_everywhere(world, (800, 1, 1000)).await;
+            assert!(world.elapsed() - began > Duration::from_secs(3), "the commands were free");
+        });
+    }
+}
+
+#[test]
+fn writes_that_outrun_the_checkpoints_wait_for_credit_and_get_no_error() {
+    let options = Options { log_bytes_max: 256 << 10, step_bytes: 4 << 10, ..Options::servers(3) };
+    let on_disk = |world: &World| {
+        set_command_time(world, Duration::from_micros(10));
+        world.servers().into_iter().for_each(|node| world.set_budget(node, Some(1 << 19)));
+    };
+    prepared(options, on_disk, async |world| {
+        let (delay, began) = (Duration::from_millis(30), world.elapsed());
+        world.servers().into_iter().for_each(|it| world.disk(it).set_sync_delay(delay..=delay));
+        append_everywhere(world, (10, 20, 20_000)).await;
+        // The journals alone would take about two seconds.
+        let took = world.elapsed() - began;
+        assert!(took > Duration::from_secs(5), "the writes took only {took:?}");
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use super::{Operations, admission::Size};
+use super::Operations;
 use crate::{messages::Stream, order::Predecessor, routes::Routes};
 
 /// The minimum number of parked operations to resend when their stream advances. Each completed
@@ -31,9 +31,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(super) fn must_wait(&self, stream: Stream, predecessor: Predecessor) -> bool {
         match predecessor {
             Predecessor::None => false,
-            Predecessor::One(serial) => {
-                self.order.is_parked((stream, serial)) || self.is_queued(serial)
-            }
+            Predecessor::One(serial) => self.order.is_parked((stream, serial)),
             Predecessor::Unnamed => true,
         }
     }
@@ -43,13 +41,6 @@ impl<U: Clone + PartialEq> Operations<U> {
         if let Some(pending) = self.pending.get_mut(&serial) {
             pending.retry_at = Duration::MAX;
             self.order.park((pending.stream, serial));
-            // Its predecessor may need the turn.
-            if let Size::Large(bytes) | Size::Admitted(bytes) = pending.size {
-                let first = pending.header.first_serial;
-                pending.size = Size::Large(bytes);
-                self.withdraw(first, serial);
-                self.end_turn(first);
-            }
         }
     }
 

@@ -1,71 +1,83 @@
 //! Decides when to repeat the operations that a server has put off (CLERK-12).
 //!
-//! Replicas keep the reply to a write until all older operations have ended. So the writes that may have long replies go
-//! together with the oldest one that was put off, in their order. While the replicas keep much, only the older ones go on.
+//! Replicas keep the reply to a write until they hear that it and all older operations have ended. So the writes that may have
+//! long replies go together with the oldest one that was put off. While the replicas keep much, only the older ones go on.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use quorate_kvserver::{Reply, internal::may_have_long_reply};
+use quorate_kvserver::{Op, internal::may_have_long_reply};
 use quorate_rsm::internal::REPLY_BYTES_MAX;
 
-use super::{Operations, admission::Size};
-use crate::session::PAUSE;
+use super::Operations;
+use crate::{
+    routes::Routes,
+    session::PAUSE,
+    submission::{Header, Submission, UNORDERED},
+};
+
+/// A longer reply to a write is counted.
+pub(super) const SHORT_BYTES_MAX: usize = 16 << 10;
 
 /// The pending operations that were put off, and the writes that wait with them.
 #[derive(Default)]
 pub(super) struct PutOff {
     /// The writes that were put off, until they end.
-    writes: BTreeSet<u64>,
+    pub(super) writes: BTreeSet<u64>,
     /// The writes that wait to be sent, and the reads that do.
-    held: [BTreeSet<u64>; 2],
-    /// The bytes of the replies that the replicas keep, by serial, while writes are put off.
-    kept: BTreeMap<u64, usize>,
-    kept_bytes: usize,
+    pub(super) held: [BTreeSet<u64>; 2],
+    /// The bytes of the replies in [`Kept`].
+    pub(super) kept_bytes: usize,
     /// Whether the node's clients have much to read.
-    awaits_readers: bool,
+    pub(super) awaits_readers: bool,
 }
 
+/// The writes whose long replies the replicas must keep, by serial, with the bytes of those.
+pub(super) type Kept<U> = BTreeMap<u64, (Submission<U>, usize)>;
+
 impl PutOff {
-    pub(super) fn add(&mut self, serial: u64, is_read: bool) {
-        self.held[usize::from(is_read)].insert(serial);
-        self.writes.extend((!is_read).then_some(serial));
-    }
-
-    pub(super) fn remove(&mut self, serial: u64) {
-        self.held.iter_mut().chain([&mut self.writes]).for_each(|set| _ = set.remove(&serial));
-    }
-
-    /// Notes the reply to a write.
-    pub(super) fn on_written(&mut self, serial: u64, reply: &Reply) {
-        if !self.writes.is_empty() {
-            self.kept_bytes += *self.kept.entry(serial).or_insert(reply.weight());
-        }
-    }
-
-    fn forget_below(&mut self, oldest: u64) {
-        while let Some(first) = self.kept.first_entry().filter(|first| *first.key() < oldest) {
-            self.kept_bytes -= first.remove();
-        }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
-        self.held.iter().chain([&self.writes]).all(BTreeSet::is_empty) && self.kept.is_empty()
+        self.held.iter().chain([&self.writes]).all(BTreeSet::is_empty)
+            && self.kept_bytes <= REPLY_BYTES_MAX
     }
 }
 
 impl<U: Clone + PartialEq> Operations<U> {
-    pub(crate) fn await_readers(&mut self, awaits_readers: bool) {
-        self.put_off.awaits_readers = awaits_readers;
+    /// Tells the replicas that they can drop very long replies. Any further write would, but none may come.
+    pub(super) fn send_receipts(&mut self, routes: &Routes, now: Duration) {
+        let oldest =
+            |pending: &BTreeMap<u64, _>| pending.keys().next().copied().unwrap_or(u64::MAX);
+        while let Some(first) =
+            self.kept.first_entry().filter(|it| *it.key() < oldest(&self.pending))
+        {
+            let (Submission { op, header }, bytes) = first.remove();
+            self.put_off.kept_bytes -= bytes;
+            if bytes > REPLY_BYTES_MAX / 8 {
+                let ops = op.keys().take(1).map(|key| Op::command(["exists".into(), key.clone()]));
+                let header = Header {
+                    stream: UNORDERED,
+                    since: now,
+                    is_receipt: true,
+                    may_bundle: false,
+                    ..header
+                };
+                self.add(
+                    Submission {
+                        op: Op::Atomic { conditions: vec![], ops: ops.collect() },
+                        header,
+                    },
+                    routes,
+                );
+            }
+        }
     }
 
     /// Returns those of these serials and of the held ones that may be sent now. No deadline counts the wait of the others.
     pub(super) fn hold_back(&mut self, serials: &[u64], now: Duration) -> Vec<u64> {
-        self.put_off.forget_below(self.pending.keys().next().copied().unwrap_or(u64::MAX));
-        let PutOff { writes, held, kept, kept_bytes, awaits_readers } = &mut self.put_off;
-        let first_kept = kept.keys().next().copied().filter(|_| *kept_bytes > REPLY_BYTES_MAX);
+        let PutOff { writes, held, kept_bytes, awaits_readers } = &mut self.put_off;
+        let first_kept = self.kept.keys().next().copied().filter(|_| *kept_bytes > REPLY_BYTES_MAX);
         let oldest = writes.first().copied();
         // A session would forget a write that too many others have overtaken.
         let crowded_shard = oldest.and_then(|it| {
@@ -89,9 +101,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             let waits = is_new && overtakes(oldest) && crowded_shard == Some(pending.shard)
                 || was_held && !is_open[kind]
                 || (overtakes(first_kept) || overtakes(oldest) && !is_open[kind])
-                    && may_have_long_reply(&pending.op);
-            // The oldest may need the turn of one that has it.
-            if waits && !matches!(pending.size, Size::Admitted(_)) {
+                    && may_have_long_reply(&pending.op)
+                    && !pending.header.is_receipt;
+            if waits {
                 pending.retry_at = now + PAUSE;
                 held[kind].insert(serial);
             } else {

@@ -1,10 +1,7 @@
 //! Tests CLERK-1 to CLERK-8 against scripted servers.
 
 use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,6 +13,7 @@ use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::{Outcome as Answer, REPLIES_MAX, Request};
 use quorate_runtime::{
     CrashMode, Directory, Envelope, Limits, Mailbox, Node, PendingActor, Sender, Transport,
+    internal::{Charge, Kind, ledger},
 };
 
 /// A copy of a request, and which server it went to.
@@ -55,7 +53,7 @@ struct Scene {
     clerk: Mailbox<Message>,
     wire: Wire,
     outcomes: Arc<Mutex<Outcomes>>,
-    awaits_readers: Arc<AtomicBool>,
+    unread: Charge,
 }
 
 impl Scene {
@@ -115,15 +113,15 @@ fn scene_with(sessions: bool, deadline: Option<Duration>, test: impl AsyncFnOnce
         let transport: Arc<dyn Transport> = Arc::new(wire.clone());
         let retry = Duration::from_millis(100);
         let config = Config { retry, deadline, under_way_max: 4, sessions };
-        let awaits_readers = Arc::<AtomicBool>::default();
-        let flag = awaits_readers.clone();
+        ledger(&node).limit(Kind::Replies, 1);
+        let unread = Charge::new(&node, Kind::Replies);
         pending.spawn(move |ctx| {
             let servers = Directory::new(NodeId(9), Role::KvServer, transport.clone());
             let layout = Layout::Whole { group: GroupId(1), nodes: vec![NodeId(1), NodeId(2)] };
             let servers = Servers { layout, servers, started: None, configured: None };
-            Clerk::new(config, servers, ctx).behind_readers(flag.clone())
+            Clerk::new(config, servers, ctx)
         });
-        test(Scene { node, clerk, wire, outcomes: Arc::default(), awaits_readers }).await;
+        test(Scene { node, clerk, wire, outcomes: Arc::default(), unread }).await;
     });
 }
 
@@ -152,7 +150,7 @@ fn retry_keeps_its_serial_and_goes_to_the_next_server() {
 #[test]
 fn operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up_no_other() {
     scene(Some(Duration::from_secs(1)), async |scene| {
-        scene.awaits_readers.store(true, Relaxed);
+        scene.unread.set(1);
         scene.submit(vec![(7, get())]);
         scene.after(1).await;
         scene.answer(&scene.sent()[0], Answer::Early);
@@ -161,7 +159,7 @@ fn operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up
         scene.submit(vec![(8, put("a"))]);
         scene.after(1).await;
         scene.answer(&scene.sent()[0], Answer::Done(stored(1)));
-        scene.awaits_readers.store(false, Relaxed);
+        scene.unread.set(0);
         scene.after(60).await;
         scene.answer(&scene.sent()[0], Answer::Done(stored(2)));
         scene.after(1).await;
@@ -181,17 +179,18 @@ fn scripts_wait_for_older_operations_while_the_replicas_keep_long_replies() {
         scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
         scene.after(1).await;
         let sent = scene.sent();
-        scene.awaits_readers.store(true, Relaxed);
+        scene.unread.set(1);
         scene.answer(&sent[2], Answer::Early);
         scene.answer(&sent[1], Answer::Done(Reply::Redis(Value::bulk(vec![0; 9 << 20]))));
         scene.after(1).await;
-        scene.awaits_readers.store(false, Relaxed);
+        scene.unread.set(0);
         scene.after(60).await;
         assert!(scene.sent().is_empty());
         scene.answer(&sent[0], Answer::Done(stored(1)));
         scene.after(1).await;
         let again = scene.sent().into_iter().map(|it| (it.request.serial, it.request.acked_below));
-        assert_eq!(Vec::from_iter(again), [(3, 3)]);
+        // The last one is a receipt for the long reply.
+        assert_eq!(Vec::from_iter(again), [(3, 3), (4, 3)]);
     });
 }
 
@@ -202,7 +201,7 @@ fn write_that_was_put_off_is_repeated_before_its_session_forgets_it() {
             let (ops, reply) = (vec![(stream, stream, op)], Sender::from_fn(|_, _| {}));
             scene.clerk.send(scene.clerk.name(), Message::SubmitInStreams { ops, reply });
         };
-        scene.awaits_readers.store(true, Relaxed);
+        scene.unread.set(1);
         submit(1, put("first"));
         scene.after(1).await;
         scene.answer(&scene.sent()[0], Answer::Early);

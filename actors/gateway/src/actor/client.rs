@@ -13,9 +13,7 @@ use quorate_runtime::{Actor, Context, Mailbox, Sender};
 use tokio::time::Instant;
 
 use super::{counts::Totals, users::WaitCondition};
-use crate::{
-    Connection, ConnectionId, Message, Session, Socket, admission::Place, socket_threads::SocketIo,
-};
+use crate::{Connection, ConnectionId, Message, Session, Socket, socket_threads::SocketIo};
 
 pub(super) type Clients = BTreeMap<ConnectionId, Client>;
 
@@ -25,7 +23,8 @@ pub(super) struct Client {
     pub(super) socket: Arc<Socket>,
     pub(super) io: SocketIo,
     pub(super) administered: Sender<CallOutcomes>,
-    pub(super) place: Place,
+    /// Since when it waits for admission.
+    pub(super) waits_since: Option<Duration>,
     /// Bytes that a task or another thread is writing.
     pub(super) writing: usize,
     /// `writing` plus the bytes of the replies queued after it.
@@ -68,7 +67,7 @@ impl Client {
             socket,
             io,
             administered,
-            place: Place::default(),
+            waits_since: None,
             writing: 0,
             unread: 0,
             only_writes: false,
@@ -109,7 +108,7 @@ impl Client {
     fn may_idle_out(&self) -> bool {
         let session = self.connection.session();
         let waits =
-            self.connection.outstanding() > 0 || self.writing > 0 || self.place.is_waiting();
+            self.connection.outstanding() > 0 || self.writing > 0 || self.waits_since.is_some();
         !waits && session.subscriptions.is_empty() && !session.monitors
     }
 

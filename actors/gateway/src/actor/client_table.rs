@@ -9,7 +9,10 @@ use std::{
 };
 
 use bytes::BytesMut;
-use quorate_runtime::{Actor, Context};
+use quorate_runtime::{
+    Actor, Context, Node,
+    internal::{Charge, Kind, ledger},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -19,8 +22,11 @@ use super::{
     throttle::Throttle,
 };
 use crate::{
-    ConnectionId, Message, NodeInfo, Session, Socket, admission::Room, client_memory::ClientMemory,
-    connection::OUTPUT_BYTES_MAX, socket_threads::SocketIo,
+    ConnectionId, Message, NodeInfo, Session, Socket,
+    admission::Room,
+    client_memory::{ClientMemory, UNREAD_BYTES_MAX},
+    connection::OUTPUT_BYTES_MAX,
+    socket_threads::SocketIo,
 };
 
 /// Redis' error for a client that exceeds the connection limit.
@@ -39,6 +45,9 @@ pub(super) struct ClientTable {
     unread: usize,
     /// The part of stalled clients, at the last look.
     stalled: usize,
+    /// The account of the others in the node's ledger, from the first client on.
+    account: Option<(Node, Charge)>,
+    awaits_readers: bool,
     /// Disconnected clients that the gateway has not taken yet.
     closed: Vec<ConnectionId>,
     /// Clients whose output is held back, each with its deadline.
@@ -56,6 +65,8 @@ impl ClientTable {
             throttle: Throttle::default(),
             unread: 0,
             stalled: 0,
+            account: None,
+            awaits_readers: false,
             closed: vec![],
             held: BTreeMap::new(),
         }
@@ -83,6 +94,8 @@ impl ClientTable {
         if session.needs_login(node) {
             self.logins.add(id, ctx.now());
         }
+        self.account
+            .get_or_insert_with(|| (ctx.node().clone(), Charge::new(ctx.node(), Kind::Replies)));
         let mailbox = ctx.mailbox().clone();
         self.clients
             .insert(id, Client::new(session, socket.clone(), io.clone(), &mailbox, ctx.now()));
@@ -168,22 +181,20 @@ impl ClientTable {
         self.report_unread(node);
     }
 
-    /// The bytes of the replies that clients are reading.
-    fn being_read(&self) -> usize {
-        self.unread.saturating_sub(self.stalled)
-    }
-
-    fn report_unread(&self, node: &NodeInfo) {
-        let totals = &self.config.counts.totals;
-        totals.unread_bytes.store(self.being_read() as u64, Relaxed);
-        totals.awaits_readers.store(self.unread > 0 && self.room(node).awaits_readers, Relaxed);
+    /// Charges the replies that clients are reading.
+    fn report_unread(&mut self, node: &NodeInfo) {
+        let bytes = self.unread.saturating_sub(self.stalled) as u64;
+        if self.config.counts.totals.unread_bytes.swap(bytes, Relaxed) != bytes
+            && let Some((runtime, charge)) = &self.account
+        {
+            ledger(runtime).limit(Kind::Replies, ClientMemory::of(node).unread as u64 / 2);
+            self.awaits_readers = charge.set(bytes) == 0;
+        }
     }
 
     /// The memory for further operations.
     pub(super) fn room(&self, node: &NodeInfo) -> Room {
-        let memory = ClientMemory::of(node);
-        let awaits_readers = self.being_read() > memory.unread / 2;
-        Room { bytes_max: memory.input as u64, awaits_readers }
+        Room { bytes_max: ClientMemory::of(node).input as u64, awaits_readers: self.awaits_readers }
     }
 
     /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
@@ -206,7 +217,7 @@ impl ClientTable {
             self.close(id, node);
         } else if let Some(client) = self.clients.get_mut(&id) {
             client.only_writes = true;
-            client.connection.allow_output(ClientMemory::USUAL.unread);
+            client.connection.allow_output(UNREAD_BYTES_MAX);
         }
     }
 

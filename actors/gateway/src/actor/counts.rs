@@ -4,7 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -35,7 +35,6 @@ pub struct Totals {
     pub(super) hits: AtomicU64,
     pub(super) misses: AtomicU64,
     pub(super) unread_bytes: AtomicU64,
-    pub(super) awaits_readers: Arc<AtomicBool>,
     pub(super) waiting_clients: AtomicU64,
     pub(super) waited_us: AtomicU64,
     bottleneck: Mutex<Option<Bottleneck>>,
@@ -67,12 +66,6 @@ impl Totals {
     /// The bytes of the replies that clients have yet to read, without those of clients that have stopped reading.
     pub fn unread_bytes(&self) -> u64 {
         self.unread_bytes.load(Relaxed)
-    }
-
-    /// The flag that says whether long replies must wait until clients have read earlier ones.
-    #[doc(hidden)]
-    pub fn awaits_readers(&self) -> Arc<AtomicBool> {
-        self.awaits_readers.clone()
     }
 
     /// The number of clients that wait for admission.

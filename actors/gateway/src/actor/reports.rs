@@ -72,9 +72,6 @@ impl Reports {
             trace(id, &completion, ctx);
             node.commands.add(completion);
         }
-        if let Some((command, bytes)) = connection.take_reply_size() {
-            node.gauges.reply_sizes.note(command, bytes);
-        }
         for slow in connection.take_slow() {
             let session = connection.session();
             self.slow_log.add(slow, (&session.peer, &session.name), node);
@@ -137,7 +134,7 @@ impl Reports {
                 _ => {}
             }
         }
-        let waiting = clients.values().filter(|client| client.place.is_waiting());
+        let waiting = clients.values().filter(|client| client.waits_since.is_some());
         let waiters = Vec::from_iter(waiting.filter_map(|Client { connection, .. }| {
             let ((command, op), session) = (connection.held_operation()?, connection.session());
             let keys = op.keys().take(if node.is_sharded() { KEYS_MAX } else { 0 }).collect();

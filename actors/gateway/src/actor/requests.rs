@@ -3,7 +3,10 @@
 //! The operations of one turn go to the clerk in one message, and their outcomes return together.
 //! A message for each client would cost more than executing its command.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    rc::Rc,
+};
 
 use quorate_clerk::{
     MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
@@ -17,7 +20,7 @@ use super::{
 };
 use crate::{
     ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work,
-    admission::{Admission, Demand, Ending, Lane, Scope, Ticket},
+    admission::{Admission, Demand, Ending, Lane, Scope, Ticket, Verdict},
 };
 
 /// The id under which the clerk answers the clients' operations. No client has it.
@@ -33,6 +36,8 @@ pub(super) struct Requests {
     /// The request behind each token that has no outcome yet.
     origins: BTreeMap<u64, Origin>,
     pub(super) admission: Admission,
+    /// Empty. It keeps its memory for the next turn.
+    tickets: VecDeque<Option<Ticket>>,
     /// All batches share one reply address, so that the clerk can batch their outcomes.
     reply: Option<Sender<Outcomes>>,
 }
@@ -44,6 +49,7 @@ impl Requests {
             batch: vec![],
             origins: BTreeMap::new(),
             admission: Admission::default(),
+            tickets: VecDeque::new(),
             reply: None,
         }
     }
@@ -58,13 +64,19 @@ impl Requests {
         ctx: &mut Context<impl Actor<Message = Message>>,
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
         let (mut own_calls, mut calls) = (vec![], vec![]);
-        let mut turn = self.admission.turn(id, &mut client.place);
+        let (mut tickets, mut has_more) = (std::mem::take(&mut self.tickets), false);
         let submissions = client.connection.advance_while(node, &mut |op, demand, followers| {
-            turn.takes(demand, followers, || lane(op, demand, followers > 0, node))
+            if client.waits_since.is_none() {
+                let lane = || lane(op, demand, followers > 0, node);
+                match self.admission.admit(id, demand, followers, lane) {
+                    Verdict::Admitted(ticket) => tickets.push_back(Some(ticket)),
+                    Verdict::Refused => tickets.push_back(None),
+                    Verdict::Waits => client.waits_since = Some(ctx.uptime()),
+                }
+            }
+            client.waits_since.is_none()
         });
-        let (mut has_more, is_refused) = (turn.is_over(), turn.is_refused());
-        let operations = submissions.iter().filter(|it| matches!(it.work, Work::Operate(_)));
-        let mut tickets = turn.end(operations.count());
+        self.admission.end_turn();
         let stream = match client.connection.session().is_ordered {
             false => UNORDERED,
             true if node.replicas.are_one_store() => id.0 | MAY_BUNDLE,
@@ -72,16 +84,16 @@ impl Requests {
         };
         for Submission { seq, work } in submissions {
             match work {
-                Work::Operate(op) => match (refusal(&op, is_refused, node), tickets.next()) {
-                    (None, ticket) => self.push_in(stream, (id, seq, ticket), op, ctx),
-                    (Some(outcome), ticket) => {
-                        has_more = true;
-                        ticket
-                            .into_iter()
-                            .for_each(|it| self.admission.release(it, Ending::Rejected));
-                        client.connection.complete(seq, outcome);
-                    }
-                },
+                Work::Operate(op) => {
+                    let ticket = tickets.pop_front().flatten();
+                    let Some(outcome) = refusal(&op, ticket.is_none(), node) else {
+                        self.push_in(stream, (id, seq, ticket), op, ctx);
+                        continue;
+                    };
+                    has_more = true;
+                    tickets.push_back(ticket);
+                    client.connection.complete(seq, outcome);
+                }
                 Work::Administer(call) => calls.push((seq.0, call)),
                 Work::Manage(call) => {
                     let mailbox = ctx.mailbox().clone();
@@ -93,6 +105,9 @@ impl Requests {
                 Work::Gateway(call) => own_calls.push((seq, call)),
             }
         }
+        // Those of refused operations are left, and of reads that were joined to others.
+        tickets.drain(..).flatten().for_each(|it| self.admission.release(it, Ending::Rejected));
+        self.tickets = tickets;
         if !calls.is_empty() {
             // The clerk gets a client's requests in their order.
             self.flush(ctx);

@@ -5,36 +5,43 @@ use super::*;
 const WRITES: Lane = Lane { scope: Scope::Store, is_read: false, is_large: false };
 const LARGE: Lane = Lane { is_large: true, ..WRITES };
 const OTHER_GROUP: Lane = Lane { scope: Scope::Group(GroupId(2)), ..WRITES };
-const ROOMY: Room = Room { bytes_max: u64::MAX, awaits_readers: false };
+const ROOMY: Room = Room { bytes_max: 256 << 20, awaits_readers: false };
 
 /// An admission and its connections, each of which repeats one operation.
-#[derive(Default)]
 struct Node {
     admission: Admission,
-    places: BTreeMap<u64, (Place, Lane, Demand)>,
+    places: BTreeMap<u64, (Lane, Demand)>,
     in_flight: VecDeque<(u64, Ticket)>,
     refused: usize,
+}
+
+impl Default for Node {
+    fn default() -> Node {
+        let admission = Admission { room: ROOMY, ..Admission::default() };
+        Node { admission, places: [].into(), in_flight: [].into(), refused: 0 }
+    }
 }
 
 impl Node {
     fn add(&mut self, ids: impl IntoIterator<Item = u64>, lane: Lane, demand: Demand) {
         for id in ids {
-            self.places.insert(id, (Place::default(), lane, demand));
+            self.places.insert(id, (lane, demand));
             self.submit(id);
         }
     }
 
     fn submit(&mut self, id: u64) {
-        let (place, lane, demand) = self.places.get_mut(&id).expect("it was added");
-        let mut turn = self.admission.turn(ConnectionId(id), place);
-        let count = usize::from(turn.takes(*demand, 0, || *lane));
-        self.refused += usize::from(turn.is_refused());
-        self.in_flight.extend(turn.end(count).map(|ticket| (id, ticket)));
+        let (lane, demand) = self.places[&id];
+        match self.admission.admit(ConnectionId(id), demand, 0, || lane) {
+            Verdict::Admitted(ticket) => self.in_flight.push_back((id, ticket)),
+            Verdict::Refused => self.refused += 1,
+            Verdict::Waits => {}
+        }
+        self.admission.end_turn();
     }
 
     fn serve_waiting(&mut self) {
-        while let Some((id, verdict)) = self.admission.next() {
-            self.places.get_mut(&id.0).expect("it was added").0.decide(verdict, Duration::ZERO);
+        while let Some(id) = self.admission.next() {
             self.submit(id.0);
         }
     }
@@ -82,9 +89,9 @@ fn cheap_command_overtakes_a_crowd_of_scripts_and_starves_none() {
 #[test]
 fn stuck_lanes_leave_room_to_the_others() {
     let (mut node, room) = (Node::default(), Room { bytes_max: 1 << 20, ..ROOMY });
+    node.admission.update(Duration::ZERO, Duration::ZERO, room);
     node.add(0..10, LARGE, Demand::new(200 << 10, 3, 0));
     node.add(10..10_000, WRITES, Demand::new(0, 1, 0));
-    node.admission.update(Duration::ZERO, Duration::ZERO, room);
     // Quick answers open the window of large writes wide, and then none comes any more.
     for _ in 0..20 {
         let at = node.in_flight.iter().position(|(_, ticket)| ticket.lane == LARGE);
@@ -94,7 +101,7 @@ fn stuck_lanes_leave_room_to_the_others() {
         node.submit(id);
     }
     node.add(10_000..10_100, OTHER_GROUP, set());
-    assert_eq!([LARGE, WRITES, OTHER_GROUP].map(|it| node.count(it)), [3, 2176, 100]);
+    assert_eq!([LARGE, WRITES, OTHER_GROUP].map(|it| node.count(it)), [2, 2176, 100]);
 }
 
 fn group(id: u32) -> Lane {
@@ -170,34 +177,37 @@ fn nothing_more_is_admitted_while_a_long_command_runs() {
     assert_eq!(node.in_flight.len(), before);
 }
 
+/// Offers operations of a pipeline until one has to wait. Returns for each whether it began a turn.
+fn firsts(admission: &mut Admission, demands: &[Demand], followers: usize) -> Vec<bool> {
+    let first =
+        |demand: &Demand| match admission.admit(ConnectionId(1), *demand, followers, || WRITES) {
+            Verdict::Admitted(ticket) => Some(ticket.is_first),
+            _ => None,
+        };
+    demands.iter().map_while(first).collect()
+}
+
 #[test]
 fn turn_of_a_pipeline_ends_at_its_cost() {
-    let (mut admission, mut place) = (Admission::default(), Place::default());
-    let mut turn = admission.turn(ConnectionId(1), &mut place);
-    let count = (0..1000).take_while(|_| turn.takes(set(), 1000, || WRITES)).count();
-    assert!(count as u64 == TURN_COST / set().cost && turn.is_over());
-    let tickets = Vec::from_iter(turn.end(count));
-    assert_eq!(tickets.len(), count);
-    tickets.into_iter().for_each(|ticket| admission.release(ticket, Ending::Answered));
-    assert_eq!(admission.in_flight, Demand::default());
+    let firsts = firsts(&mut Node::default().admission, &[set(); 1000], 1000);
+    assert_eq!(firsts.iter().rposition(|it| *it), Some((TURN_COST / set().cost) as usize));
+    assert!(firsts.len() < 1000, "the window has no room for a third turn");
 }
 
 #[test]
 fn turn_ends_at_the_cost_for_which_it_has_queued() {
-    let (mut admission, mut place) = (Admission::default(), Place::default());
-    let mut turn = admission.turn(ConnectionId(1), &mut place);
-    assert_eq!([set(), script()].map(|it| turn.takes(it, 3, || WRITES)), [true, false]);
+    let firsts = firsts(&mut Node::default().admission, &[set(), set(), script()], 3);
+    assert_eq!(firsts, [true, false, true]);
 }
 
 #[test]
 fn place_in_the_queue_follows_the_waiting_commands_and_not_the_earlier_ones() {
     let mut node = Node::default();
     node.add([0], WRITES, Demand::new(512 << 10, 3, 0));
-    let mut pipeline = Place::default();
-    assert!(!node.admission.turn(ConnectionId(1), &mut pipeline).takes(set(), 1000, || WRITES));
-    node.places.entry(0).and_modify(|(.., demand)| *demand = script());
+    assert!(firsts(&mut node.admission, &[set()], 1000).is_empty());
+    node.places.entry(0).and_modify(|(_, demand)| *demand = script());
     node.submit(0);
     let (_, ticket) = node.in_flight.pop_front().expect("one is in flight");
     node.admission.release(ticket, Ending::Answered);
-    assert_eq!(node.admission.next(), Some((ConnectionId(0), Verdict::Granted(WRITES))));
+    assert_eq!((node.admission.bytes, node.admission.next()), (0, Some(ConnectionId(0))));
 }

@@ -10,7 +10,6 @@ const BASE_DELAY_MAX: Duration = Duration::from_millis(500);
 const STEP: u64 = 8 << 10;
 /// A smaller window saves little delay, and makes poor batches.
 const SMALL_SIZE: u64 = 8 * STEP;
-const FIRST_SIZE: u64 = 2 * SMALL_SIZE;
 
 /// The admitted work of one lane, in units of cost.
 #[derive(Debug)]
@@ -39,20 +38,14 @@ struct Round {
     was_full: bool,
 }
 
-impl Window {
-    pub(super) fn new(now: Duration) -> Window {
-        let round = Round::default();
-        Window {
-            size: FIRST_SIZE,
-            base: None,
-            last_delay: Duration::ZERO,
-            period: (0, now),
-            in_flight: [0; 2],
-            round,
-            is_held: false,
-        }
+impl Default for Window {
+    fn default() -> Window {
+        let (base, last_delay, period, in_flight, round, is_held) = Default::default();
+        Window { size: 2 * SMALL_SIZE, base, last_delay, period, in_flight, round, is_held }
     }
+}
 
+impl Window {
     pub(super) fn has_room(&self) -> bool {
         self.in_flight[0] + self.in_flight[1] < self.size
     }
@@ -159,7 +152,7 @@ mod tests {
 
     #[test]
     fn windows_keep_a_shared_queue_short_and_a_wide_one_starves_none() {
-        let windows = &mut [1, 3, 20].map(|base_ms| (Window::new(Duration::ZERO), base_ms));
+        let windows = &mut [1, 3, 20].map(|base_ms| (Window::default(), base_ms));
         windows[0].0.size *= 100;
         let queue = saturate(windows, 500);
         assert!((50..70).contains(&queue), "{queue} ms");
@@ -169,7 +162,7 @@ mod tests {
 
     #[test]
     fn window_opens_again_after_its_server_has_moved_away() {
-        let windows = &mut [(Window::new(Duration::ZERO), 1)];
+        let windows = &mut [(Window::default(), 1)];
         saturate(windows, 50);
         windows[0].1 = 200;
         assert!((12..30).contains(&saturate(windows, 100)));
@@ -177,17 +170,17 @@ mod tests {
 
     #[test]
     fn window_grows_only_while_it_is_full() {
-        let mut window = Window::new(Duration::ZERO);
+        let mut window = Window::default();
         for _ in 0..1000 {
             let period = window.begin(STEP);
             window.end(STEP, period, Some(Duration::from_millis(1)));
         }
-        assert_eq!(window.size, FIRST_SIZE);
+        assert_eq!(window.size, 2 * SMALL_SIZE);
     }
 
     #[test]
     fn lagging_replica_halves_the_window_until_the_next_period() {
-        let mut window = Window::new(Duration::ZERO);
+        let mut window = Window::default();
         window.on_lag();
         let sizes = [0, 3].map(|delays| {
             window.on_time(QUEUE_DELAY * delays);
@@ -196,18 +189,18 @@ mod tests {
             window.end(cost, period, Some(base));
             window.size
         });
-        assert!(sizes[0] == FIRST_SIZE / 2 + STEP && sizes[1] > FIRST_SIZE, "{sizes:?}");
+        assert!(sizes[0] == 2 * SMALL_SIZE / 2 + STEP && sizes[1] > 2 * SMALL_SIZE, "{sizes:?}");
     }
 
     #[test]
     fn overdue_work_leaves_the_window_and_halves_it() {
-        let mut window = Window::new(Duration::ZERO);
-        let period = window.begin(FIRST_SIZE);
+        let mut window = Window::default();
+        let period = window.begin(2 * SMALL_SIZE);
         let has_room = [1, 2, 4].map(|delays| {
             window.on_time(QUEUE_DELAY * delays);
             window.has_room()
         });
-        assert_eq!((has_room, window.size), ([false, false, true], FIRST_SIZE / 2 + STEP));
-        assert!(window.end(FIRST_SIZE, period, None));
+        assert_eq!((has_room, window.size), ([false, false, true], 2 * SMALL_SIZE / 2 + STEP));
+        assert!(window.end(2 * SMALL_SIZE, period, None));
     }
 }

@@ -40,6 +40,8 @@ pub(super) struct Pending {
     pub(super) changes_users: bool,
     /// Whether the command blocks if it finds no data.
     pub(super) may_block: bool,
+    /// Whether its reply may have stored values.
+    pub(super) may_be_long: bool,
     /// The size of its keys and values.
     pub(super) bytes: usize,
     pub(super) begun: CommandStart,

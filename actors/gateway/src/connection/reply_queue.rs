@@ -86,7 +86,7 @@ impl ReplyQueue {
     pub(super) fn new() -> ReplyQueue {
         ReplyQueue {
             under_way: UnderWay::default(),
-            long_replies: LongReplies::new(),
+            long_replies: LongReplies::default(),
             ordered_in_a_row: 0,
             messages: BTreeMap::new(),
             message_bytes: 0,
@@ -214,7 +214,7 @@ impl ReplyQueue {
         let is_ordered = matches!(pending.responder, Responder::Ordered(..));
         self.ordered_in_a_row = if is_ordered { self.ordered_in_a_row + 1 } else { 0 };
         self.under_way.begin(&pending.footprint);
-        self.long_replies.begin(pending.begun.command);
+        self.long_replies.in_flight += usize::from(pending.may_be_long);
         self.operation_bytes += pending.bytes;
         self.answers.push_back(Answer::Pending(pending));
         self.make_room();
@@ -264,7 +264,7 @@ impl ReplyQueue {
         let has_failed = matches!(value, Value::Error(_));
         self.ended.push((pending.begun.clone(), pending.access(), has_failed));
         self.under_way.end(&pending.footprint);
-        let bytes = self.long_replies.end(pending.begun.command, &value);
+        let bytes = if pending.may_be_long { self.long_replies.end(&value) } else { 0 };
         self.operation_bytes -= pending.bytes;
         self.tally.count(&value);
         *answer = match pending.silent {

@@ -30,11 +30,6 @@ impl Connection {
         self.answered.drain(..)
     }
 
-    /// Takes a reply's command and size, if other connections should learn from it.
-    pub(crate) fn take_reply_size(&mut self) -> Option<(&'static str, usize)> {
-        self.replies.long_replies.news.take()
-    }
-
     /// Takes the slow commands.
     pub(crate) fn take_slow(&mut self) -> Vec<SlowCommand> {
         std::mem::take(&mut self.slow)

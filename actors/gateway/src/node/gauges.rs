@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{bottleneck::Bottleneck, connection::ReplySizes};
+use crate::bottleneck::Bottleneck;
 
 /// The running program.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,6 @@ pub struct Usage {
 pub struct ClientGauges {
     /// The memory that the node may use, or 0 if that is unknown.
     pub(crate) memory_bytes: u64,
-    pub(crate) reply_sizes: ReplySizes,
     /// The number of clients that wait for admission.
     pub(crate) waiting_clients: u64,
     /// The total time that clients have waited for it.

@@ -96,13 +96,21 @@ pub(super) struct Claim {
     /// The configuration at which the lender must rest while it holds the loan. Requires feature level 5.
     #[serde(default)]
     pub(super) pinned: Option<u64>,
+    /// Beyond this size, the lender tells only the size of its copies. One above 0 requires feature level 6.
+    #[serde(default)]
+    pub(super) grant_bytes_max: u64,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Claim {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Claim { keys, span, unix_us, has_shared_state, calls, epoch, pinned } = self;
+        let Claim { keys, span, unix_us, has_shared_state, calls, epoch, pinned, grant_bytes_max } =
+            self;
         match (has_shared_state, calls.is_empty()) {
+            _ if *grant_bytes_max > 0 => {
+                (keys, span, unix_us, has_shared_state, calls, epoch, pinned, grant_bytes_max)
+                    .serialize(serializer)
+            }
             _ if *epoch > 0 || pinned.is_some() => {
                 (keys, span, unix_us, has_shared_state, calls, epoch, pinned).serialize(serializer)
             }

@@ -23,7 +23,7 @@ use super::{
     shared::Sharing,
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, long_replies, once, shards::table::Table};
+use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, long_replies, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
 const OPERATIONS_MAX: usize = 64 * 1024;
@@ -416,7 +416,7 @@ impl Coordinator {
             true => loans.all(|(group, loan)| loan.grant().is_some() || *group > me),
             false => loans.all(|(_, loan)| loan.grant().is_some()),
         };
-        if is_held { Coordinator::execute(number, operation, turn) } else { None }
+        if is_held { self.execute(number, operation, turn) } else { None }
     }
 
     fn borrow(
@@ -437,7 +437,12 @@ impl Coordinator {
         operation.loans.insert(group, loan);
     }
 
-    fn execute(number: u64, operation: &mut Operation, turn: &mut Turn<'_>) -> Option<Reply> {
+    fn execute(
+        &mut self,
+        number: u64,
+        operation: &mut Operation,
+        turn: &mut Turn<'_>,
+    ) -> Option<Reply> {
         if !operation.has_all_shards(turn.table) {
             // No more shards can leave while the loans are held, so only those already in transit
             // need to arrive.
@@ -449,6 +454,13 @@ impl Coordinator {
             return Some(Reply::Error(KvError::OutOfMemory));
         }
         let bytes_max = turn.sharing.storage.loan_bytes_max();
+        if let Some(bytes) = operation.ask_for_withheld() {
+            if bytes > bytes_max && bytes_max < OPERATION_BYTES_MAX {
+                return Some(Reply::Error(KvError::TooMuchToBorrow));
+            }
+            self.take_turn((number, operation), bytes, turn);
+            return self.advance(number, operation, turn);
+        }
         let Some(order) = operation.order(turn.table.group, bytes_max).map(Arc::new) else {
             return Some(Reply::Error(KvError::TooMuchToBorrow));
         };
@@ -523,7 +535,7 @@ impl Coordinator {
                 caller,
                 op,
                 &reply,
-                (&turn.sharing.storage, Some(turn.table)),
+                (&turn.sharing.storage, Some(turn.table), turn.store.level()),
             );
         }
         turn.outputs.completed.push((caller, reply));

@@ -11,6 +11,7 @@ use quorate_protocol::{
     planted_bugs::{Bug, is_planted},
 };
 use quorate_redis::{Borrowed, Copier, Frozen};
+use quorate_rsm::internal::REPLY_BYTES_MAX;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,10 @@ use super::{
     shared::SharedState,
     turn::Turn,
 };
-use crate::{Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, store::Attempt};
+use crate::{
+    Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, long_replies::may_have_long_reply,
+    store::Attempt,
+};
 
 /// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
 /// script.
@@ -82,6 +86,9 @@ pub(super) struct Lender {
     loans: BTreeMap<LoanId, Loan>,
     locks: Locks<LoanId>,
     settled: BTreeMap<GroupId, Settled>,
+    /// The attempts that wait until their coordinators have taken long replies (LOANS-10). Requires feature level 6.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    put_off: Vec<(LoanId, u32, Arc<Order>)>,
 }
 
 impl Lender {
@@ -256,13 +263,32 @@ impl Lender {
         turn.answer(coordinator, step, is_repeated);
     }
 
+    /// Whether another group has yet to take replies that exceed its share. Each has its own, since it may be down.
+    fn awaits_receipt(&self, coordinator: GroupId, turn: &Turn<'_>) -> bool {
+        let loans = self.loans.range((coordinator, 0)..=(coordinator, u64::MAX));
+        let bytes = loans.map(|(_, loan)| match loan.executed.as_ref().map(|it| &*it.1) {
+            Some(Execution::Done { reply, .. }) => reply.weight(),
+            _ => 0,
+        });
+        coordinator != turn.table.group && bytes.sum::<usize>() > REPLY_BYTES_MAX / 8
+    }
+
     pub(super) fn on_execute(
         &mut self,
         id: LoanId,
         attempt: u32,
-        order: &Order,
+        order: &Arc<Order>,
         turn: &mut Turn<'_>,
     ) {
+        let is_new = self.loans.get(&id).is_some_and(|loan| matches!(loan.state, State::Held(..)));
+        if is_new
+            && turn.store.level() >= FeatureLevel::REPLY_BUDGET
+            && order.job.op().is_some_and(may_have_long_reply)
+            && self.awaits_receipt(id.0, turn)
+        {
+            let is_known = self.put_off.iter().any(|it| (it.0, it.1) == (id, attempt));
+            return self.put_off.extend((!is_known).then(|| (id, attempt, order.clone())));
+        }
         let Some(loan) = self.loans.get_mut(&id) else { return };
         let state = loan.state;
         let (result, is_repeated) = match (&loan.executed, state) {
@@ -303,6 +329,9 @@ impl Lender {
         }
         turn.answer(coordinator, Step::Returned { loan }, is_repeated);
         state.into_iter().for_each(|state| self.unlock(state, turn));
+        for (id, attempt, order) in std::mem::take(&mut self.put_off) {
+            self.on_execute(id, attempt, &order, turn);
+        }
     }
 }
 
@@ -332,7 +361,8 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     }
     copier.add_replies(&claim.calls, frozen);
     let rests = claim.pinned.is_none_or(|number| table.rests_at(number));
-    let copies = copier.finish().filter(|_| fits && rests).map(Arc::new);
+    let mut copies = copier.finish().filter(|_| fits && rests).map(Arc::new);
+    let withheld = copies.take_if(|it| (1..it.weight() as u64).contains(&claim.grant_bytes_max));
     let neighbours = if is_for_all { table.partners() } else { vec![] };
     Grant {
         copies,
@@ -340,6 +370,7 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
         shards,
         neighbours,
         splits: table.configuration.splits,
+        withheld_bytes: withheld.map_or(0, |it| it.weight() as u64),
     }
 }
 

@@ -70,7 +70,7 @@ fn is_first_level(level: &FeatureLevel) -> bool {
 }
 
 /// The data that a lender sends when it grants a loan.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Grant {
     /// The copies, or `None` if they exceed one message or the lender does not rest as the claim demands.
     pub(super) copies: Option<Arc<Copies>>,
@@ -81,12 +81,25 @@ pub(super) struct Grant {
     pub(super) shards: Vec<ShardId>,
     pub(super) neighbours: Vec<Peer>,
     /// How often the lender's shards were split.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default)]
     pub(super) splits: u8,
+    /// The size of the copies, if they exceed the claim's limit and are left out. One above 0 requires feature level 6.
+    #[serde(default)]
+    pub(super) withheld_bytes: u64,
 }
 
-fn is_zero(count: &u8) -> bool {
-    *count == 0
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Grant {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Grant { copies, is_full, shards, neighbours, splits, withheld_bytes } = self;
+        match (splits, withheld_bytes) {
+            (0, 0) => (copies, is_full, shards, neighbours).serialize(serializer),
+            (_, 0) => (copies, is_full, shards, neighbours, splits).serialize(serializer),
+            _ => {
+                (copies, is_full, shards, neighbours, splits, withheld_bytes).serialize(serializer)
+            }
+        }
+    }
 }
 
 /// An operation with the copies of all other lenders.
@@ -224,6 +237,12 @@ impl LoanMessage {
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
+            Step::Lend { claim, .. } if claim.grant_bytes_max > 0 => {
+                return FeatureLevel::REPLY_BUDGET;
+            }
+            Step::Lent { grant, .. } if grant.withheld_bytes > 0 => {
+                return FeatureLevel::REPLY_BUDGET;
+            }
             Step::Lend { claim, .. } => claim.needs_level_5(),
             Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_5()),
             Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_5()),

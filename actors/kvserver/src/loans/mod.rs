@@ -35,6 +35,8 @@
 //! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn.
 //! LOANS-9. An operation on single keys waits for its locks while all groups answer. With values on disk that may take long, so it
 //!     yields its keys and its place to a shard that must move, and to an operation on a range.
+//! LOANS-10. From feature level 6 on, a lender builds no further long reply for a coordinator that has yet to take one. It
+//!     sends long replies to remote calls only to an operation that has a turn for them.
 
 mod claim;
 mod consistent_snapshots;

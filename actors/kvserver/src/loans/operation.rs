@@ -1,12 +1,13 @@
 //! One deferred operation at its coordinator: which group lends which keys, and which one executes it.
 
+mod level_5;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use quorate_protocol::GroupId;
-use quorate_redis::Forecast;
 use quorate_rsm::Caller;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use super::{
     claim::{Claim, Job, Span},
     messages::{Grant, Needs, Order, Peer},
 };
-use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, Op, RedisCall, shards::table::Table};
+use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
 
 /// After this many attempts, an operation makes no more remote calls, and has its values copied.
 const REMOTE_ATTEMPTS_MAX: u32 = 64;
@@ -180,37 +181,21 @@ impl Operation {
         self.claim.calls.release_clock();
     }
 
-    /// Foresees the replies that the next attempt moves between groups.
-    pub(super) fn moving_replies(
-        &self,
-        needs: &Needs,
-        coordinator: GroupId,
-        bytes_max: u64,
-    ) -> Forecast {
-        let named = || self.job.op().into_iter().flat_map(Op::calls);
-        let has_script = named().any(RedisCall::is_script);
-        let scripted = Vec::from_iter(needs.calls.commands().take_while(|_| has_script));
-        let copies = |with_executor: bool| {
-            let lent = self
-                .loans
-                .iter()
-                .filter(move |(group, _)| with_executor || **group != self.executor);
-            lent.filter_map(|(_, loan)| loan.copies().map(Arc::as_ref))
-        };
-        let is_called =
-            |key: &Key, is_omitted| is_omitted && self.claim.keys.get(key) != Some(&Need::Whole);
-        // Another executor sends all replies back. Otherwise only those of remote calls move.
-        let is_remote = self.executor != coordinator;
-        let mut all =
-            Forecast::of(named().chain(&scripted), copies(is_remote), |key, _, is_omitted| {
-                is_remote || is_called(key, is_omitted)
-            });
-        // A lender leaves out a key beyond the limit, which a script may have read only after a wrong guess.
-        let called = Forecast::of(scripted.iter(), copies(false), |key, bytes, is_omitted| {
-            has_script && bytes <= bytes_max && is_called(key, is_omitted)
-        });
-        all.certain_bytes = all.certain_bytes.max(called.certain_bytes);
-        all
+    /// Makes the lenders that try remote calls withhold more than this. 0 means no limit.
+    pub(super) fn limit_grants(&mut self, bytes: usize) {
+        self.claim.grant_bytes_max = bytes as u64;
+    }
+
+    /// If any lender has withheld its copies, allows them and returns the size of all.
+    pub(super) fn ask_for_withheld(&mut self) -> Option<usize> {
+        let grants = || self.loans.values().filter_map(Loan::grant);
+        let withheld = grants().map(|it| it.withheld_bytes as usize).sum::<usize>();
+        let sent = || grants().flat_map(|it| &it.copies).map(|it| it.weight()).sum::<usize>();
+        let bytes = (withheld > 0).then(|| withheld + sent())?;
+        let lacks = |loan: &&mut Loan| loan.grant().is_some_and(|it| it.withheld_bytes > 0);
+        self.loans.values_mut().filter(lacks).for_each(|loan| loan.state = LoanState::Outdated);
+        self.limit_grants(bytes);
+        Some(bytes)
     }
 
     /// What to borrow from each group, the coordinator included. `None` if a shard has no known group.
@@ -250,6 +235,8 @@ impl Operation {
             }
             for (_, (_, claim)) in plan.iter_mut().filter(|(group, _)| **group != self.executor) {
                 claim.calls = self.claim.calls.on_keys(|key| claim.keys.contains_key(key));
+                claim.grant_bytes_max =
+                    if claim.calls.is_empty() { 0 } else { self.claim.grant_bytes_max };
             }
         }
         if is_one_store && !plan.contains_key(&self.executor) {

@@ -120,7 +120,7 @@ impl Machine {
             if !arrival.fragments.join(&mut chunk) {
                 return false;
             }
-            self.store.expect_bytes(arrival.fragments.bytes() as u64, false);
+            self.store.make_room_for(arrival.fragments.bytes() as u64);
         }
         arrival.total = Some(chunk.total);
         for (client_id, image) in chunk.sessions {

@@ -10,33 +10,12 @@ use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
-use crate::{
-    ANSWER_BYTES_MAX, Form, Need, OPERATION_BYTES_MAX, Op, RedisCall, Reply, Store, commands,
-};
+use crate::{Form, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
-/// Borrowed values pass through the logs, so they count this many times in a clerk's turn.
-const LOAN_COST: u64 = 4;
 
 impl Machine {
-    /// For an operation that borrows keys, returns the number of its keys for each one that this group serves.
-    fn spread(&self, op: &Op) -> Option<f64> {
-        let may_borrow = !matches!(op, Op::Fetch { .. }) && op.bundled().is_none();
-        let table = self.table.as_ref().filter(|it| may_borrow && it.shards() > 0)?;
-        let (all, served) =
-            (op.keys().count(), op.keys().filter(|key| table.serves_key(key)).count());
-        (served < all).then(|| all as f64 / served.max(1) as f64)
-    }
-
-    /// The size of a command's reply, or of the cold strings that it loads if that is more.
-    fn handled_bytes(&self, call: &RedisCall) -> u64 {
-        let copied = self.store.copied_bytes(call);
-        // The most common read is spared a second lookup.
-        let is_get = call.command().is_some_and(|command| command.name == "get");
-        if is_get { copied } else { copied.max(self.store.missing_string_bytes(call)) }
-    }
-
     /// Plans the images of the remaining parts so that their values can become cold.
     pub(super) fn plan_cold_parts(&mut self, plan: &mut Plan) {
         let Some(open) = plan.open.clone() else { return };
@@ -128,27 +107,12 @@ impl ColdValues<Command, Reply> for Machine {
         Reply::SCANNING
     }
 
-    fn size_notice(&self, command: &Command, is_crowded: bool) -> Option<Reply> {
-        let Command::Op(op) = command else { return None };
-        let bytes = match op {
-            Op::Fetch { call, need } => self.store.fetched_bytes(call, *need),
-            // It may return all of its keys. The clerk stops asking once it knows better.
-            Op::Redis(call) if call.is_script() => self.store.fetched_bytes(call, Need::Whole),
-            _ => op.calls().map(|call| self.handled_bytes(call)).sum(),
-        };
-        // The keys in other groups are taken to be like those here.
-        let spread = op.key().is_none().then(|| self.spread(op)).flatten();
-        let bytes = spread.map_or(bytes, |_| bytes.max(self.store.lent_bytes(op.calls())));
-        let all = spread.map_or(bytes, |it| (it * bytes as f64) as u64);
-        let bytes = all.min(ANSWER_BYTES_MAX as u64);
-        let alone = self.store.transit().running_bytes_max.max(bytes);
-        let cost = match (op, spread) {
-            // The clerk must see that the values exceed a reply.
-            (Op::Fetch { .. }, _) => all.min(u32::MAX.into()),
-            (_, Some(_)) => alone.min(LOAN_COST * bytes),
-            (_, None) => bytes,
-        };
-        self.store.expect_bytes(bytes, is_crowded).then(|| Reply::size_notice(cost as u32))
+    /// A read of several groups is refused if its values are too large together. No group knows that alone.
+    fn size_notice(&self, command: &Command, _: bool) -> Option<Reply> {
+        let Command::Op(Op::Fetch { call, need }) = command else { return None };
+        let bytes = self.store.fetched_bytes(call, *need);
+        let notice = || Reply::size_notice(bytes.try_into().unwrap_or(u32::MAX));
+        (bytes > self.store.transit().large_bytes).then(notice)
     }
 
     fn unload(&mut self) -> bool {

@@ -57,7 +57,8 @@ impl Machine {
                     if self.loans.is_one_store()
                         || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
                     {
-                        let group = (&self.loans.sharing.storage, self.table.as_ref());
+                        let group =
+                            (&self.loans.sharing.storage, self.table.as_ref(), self.store.level());
                         long_replies::note(scopes, caller, &op, &reply, group);
                     }
                     return reply;

@@ -580,7 +580,8 @@ fn group_with_values_on_disk_refuses_to_load_too_much_at_once() {
 }
 
 #[test]
-fn size_notice_follows_the_reply_and_reads_nothing() {
+#[expect(deprecated, reason = "released programs may call it")]
+fn estimate_follows_the_reply_and_reads_nothing() {
     let mut cold = Cold::with_pages(1000, 8192, 0);
     for n in 0..100 {
         for line in
@@ -610,45 +611,16 @@ fn size_notice_follows_the_reply_and_reads_nothing() {
         "getdel k",
     ];
     for line in small.into_iter().chain(large) {
-        let command = cold.saved.log.call(line).into();
+        let op = cold.saved.log.call(line);
         cold.reads.store(0, Relaxed);
-        let noticed =
-            cold.saved.log.machine.size_notice(&command, false).and_then(|it| it.noticed_size());
+        let store = cold.saved.log.machine.store();
+        let noticed = Some(store.copied_bytes(op.call().unwrap()))
+            .filter(|it| store.expect_bytes(*it, false));
         assert_eq!(cold.reads.load(Relaxed), 0, "{line}");
         let bytes = cold.saved.run(line).weight();
         let is_near = noticed.map(|noticed| bytes.abs_diff(noticed as usize) < bytes / 5);
         assert_eq!(is_near, large.contains(&line).then_some(true), "{line}: {noticed:?}, {bytes}");
     }
-}
-
-#[test]
-fn short_command_takes_a_turn_only_if_it_loads_a_long_string() {
-    let mut cold = Cold::new(1000);
-    cold.saved.run("setrange k 999999 x");
-    let noticed = |cold: &mut Cold| {
-        ["getbit k 5", "getrange k 5 9", "append k x", "strlen k", "set k x"].map(|line| {
-            let command = cold.saved.log.call(line).into();
-            cold.saved.log.machine.size_notice(&command, false).is_some()
-        })
-    };
-    assert_eq!(noticed(&mut cold), [false; 5]);
-    cold.save();
-    cold.unload();
-    assert_eq!(noticed(&mut cold), [true, true, true, false, false]);
-}
-
-#[test]
-fn size_notice_sees_one_large_entry_among_many_and_is_stricter_in_a_crowd() {
-    let mut cold = Cold::with_pages(1000, 8192, 50_000);
-    (1..=2000).for_each(|n| _ = cold.saved.run(&format!("xadd x {n} f v")));
-    cold.saved.run(&format!("xadd x 3000 f {}", ".".repeat(500_000)));
-    cold.saved.run(&format!("set k {}", ".".repeat(100_000)));
-    let cases = [("xread block 0 streams x 2000", false), ("get k", false), ("get k", true)];
-    let notices = cases.map(|(line, is_crowded)| {
-        let command = cold.saved.log.call(line).into();
-        cold.saved.log.machine.size_notice(&command, is_crowded).is_some()
-    });
-    assert_eq!(notices, [true, false, true]);
 }
 
 #[test]

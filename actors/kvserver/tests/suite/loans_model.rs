@@ -31,6 +31,7 @@ struct World {
     large_keys: &'static [usize],
     /// Whether values are on disk, so that operations on large values take turns, and queued ones yield (LOANS-8, LOANS-9).
     is_on_disk: bool,
+    level: FeatureLevel,
     /// Whether shard 1 moves to group 1.
     moves: bool,
     /// If set, group 1 begins with shards 0 and 1, and a family in shard 0 gathers key 1. Meanwhile the groups adopt these
@@ -131,7 +132,7 @@ impl Explorer<'_> {
         let mut restore = Machine::restore();
         restore.feed(&checkpoint).expect("a checkpoint can be read");
         group.machine = restore.finish().expect("it is whole");
-        group.machine.on_feature_level(FeatureLevel::NEWEST);
+        group.machine.on_feature_level(self.world.level);
         group.machine.set_small_bytes_max(if self.world.large_keys.is_empty() { 1000 } else { 0 });
         let value = |at| match group
             .machine
@@ -309,8 +310,15 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 13] {
-    let world = |ops| World { ops, large_keys: &[], is_on_disk: false, moves: false, family: None };
+fn worlds() -> [(&'static str, World); 14] {
+    let world = |ops| World {
+        ops,
+        large_keys: &[],
+        is_on_disk: false,
+        level: FeatureLevel::NEWEST,
+        moves: false,
+        family: None,
+    };
     [
         ("a script beside a write", world(vec![stray(1, [0, 1]), append(2, &[1])])),
         (
@@ -323,7 +331,11 @@ fn worlds() -> [(&'static str, World); 13] {
         ("a ring", world(vec![append(1, &[0, 1]), append(2, &[1, 2]), stray(3, [2, 0])])),
         (
             "remote calls",
-            World { large_keys: &[0, 1], ..world(vec![append(1, &[0, 1]), append(2, &[1])]) },
+            World {
+                large_keys: &[0, 1],
+                level: FeatureLevel::ONE_STORE,
+                ..world(vec![append(1, &[0, 1]), append(2, &[1])])
+            },
         ),
         (
             "the coordinator's shard moves",
@@ -345,6 +357,10 @@ fn worlds() -> [(&'static str, World); 13] {
         (
             "a queue yields to a moving shard",
             World { is_on_disk: true, moves: true, ..world(vec![led(1, 1), led(2, 1)]) },
+        ),
+        (
+            "remote calls whose replies are withheld",
+            World { large_keys: &[0, 1], ..world(vec![append(1, &[0, 1]), append(2, &[1])]) },
         ),
     ]
 }

@@ -1,10 +1,10 @@
 //! A group with values on disk bounds the replies that its replicas build and keep.
 
-use quorate_kvserver::{KvError, Machine, Op, Reply, Value};
+use quorate_kvserver::{KvError, Machine, Need, Op, Reply, Value};
 use quorate_protocol::FeatureLevel;
 use quorate_rsm::{StateMachine, machine::ColdValues};
 
-use crate::loans::{Store, atomic, on_disk, op};
+use crate::loans::{Store, atomic, checkpoint, on_disk, op};
 
 /// Makes a value of 10 MB.
 const FILL: &str = "setrange a:big 9999999 x";
@@ -12,6 +12,41 @@ const READS: [&str; 7] = ["get a:big"; 7];
 
 fn is_refused(reply: &Reply) -> bool {
     matches!(reply, Reply::Redis(Value::Error(text)) if text.starts_with(b"ERR not executed"))
+}
+
+fn at_level_5(mut store: Store) -> Store {
+    store
+        .groups
+        .groups
+        .iter_mut()
+        .for_each(|it| it.machine.on_feature_level(FeatureLevel::ONE_STORE));
+    store
+}
+
+/// LOANS-10.
+#[test]
+fn lender_builds_one_long_reply_at_a_time_also_after_a_restart() {
+    let (mut store, clients) = (Store::new(), 10..14);
+    for n in clients.clone() {
+        store.ask(&format!("rpush b:list{n} {}", "x".repeat(2 << 20)));
+        let op = atomic(&[&format!("incr a:count{n}"), &format!("lindex b:list{n} 0")]);
+        assert_eq!(store.begin(n, op), Reply::Deferred);
+    }
+    while store.groups.deliver() {
+        let moving = store.groups.in_flight.iter().map(|(_, it)| Machine::weight(it));
+        assert!(moving.sum::<usize>() < 3 << 20);
+        let lender = &mut store.groups.group(2).machine;
+        let mut restore = Machine::restore();
+        restore.feed(&checkpoint(lender)).expect("a checkpoint can be read");
+        let mut restored = restore.finish().expect("it is whole");
+        restored.on_feature_level(FeatureLevel::NEWEST);
+        *lender = restored;
+    }
+    for n in clients {
+        assert!(store.groups.completed[&(n, 1)].weight() > 2 << 20);
+        assert_eq!(store.ask(&format!("get a:count{n}")), Value::bulk("1"));
+    }
+    assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
 }
 
 /// RSM-11. Replicas of two versions would apply different commands if any of this changed without a new feature level.
@@ -29,9 +64,15 @@ fn feature_level_6_fixes_which_writes_are_put_off_and_what_their_replies_weigh()
         "xautoclaim k g c 0 0",
         "xclaim k g c 0 1-1",
         "xreadgroup group g c streams k 0",
+        "set k v nx get",
+        "getdel k",
+        "getset k v",
+        "lpop k 9",
+        "blmove k d left left 0",
+        "zmpop 1 k min",
     ];
     assert!(put_off.iter().all(|line| weigher(op(line)).is_some()));
-    let others = ["set k v get", "incr k", "getdel k", "lpop k 9", "lmove k d left left"];
+    let others = ["set k get", "incr k", "append k v", "move k 1", "rpush k v"];
     assert!(weigher(atomic(&others)).is_none());
     let weigh = weigher(atomic(&["incr k", "get k"])).expect("it reads a value");
     let list = Value::Array(vec![Value::bulk("abc"), Value::Integer(7)]);
@@ -94,8 +135,8 @@ fn transaction_on_values_in_memory_has_no_such_limit() {
 }
 
 #[test]
-fn idle_clients_lose_their_oldest_huge_replies_and_nothing_runs_twice() {
-    let mut store = on_disk(None);
+fn idle_clients_lose_their_oldest_huge_replies_at_level_5_and_nothing_runs_twice() {
+    let mut store = at_level_5(on_disk(None));
     store.ask(FILL);
     let transaction = atomic(&["incr a:count", "get a:big", "get a:big"]);
     let mut is_kept = |client| {
@@ -122,8 +163,13 @@ fn command_with_too_many_elements_is_refused_only_with_values_on_disk() {
 
 #[test]
 fn small_node_lends_no_replies_or_small_values_beyond_its_limit() {
-    for (count, bytes) in [(4, 1 << 20), (400, 10_000)] {
-        let mut store = on_disk(Some(3 << 20));
+    let small = || on_disk(Some(3 << 20));
+    // Level 5 foresees the refusal. Later ones count, and may move the limit to and from the executor first.
+    let stores = || [(at_level_5(small()), 1 << 20), (small(), 7 << 20)];
+    let sizes = [(4, 1 << 20), (400, 10_000)];
+    for ((mut store, moved_max), (count, bytes)) in
+        sizes.into_iter().flat_map(|size| stores().map(|it| (it, size)))
+    {
         let mut lines = vec!["incr a:count".to_string()];
         for key in (0..count).flat_map(|n| [format!("b:{n}"), format!("c:{n}")]) {
             store.ask(&format!("setrange {key} {bytes} x"));
@@ -131,7 +177,7 @@ fn small_node_lends_no_replies_or_small_values_beyond_its_limit() {
         }
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         assert!(store.run(atomic(&lines)) == Reply::Error(KvError::TooMuchToBorrow));
-        assert!(store.groups.bytes < 1 << 20, "{} bytes have moved", store.groups.bytes);
+        assert!(store.groups.bytes < moved_max, "{} bytes have moved", store.groups.bytes);
         assert!(store.run(atomic(&lines[..3])).weight() > 2 * bytes);
         assert_eq!(store.ask("get a:count"), Value::bulk("1"));
     }
@@ -139,13 +185,21 @@ fn small_node_lends_no_replies_or_small_values_beyond_its_limit() {
 
 #[test]
 fn operations_that_move_much_take_turns_in_their_order() {
-    for read in [
+    let foreseen = [
         "get b:text#",
         "lrange b:list# 0 999",
         "sinterstore a:both a:set# b:set#",
         "eval return~redis.call('get',ARGV[1]) 1 a:count# b:text#",
-    ] {
-        let (mut store, clients) = (on_disk(Some(3 << 20)), 10..14);
+    ];
+    // The larger value stays where it is, so the other one is copied, or called.
+    let counted = ["sinterstore a:both a:set# b:set#", "mget a:longer b:text#"];
+    let small = || on_disk(Some(3 << 20));
+    let cases = (foreseen.map(|read| (at_level_5(small()), read)).into_iter())
+        .chain(counted.map(|read| (small(), read)))
+        .chain([(Store::new(), counted[0])]);
+    for (mut store, read) in cases {
+        let clients = 10..14;
+        store.ask("setrange a:longer 2900000 x");
         let of = |n: u64| {
             let read = read.replace("both", "both#").replace('#', &n.to_string());
             atomic(&[&format!("incr a:count{n}"), &read])
@@ -225,8 +279,8 @@ fn lender_gives_up_a_reply_that_was_not_foreseen() {
 }
 
 #[test]
-fn unacknowledged_replies_of_a_medium_size_have_a_budget() {
-    let mut store = on_disk(Some(3 << 20));
+fn unacknowledged_replies_of_a_medium_size_have_a_budget_at_level_5() {
+    let mut store = at_level_5(on_disk(Some(3 << 20)));
     store.ask("setrange a:text 99999 x");
     let transaction = atomic(&["incr a:count", "get a:text"]);
     let mut is_kept = |client: &u64| {
@@ -273,7 +327,7 @@ fn script_that_fails_on_absent_keys_moves_each_large_value_only_a_few_times() {
 
 #[test]
 fn replayed_requests_for_a_loan_pile_up_no_copies() {
-    let mut store = on_disk(Some(3 << 20));
+    let mut store = at_level_5(on_disk(Some(3 << 20)));
     store.ask("setrange a:text 2500000 x");
     store.ask("setrange b:text 2500000 x");
     store.begin(2, atomic(&["get a:text", "get b:text"]));
@@ -291,22 +345,16 @@ fn replayed_requests_for_a_loan_pile_up_no_copies() {
 }
 
 #[test]
-fn size_notice_counts_the_values_that_move_between_groups() {
-    let mut store = on_disk(Some(3 << 20));
-    store.ask("setrange a:text 999999 x");
-    (0..50).for_each(|n| _ = store.ask(&format!("setrange a:{n} 9999 x")));
-    let expiring = |keys: [&str; 2]| {
-        let lines = (0..50)
-            .flat_map(|n| keys.map(|key| format!("expire {key} 9").replace('#', &n.to_string())));
-        Op::Atomic { conditions: vec![], ops: lines.map(|line| op(&line)).collect() }
-    };
-    let mut megabytes = |op: Op| {
+fn only_large_values_for_a_read_of_several_groups_get_a_size_notice() {
+    let mut store = on_disk(None);
+    store.ask("setrange a:long 999999 x");
+    store.ask("set a:short x");
+    let fetch = |line| Op::Fetch { call: op(line).call().unwrap().clone(), need: Need::Whole };
+    let notices = [fetch("mget a:long"), fetch("mget a:short"), op("mget a:long")].map(|op| {
         let notice = store.groups.group(1).machine.size_notice(&op.into(), false);
         notice.and_then(|it| it.noticed_size()).map(|bytes| bytes / 1_000_000)
-    };
-    let transactions = [["a:#", "a:#"], ["a:0", "b:0"], ["a:#", "b:#"]].map(expiring);
-    assert_eq!(transactions.map(&mut megabytes), [None, None, Some(4)]);
-    assert_eq!(["copy a:text a:to", "copy a:text b:to"].map(op).map(megabytes), [Some(1), Some(8)]);
+    });
+    assert_eq!(notices, [Some(1), None, None]);
 }
 
 #[test]

@@ -26,7 +26,7 @@ use super::{
     mailbox::Message,
     spool::{LEASE, Phase},
 };
-use crate::{core::Timer, machine::ReplicatedMachine, pace::PACE_MIN};
+use crate::{core::Timer, credit::LOW, machine::ReplicatedMachine};
 
 /// The spool has at most this many times the state, or this many times the usual log.
 const STATES_MAX: u64 = 2;
@@ -149,7 +149,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         if self.spool.trim(saved, bytes_max, now) {
             self.shell.ports.cold.iter().for_each(|tier| tier.shrink_pages());
         }
-        self.spool.adjust_pace(bytes_max, now);
+        self.spool.adjust_credit(bytes_max, now);
     }
 
     /// Notes whether others fetch checkpoints from this node. They will need the entries that follow.
@@ -205,7 +205,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         }
         // After a replay, the engine's log has to outlast that replica's checkpoint. Memory for that is the last resort.
         if !self.has_spool()
-            || phase == Phase::Replaying && self.spool.pace().is_some_and(|pace| pace <= PACE_MIN)
+            || phase == Phase::Replaying && self.spool.credit().is_some_and(|credit| credit <= LOW)
         {
             self.shell.checkpoints.keep_log_until(now + LEASE);
         }

@@ -14,21 +14,16 @@ use crate::{
     checkpoint::{self, Metadata},
     machine::{Layout, Plan, ReplicatedMachine, Section},
     messages::Status,
-    pace::{HALT, PACE_MIN},
     replica::Replica,
     sessions::Scopes,
 };
 
-/// The bytes a second to which writes are slowed when they begin to outrun a checkpoint. A node's replicas share them.
-const PACE_MAX: u64 = 64 << 20;
 /// Commands that bring long values back are slowed by up to this further factor.
 const GROWTH_MAX: u64 = 256;
 /// A node with values on disk keeps at most this many times the usual log, since its state may exceed its memory.
 const COLD_LOGS_MAX: u64 = 4;
 /// A checkpoint that takes longer may never end, so its group stops waiting for it.
 const SLOW_AFTER: Duration = Duration::from_secs(120);
-/// The same holds once it has halted the writes for this long.
-const HALT_MAX: Duration = Duration::from_secs(30);
 
 /// The checkpoints of this replica.
 pub(crate) struct Checkpoints {
@@ -45,8 +40,8 @@ pub(crate) struct Checkpoints {
     saving: Option<Position>,
     /// Node uptime when that checkpoint started.
     started_at: Duration,
-    /// Node uptime since which that checkpoint has halted the writes.
-    halted_at: Option<Duration>,
+    /// What that checkpoint allows each sender of the group.
+    pub(crate) credit: Option<u64>,
     /// The part numbers and indexes of the images that it writes.
     fresh: Vec<(u32, u64)>,
     /// Whether the machine is dropping the values that `last` has saved.
@@ -90,7 +85,7 @@ impl Checkpoints {
             limit_bytes: 0,
             saving: None,
             started_at: Duration::ZERO,
-            halted_at: None,
+            credit: None,
             generation_bytes: 0,
             last: Position::default(),
             images: vec![],
@@ -142,7 +137,11 @@ impl Checkpoints {
     /// The log bytes to keep (RSM-5).
     fn log_bytes_max(&self, now: Duration, ports: &Ports) -> u64 {
         let usual = ports.log_bytes_max();
-        let most = ports.cold.as_ref().map_or(u64::MAX, |_| usual.saturating_mul(COLD_LOGS_MAX));
+        let most = ports
+            .cold
+            .as_ref()
+            .map_or(ports.unsaved.share(), |_| usual.saturating_mul(COLD_LOGS_MAX))
+            .max(usual);
         self.retention.bytes_max(usual, self.state_bytes(), now).min(most)
     }
 
@@ -172,38 +171,17 @@ impl Checkpoints {
         self.saving.is_some() && now >= self.started_at + SLOW_AFTER
     }
 
-    /// Whether the replica has to pause, so that its group can go on.
-    pub(crate) fn is_stuck(&self, now: Duration) -> bool {
-        self.saving.is_some() && self.halted_at.is_some_and(|at| now >= at + HALT_MAX)
-    }
-
-    /// Keeps a halt from becoming a pause, which would cost the group its reads too.
-    pub(crate) fn prolong_halt(&mut self, now: Duration) {
-        self.halted_at = self.halted_at.and(Some(now));
-    }
-
-    /// Tells the cold tier how much log waits for the checkpoint in progress, and halts the writes if that is too much.
-    pub(crate) fn weigh_log(&mut self, now: Duration, ports: &Ports) {
-        let Some(tier) = &ports.cold else { return };
-        let bytes = self.saving().map_or(0, |_| self.bytes_since + self.generation_bytes);
-        let is_full = tier.set_unsaved_log(&ports.config.checkpoints, bytes);
-        self.halted_at = (is_full && self.is_outrun(ports)).then(|| self.halted_at.unwrap_or(now));
-    }
-
-    /// Values leave memory only by a checkpoint. So while they outgrow their allowance, writes get slower and slower.
-    pub(crate) fn pace(&self, now: Duration, ports: &Ports) -> Option<u64> {
-        let tier = ports.cold.as_ref().filter(|_| self.saving.is_some() && !self.is_stuck(now))?;
-        if self.halted_at.is_some() {
-            return Some(HALT);
-        }
-        let allowed = tier.log_bytes_max() / 2;
-        (self.unsaved_bytes() > allowed).then(|| {
-            let share = allowed as f64 / self.unsaved_bytes() as f64;
-            let wanted = (PACE_MAX as f64 * share.powi(3)) as u64 / tier.replicas();
-            let pace = if wanted < PACE_MIN / 4 { PACE_MIN / 2 } else { wanted.max(PACE_MIN) };
-            // The pace counts bytes of the log.
-            pace / (self.unsaved_bytes() / self.bytes_since.max(1)).min(GROWTH_MAX)
-        })
+    /// Charges the log that waits for the checkpoint in progress, and finds the group's credit.
+    pub(crate) fn charge_log(&mut self, ports: &Ports) {
+        let (unsaved, tier) =
+            (self.saving().map_or(0, |_| self.unsaved_bytes()), ports.cold.as_ref());
+        // Values leave memory only by a checkpoint, so such a node slows down early.
+        let credit =
+            ports.unsaved.credit(unsaved, tier.map_or(u64::MAX, |it| it.log_bytes_max() / 2));
+        // The credit counts bytes of the log.
+        let growth = (unsaved / self.bytes_since.max(1)).clamp(1, GROWTH_MAX);
+        let is_exhausted = tier.is_some_and(|tier| tier.is_exhausted_by(unsaved));
+        self.credit = if is_exhausted { Some(0) } else { credit.map(|it| it / growth) };
     }
 
     fn unsaved_bytes(&self) -> u64 {
@@ -276,7 +254,7 @@ impl Checkpoints {
         // The next plan would forget the rest.
         while self.is_unloading && self.unload(replica, ports) {}
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
-        (self.grown_bytes, self.halted_at) = (0, None);
+        self.grown_bytes = 0;
         (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.last = position.clone();

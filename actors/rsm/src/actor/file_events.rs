@@ -106,14 +106,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             checkpoints.discard_log(ports);
         }
         checkpoints.on_saved(index, written, ctx.uptime(), ports);
-        checkpoints.weigh_log(ctx.uptime(), ports);
         if skips_log {
             ports.log(ToEngine::Subscribe { from: index.next() });
         }
         self.trim_spool(ctx.uptime());
         self.unload(ctx);
-        if self.shell.ports.cold.is_some() {
-            // The next step ends the pace.
+        if self.shell.checkpoints.credit.is_some() {
+            // The next step ends the limit.
             ctx.request_flush();
         }
     }

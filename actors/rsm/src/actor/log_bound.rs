@@ -1,6 +1,6 @@
 //! Tells the engine's [`Intake`] while the replica loads a checkpoint (RSM-5).
 //!
-//! Writing one is left to the pace. All replicas do that at the same time, so pausing them would cost their group its majority.
+//! Writing one is left to the credit. All replicas do that at the same time, so cutting them off would cost their group its majority.
 //! Only a checkpoint that seems stuck counts as loading, and so does a long queue of entries to apply.
 
 use std::time::Duration;
@@ -29,50 +29,32 @@ pub(super) struct LogBound {
     log_bytes: Sender<Sender<u64>>,
     /// The last durable checkpoint, while the replica waits for a newer one.
     waits_after: Option<Index>,
-    /// The state of loading, and when it last changed.
-    loading: (Loading, Duration),
-    silence_max: Duration,
-    was_closed: bool,
+    /// The state of loading, when it last changed, and how often it was silent.
+    loading: (Loading, Duration, u32),
 }
 
 impl LogBound {
     pub(super) fn new(intake: Intake, log_bytes: Sender<Sender<u64>>) -> LogBound {
-        LogBound {
-            intake,
-            log_bytes,
-            waits_after: None,
-            loading: (Loading::No, Duration::ZERO),
-            silence_max: SILENCE,
-            was_closed: false,
-        }
+        LogBound { intake, log_bytes, waits_after: None, loading: (Loading::No, Duration::ZERO, 0) }
     }
 
     pub(super) fn update(&mut self, saved: Index, loading: Loading, me: Name, now: Duration) {
-        let is_loading = loading != Loading::No;
-        let waits_after = is_loading.then_some(saved);
-        let is_new = std::mem::replace(&mut self.waits_after, waits_after) != waits_after;
-        if is_new {
-            self.intake.reset(is_loading);
-            self.silence_max = SILENCE;
-        }
-        if is_loading && is_new {
-            // Only the engine knows the entries that are not applied, such as those of its journal.
+        let waits_after = (loading != Loading::No).then_some(saved);
+        if std::mem::replace(&mut self.waits_after, waits_after) != waits_after {
             let intake = self.intake.clone();
+            intake.reset(waits_after.is_some());
+            self.loading.2 = 0;
+            // Only the engine knows the entries that are not applied, such as those of its journal.
             self.log_bytes.send(me, Sender::from_fn(move |_, bytes| intake.note_log(bytes)));
         }
-        let is_closed = is_loading && self.intake.is_closed();
-        let is_stuck = is_closed
-            && matches!(loading, Loading::Fetching(_))
-            && now > self.loading.1 + self.silence_max;
-        if loading != self.loading.0 {
-            self.loading = (loading, now);
-        } else if is_stuck {
-            (self.loading.1, self.silence_max) = (now, 2 * self.silence_max);
+        let (former, since, tries) = self.loading;
+        let is_silent =
+            matches!(loading, Loading::Fetching(_)) && now > since + SILENCE * (1 << tries);
+        if loading != former {
+            self.loading = (loading, now, tries);
+        } else if is_silent && self.intake.is_closed() {
+            self.loading = (loading, now, tries + 1);
             self.intake.admit_more();
-        }
-        self.was_closed &= is_loading;
-        if is_closed && !std::mem::replace(&mut self.was_closed, true) {
-            tracing::warn!(group = %me.group, "the log has filled its memory: the replica pauses until it has caught up");
         }
     }
 }

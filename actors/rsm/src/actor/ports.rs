@@ -8,7 +8,7 @@ use quorate_protocol::{
     cold::Pager,
     log::{Index, Request as ToEngine},
 };
-use quorate_runtime::Sender;
+use quorate_runtime::{Sender, internal::Charge};
 use quorate_snapshots::Message as ToSnapshots;
 
 use super::config::Config;
@@ -28,6 +28,8 @@ pub(crate) struct Ports {
     pub(crate) reply: Sender<FileEvent>,
     /// `Some` if the node keeps values on disk.
     pub(crate) cold: Option<ColdTier>,
+    /// The account of the log that waits for a checkpoint.
+    pub(crate) unsaved: Charge,
 }
 
 impl Ports {
@@ -35,9 +37,13 @@ impl Ports {
         Numbered::Checkpoint(checkpoint.0).path(&self.config.checkpoints)
     }
 
-    /// The usual bytes of the log. The replicas of a node with values on disk share an allowance.
+    /// The usual bytes of the log. A node's replicas share an allowance, unless the log is never shortened.
     pub(crate) fn log_bytes_max(&self) -> u64 {
-        self.config.log_bytes_max.min(self.cold.as_ref().map_or(u64::MAX, ColdTier::log_bytes_max))
+        match (&self.cold, self.config.log_bytes_max) {
+            (Some(tier), own) => own.min(tier.log_bytes_max()),
+            (None, u64::MAX) => u64::MAX,
+            (None, own) => own.min(self.unsaved.share() / 2),
+        }
     }
 
     /// The bytes of entries that a node with values on disk applies or spools at a time.

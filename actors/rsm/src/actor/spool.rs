@@ -18,7 +18,7 @@ use quorate_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{core::entry_bytes, pace::CatchUpPace};
+use crate::{core::entry_bytes, credit::CatchUpCredit};
 
 /// Entries are kept for this long after a replica's last request.
 pub(super) const LEASE: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ pub(super) struct Spool {
     leases: BTreeMap<NodeId, Lease>,
     /// Whether a checkpoint is being fetched from this node, by a replica that may have no lease yet.
     is_fetched: bool,
-    pace: CatchUpPace,
+    credit: CatchUpCredit,
 }
 
 impl Spool {
@@ -173,7 +173,7 @@ impl Spool {
     }
 
     /// Slows the writes if a replica would else never reach the end of the spool, or lose its beginning.
-    pub(super) fn adjust_pace(&mut self, bytes_max: u64, now: Duration) {
+    pub(super) fn adjust_credit(&mut self, bytes_max: u64, now: Duration) {
         let lags = self.leases.values().filter_map(|lease| {
             let lag = self.recorded_bytes - self.find(lease.from)?.offset;
             let counts = match lease.phase {
@@ -183,11 +183,11 @@ impl Spool {
             };
             counts.then_some(lag)
         });
-        self.pace.observe(lags.max(), self.recorded_bytes, now);
+        self.credit.observe(lags.max(), self.recorded_bytes, now);
     }
 
-    pub(super) fn pace(&self) -> Option<u64> {
-        self.pace.get()
+    pub(super) fn credit(&self) -> Option<u64> {
+        self.credit.get()
     }
 }
 

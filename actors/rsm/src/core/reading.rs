@@ -1,6 +1,6 @@
 //! Executes the reads that need no log entry.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use quorate_protocol::{
     Out,
@@ -13,7 +13,7 @@ use crate::{
     batch::Read,
     cold_reads::DiskWork,
     machine::{Admission, Answer, At, Policy, ReplicatedMachine},
-    messages::Outcome,
+    messages::{ASKS_SIZE, Outcome},
     reply_budget::ReplyBudget,
 };
 
@@ -31,7 +31,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         M::Policy::prefetch(machine, reads.iter().map(|read| &read.request.command));
         // Before its barrier, a replica that lags would not know the sizes.
         reads.retain(|Read { request, waiter }| {
-            let Some(notice) = self.size_notice(waiter.token, &request.command) else {
+            let values = self.replica.cold_values().filter(|_| waiter.token & ASKS_SIZE != 0);
+            let Some(notice) = values.and_then(|it| it.size_notice(&request.command, false)) else {
                 return true;
             };
             Self::answer_all([waiter.clone()], &Outcome::Done(notice), out);
@@ -41,9 +42,11 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let at = self.at(out.now);
         if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
             let scans = self.reads.cold.scanning(out.now).count();
-            let refused =
-                self.reads.cold.put_aside(&mut reads, values, at, self.limits.waiting_max);
-            Self::answer_all(refused, &Outcome::Busy, out);
+            Self::answer_all(
+                self.reads.cold.put_aside(&mut reads, values, at),
+                &Outcome::Early,
+                out,
+            );
             if all || self.reads.cold.scanning(out.now).count() > scans {
                 let notice = Outcome::Done(values.progress_notice());
                 Self::answer_all(self.reads.cold.scanning(out.now).cloned(), &notice, out);
@@ -62,6 +65,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                 answered.push((waiter, Outcome::Early));
                 continue;
             }
+            self.executed.fetch_add(1, Relaxed);
             let answer = match M::is_read(&request.command) {
                 true => M::Policy::read(machine, at, &request.command),
                 false => Answer::Undecided,

@@ -3,15 +3,12 @@
 use std::ops::RangeInclusive;
 
 use bytes::Buf;
-use quorate_protocol::cold::MissingBlock;
+use quorate_protocol::cold::{MissingBlock, Transit};
 
 use super::{
     ANSWER_BYTES_MAX, Address, Collection, Entry, Kind, Need, Store, Wanted, fields::FEW, hash,
 };
 use crate::{RedisCall, commands::reach};
-
-/// A command that fetches only shorter values needs no turn for that.
-const LONG_VALUE_BYTES: u32 = 32 << 10;
 
 impl Entry {
     /// Adds the block of a stub, or the pages of `count` items.
@@ -30,6 +27,17 @@ impl Entry {
 }
 
 impl Store {
+    /// The limits of this replica's node.
+    pub fn transit(&self) -> Transit {
+        self.pager().map_or(Transit::UNLIMITED, |pager| pager.transit())
+    }
+
+    /// Says that this much memory is needed for a moment.
+    #[doc(hidden)]
+    pub fn make_room_for(&self, bytes: u64) {
+        self.pager().into_iter().for_each(|pager| pager.make_room(Transit::COPIES * bytes));
+    }
+
     /// Adds the blocks that a command would wait for, as far as it names their keys. Returns whether it needs too many.
     pub fn find_missing(&mut self, call: &RedisCall, blocks: &mut Vec<MissingBlock>) -> bool {
         if self.totals.cold.keys == 0 {
@@ -61,18 +69,15 @@ impl Store {
         is_long && !(has_short && reach::is_intersection(call))
     }
 
-    /// The bytes of the long strings that a command would have to read from disk, however short its reply is.
-    pub fn missing_string_bytes(&self, call: &RedisCall) -> u64 {
-        if self.totals.cold.keys == 0 {
-            return 0;
-        }
-        let stubs = call
-            .value_keys()
-            .filter_map(|key| self.stored(Address::new(call.database, key))?.stub());
-        let missing = stubs.filter(|(file, stub)| {
-            stub.block.bytes >= LONG_VALUE_BYTES && !file.is_cached(stub.block)
-        });
-        missing.map(|(_, stub)| u64::from(stub.block.bytes)).sum()
+    /// Returns the size of the values in [`Copies`](super::Copies) of a command's keys.
+    pub fn fetched_bytes(&self, call: &RedisCall, need: Need) -> u64 {
+        self.fetched(call, need).map(Entry::weight).sum()
+    }
+
+    pub(super) fn fetched(&self, call: &RedisCall, need: Need) -> impl Iterator<Item = &Entry> {
+        let keys = call.keys().take_while(move |_| need > Need::Version);
+        let entries = keys.filter_map(|key| self.stored(Address::new(call.database, key)));
+        entries.filter(move |entry| self.copies_value(entry, need))
     }
 
     /// Like [`Store::find_missing`], for [`Copies`](super::Copies) of the command's keys.

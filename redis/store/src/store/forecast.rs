@@ -1,4 +1,6 @@
 //! Foresees the size of replies from the sizes of borrowed keys, before any group builds them. All replicas foresee the same.
+//!
+//! Only logs of feature level 5 need it. Later levels count the replies.
 
 use std::collections::BTreeMap;
 

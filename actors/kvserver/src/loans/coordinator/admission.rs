@@ -1,4 +1,6 @@
-//! Lets the operations that move much between groups take turns, if values are on disk (LOANS-8).
+//! Lets the operations that move much between groups take turns (LOANS-8).
+
+use quorate_protocol::FeatureLevel;
 
 use super::{Caller, Coordinator, Operation, Phase, Sharing, Turn};
 use crate::{KvError, OPERATION_BYTES_MAX, loans::messages::Needs};
@@ -32,18 +34,28 @@ impl Coordinator {
         let limits = (turn.store.small_bytes_max(), bytes_max as u64);
         let copied = operation.learn(needs, turn.table.group, limits);
         let copied = copied.filter(|it| *it <= bytes_max).ok_or(KvError::TooMuchToBorrow)?;
-        if bytes_max == OPERATION_BYTES_MAX && !turn.store.is_on_disk() {
-            return Ok(());
-        }
-        let replies = operation.moving_replies(needs, turn.table.group, bytes_max as u64);
-        if replies.certain_bytes > bytes_max as u64 {
-            return Err(KvError::TooMuchToBorrow);
-        }
-        let bytes = copied.saturating_add(replies.likely_bytes as usize).min(bytes_max);
+        let is_counted = turn.store.level() >= FeatureLevel::REPLY_BUDGET;
+        let bytes = match is_counted {
+            true => copied,
+            false if bytes_max == OPERATION_BYTES_MAX && !turn.store.is_on_disk() => return Ok(()),
+            false => operation.with_forecast(copied, needs, turn.table.group, bytes_max)?,
+        };
         let free = (SHARED_FREE_VALUES / (1 + self.len() as u64)).clamp(2, FREE_VALUES);
-        if bytes <= operation.reserved_bytes.unwrap_or(bytes_of(free, turn)) {
-            return Ok(());
+        let allowed = operation.reserved_bytes.unwrap_or(bytes_of(free, turn));
+        operation.limit_grants(if is_counted { bytes.max(allowed) } else { 0 });
+        if bytes > allowed {
+            self.take_turn((number, operation), bytes, turn);
         }
+        Ok(())
+    }
+
+    /// Reserves this much for an operation, which gives its keys back if it has to wait.
+    pub(super) fn take_turn(
+        &mut self,
+        (number, operation): (u64, &mut Operation),
+        bytes: usize,
+        turn: &mut Turn<'_>,
+    ) {
         operation.reserved_bytes = Some(bytes);
         let is_new = self.large.insert(number);
         let would_overtake = is_new && self.large_operations().any(Operation::awaits_turn);
@@ -51,7 +63,6 @@ impl Coordinator {
             self.give_back_if(operation, |_| true, turn);
             operation.phase = Phase::AwaitingTurn;
         }
-        Ok(())
     }
 
     /// Makes the oldest waiting operations startable, as far as they fit.

@@ -1,4 +1,4 @@
-//! Estimates how many bytes a command will copy, before it runs. A wrong estimate never changes a result.
+//! Released estimates of the bytes that a command will copy. No node uses them, since replicas count their replies.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,8 @@ use quorate_protocol::cold::Transit;
 use super::{ANSWER_BYTES_MAX, Address, Entry, Kind, Need, Store};
 use crate::{RedisCall, canonical_i64, commands::reach};
 
+/// A command that fetches only shorter values needs no turn for that.
+const LONG_VALUE_BYTES: u32 = 32 << 10;
 /// Among many operations, this part of the usual size is large already.
 const CROWDED_PART: u64 = 16;
 
@@ -40,12 +42,8 @@ fn string_bytes_max(name: &str, call: &RedisCall) -> u64 {
 }
 
 impl Store {
-    /// The limits of this replica's node.
-    pub fn transit(&self) -> Transit {
-        self.pager().map_or(Transit::UNLIMITED, |pager| pager.transit())
-    }
-
     /// Estimates the bytes that a command copies from the keys that it names.
+    #[deprecated(note = "count the reply instead")]
     pub fn copied_bytes(&self, call: &RedisCall) -> u64 {
         let name = call.command().map_or("", |command| command.name);
         let (of_string, copies_items) = (string_bytes_max(name, call), copies_items(name, call));
@@ -66,12 +64,8 @@ impl Store {
         bytes.min(ANSWER_BYTES_MAX as u64)
     }
 
-    /// Returns the size of the values in [`Copies`](super::Copies) of a command's keys.
-    pub fn fetched_bytes(&self, call: &RedisCall, need: Need) -> u64 {
-        self.fetched(call, need).map(Entry::weight).sum()
-    }
-
     /// Returns the size of the small values that a loan for these commands would copy, however short their replies are.
+    #[deprecated(note = "count the reply instead")]
     pub fn lent_bytes<'a>(&self, calls: impl Iterator<Item = &'a RedisCall>) -> u64 {
         let mut keys = BTreeSet::new();
         for call in calls {
@@ -83,13 +77,23 @@ impl Store {
         entries.filter(|entry| self.copies_value(entry, Need::Small)).map(Entry::weight).sum()
     }
 
-    pub(super) fn fetched(&self, call: &RedisCall, need: Need) -> impl Iterator<Item = &Entry> {
-        let keys = call.keys().take_while(move |_| need > Need::Version);
-        let entries = keys.filter_map(|key| self.stored(Address::new(call.database, key)));
-        entries.filter(move |entry| self.copies_value(entry, need))
+    /// The bytes of the long strings that a command would have to read from disk, however short its reply is.
+    #[deprecated(note = "count the reply instead")]
+    pub fn missing_string_bytes(&self, call: &RedisCall) -> u64 {
+        if self.totals.cold.keys == 0 {
+            return 0;
+        }
+        let stubs = call
+            .value_keys()
+            .filter_map(|key| self.stored(Address::new(call.database, key))?.stub());
+        let missing = stubs.filter(|(file, stub)| {
+            stub.block.bytes >= LONG_VALUE_BYTES && !file.is_cached(stub.block)
+        });
+        missing.map(|(_, stub)| u64::from(stub.block.bytes)).sum()
     }
 
     /// Returns whether an operation of this size is large, and has the node make room if so.
+    #[deprecated(note = "count the reply instead")]
     pub fn expect_bytes(&self, bytes: u64, is_crowded: bool) -> bool {
         let part = if is_crowded { CROWDED_PART } else { 1 };
         let is_large = bytes > 0 && bytes > self.transit().large_bytes / part;
