@@ -328,6 +328,31 @@ fn many_large_replies_fit_into_the_memory_and_a_huge_request_is_refused() {
 }
 
 #[test]
+fn crowd_that_reads_nothing_stays_within_the_memory_and_another_reader_is_served() {
+    const MEMORY_BYTES: u64 = 512 << 20;
+    let cluster = Cluster::of(Engine::Raft, 1)
+        .fixed("one node's memory")
+        .with_values_on_disk(MEMORY_BYTES)
+        .ready();
+    let value = ".".repeat(8 << 20);
+    ask::<()>(&cluster, 0, &["SET", "key", &value]);
+    let mut crowd = Vec::from_iter((0..70).map(|_| cluster.connect(0)));
+    for connection in &mut crowd {
+        // A short reply first, so that the node expects another.
+        redis::Cmd::get("absent").exec(connection).unwrap();
+    }
+    for connection in &mut crowd {
+        connection.send_packed_command(&redis::Cmd::get("key").get_packed_command()).unwrap();
+        ask::<()>(&cluster, 0, &["SET", "other", "v"]);
+    }
+    let mut reader = cluster.connect(0);
+    reader.set_read_timeout(None).unwrap();
+    assert!(redis::Cmd::get("key").query::<String>(&mut reader).unwrap() == value);
+    let peak = peak_memory(&cluster);
+    assert!(peak < MEMORY_BYTES, "{peak} bytes");
+}
+
+#[test]
 fn pipeline_goes_on_after_a_large_reply_that_fits_the_socket() {
     let cluster =
         Cluster::of(Engine::Raft, 3).fixed("values on disk").with_values_on_disk(256 << 20).ready();

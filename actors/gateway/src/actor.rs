@@ -259,12 +259,13 @@ impl Gateway {
     /// store, or `None` if the client is gone.
     fn read_requests(&mut self, id: ConnectionId, ctx: &mut Context<Self>) -> Option<bool> {
         let mut has_side_effects = !self.info.monitors.is_empty();
+        let is_overfull = self.clients.is_overfull(&self.info);
         loop {
             let client = self.clients.get_mut(&id)?;
             if client.connection.has_requests() {
                 self.config.counts.update_info(&mut self.info);
             }
-            let (calls, has_more) = self.requests.read(id, client, &self.info, ctx);
+            let (calls, has_more) = self.requests.read(id, client, (&self.info, is_overfull), ctx);
             has_side_effects |= client.connection.has_side_effects();
             // An immediate reply may unblock further requests.
             if calls.is_empty() && !has_more {

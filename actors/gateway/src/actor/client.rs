@@ -94,7 +94,9 @@ impl Client {
             self.active = ctx.now();
             totals.output_bytes.fetch_add(out.len() as u64, Relaxed);
             totals.socket_writes.fetch_add(1, Relaxed);
-            self.writing = self.io.write(id, &self.socket, out)?;
+            // The whole buffer stays in memory until its last byte is written.
+            let bytes = out.len();
+            self.writing = if self.io.write(id, &self.socket, out)? > 0 { bytes } else { 0 };
         }
         Ok(())
     }

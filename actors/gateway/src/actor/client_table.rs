@@ -197,9 +197,13 @@ impl ClientTable {
         Room { bytes_max: ClientMemory::of(node).input as u64, awaits_readers: self.awaits_readers }
     }
 
+    pub(super) fn is_overfull(&self, node: &NodeInfo) -> bool {
+        self.unread > 0 && self.unread > ClientMemory::of(node).unread
+    }
+
     /// Disconnects non-reading clients while the total of unread replies exceeds the limit.
     fn shed_unread(&mut self, node: &mut NodeInfo) {
-        while self.unread > ClientMemory::of(node).unread {
+        while self.is_overfull(node) {
             let only_write = self.clients.iter().filter(|(_, client)| client.only_writes);
             let Some((id, client)) = only_write.max_by_key(|(_, client)| client.unread) else {
                 return;

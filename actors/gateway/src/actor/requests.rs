@@ -11,7 +11,7 @@ use std::{
 use quorate_clerk::{
     MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
 };
-use quorate_kvserver::{KvError, Op, Reply};
+use quorate_kvserver::{KvError, Op, Reply, internal::may_have_long_reply};
 use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     ConnectionId, GatewayCall, Message, NodeInfo, Seq, Submission, Work,
-    admission::{Admission, Demand, Ending, Lane, Scope, Ticket, Verdict},
+    admission::{Admission, Ending, Lane, Scope, Ticket, Verdict},
 };
 
 /// The id under which the clerk answers the clients' operations. No client has it.
@@ -60,14 +60,16 @@ impl Requests {
         &mut self,
         id: ConnectionId,
         client: &mut Client,
-        node: &NodeInfo,
+        (node, is_overfull): (&NodeInfo, bool),
         ctx: &mut Context<impl Actor<Message = Message>>,
     ) -> (Vec<(Seq, GatewayCall)>, bool) {
         let (mut own_calls, mut calls) = (vec![], vec![]);
         let (mut tickets, mut has_more) = (std::mem::take(&mut self.tickets), false);
         let submissions = client.connection.advance_while(node, &mut |op, demand, followers| {
             if client.waits_since.is_none() {
-                let lane = || lane(op, demand, followers > 0, node);
+                // Beyond the limit on unread replies, no estimate is trusted.
+                let is_large = || demand.is_large() || is_overfull && may_have_long_reply(op);
+                let lane = || lane(op, is_large(), followers > 0, node);
                 match self.admission.admit(id, demand, followers, lane) {
                     Verdict::Admitted(ticket) => tickets.push_back(Some(ticket)),
                     Verdict::Refused => tickets.push_back(None),
@@ -166,13 +168,9 @@ impl Requests {
 }
 
 /// The lane of a turn that begins with this operation. The rest of a pipeline may go to any group.
-fn lane(op: &Op, demand: Demand, is_pipelined: bool, node: &NodeInfo) -> Lane {
+fn lane(op: &Op, is_large: bool, is_pipelined: bool, node: &NodeInfo) -> Lane {
     let group = (node.is_sharded() && !is_pipelined).then(|| node.only_group(op)).flatten();
-    Lane {
-        scope: group.map_or(Scope::Store, Scope::Group),
-        is_read: op.is_read(),
-        is_large: demand.is_large(),
-    }
+    Lane { scope: group.map_or(Scope::Store, Scope::Group), is_read: op.is_read(), is_large }
 }
 
 /// Returns a refusal if the gateway must not submit the operation. A refused operation is certainly
