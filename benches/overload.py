@@ -192,7 +192,8 @@ def main() -> None:
         print(binary)
         for loads in args.loads.split(","):
             with contextlib.ExitStack() as stack:
-                results.append(measure(args, Store(stack, argparse.Namespace(**vars(args)), binary), loads))
+                own = argparse.Namespace(**vars(args))
+                results.append(measure(own, Store(stack, own, binary), loads))
     sys.exit(not all(results))
 
 
