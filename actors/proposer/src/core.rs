@@ -163,6 +163,7 @@ impl Proposer {
         let leader = match &self.phase {
             Phase::Leading(_) => Some(self.config.me.node),
             // Treat an unreachable leader as no leader.
+            Phase::Following if self.retries.is_cut_off() => None,
             Phase::Following => self.leader().filter(|leader| !self.is_down(*leader)),
             Phase::Campaigning(_) => None,
         };
@@ -358,6 +359,7 @@ impl Proposer {
                 }
             }
             Answer::Confirmed { ballot, id } => {
+                self.retries.unheard = 0;
                 if let Phase::Leading(lead) = &mut self.phase
                     && ballot == lead.ballot()
                 {
@@ -495,6 +497,7 @@ impl Core for Proposer {
         if self.fenced.holds(from) {
             return;
         }
+        let was_cut_off = self.retries.is_cut_off();
         match message {
             Message::Answer(answer) => self.on_answer(from, answer, out),
             Message::Notice(notice) => self.on_notice(from, notice, out),
@@ -509,6 +512,9 @@ impl Core for Proposer {
             }
             Message::LinkUp(node) => self.on_link_up(node, out),
             Message::LinkDown(node) => self.on_link_down(node, out),
+        }
+        if was_cut_off {
+            self.report_leader(out);
         }
     }
 

@@ -68,6 +68,7 @@
 //! # Deviations
 //! - There are no heartbeats. An idle group sends nothing, and the next request detects a dead
 //!   leader.
+//! - A follower gives up on a silent leader only once another voter has answered it.
 //! - A candidate repeats its ballot to the other voters with each part of a large promise, so that they keep waiting for it.
 //! - A node forwards its requests once, and then campaigns for them. Only that node retries them,
 //!   so a leader has no obligations after its ballot ends.

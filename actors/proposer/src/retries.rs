@@ -9,6 +9,8 @@ pub(crate) struct Retries {
     attempts: u32,
     /// The number of requests to campaign sent so far. Used to rotate through the voters.
     appeals: usize,
+    /// The number of the latest retries that no other voter has answered.
+    pub(crate) unheard: u32,
 }
 
 impl Retries {
@@ -20,12 +22,17 @@ impl Retries {
 
     /// Restarts the count, because the leader has made progress or has changed.
     pub(crate) fn reset(&mut self) {
-        self.attempts = 0;
+        (self.attempts, self.unheard) = (0, 0);
     }
 
     /// Uses up all retries, so the next one becomes a campaign.
     pub(crate) fn exhaust(&mut self) {
-        self.attempts = u32::MAX;
+        (self.attempts, self.unheard) = (u32::MAX, 0);
+    }
+
+    /// Whether a whole retry has passed without an answer from any voter.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.unheard > 1
     }
 
     /// Whether the leader was given up on.

@@ -77,7 +77,7 @@ impl Proposer {
         });
         // A node that leads or has a leader needs no testimony.
         let is_isolated = match &self.phase {
-            Phase::Following => false,
+            Phase::Following => self.retries.is_cut_off(),
             Phase::Campaigning(campaign) => campaign.promised_by(me) && campaign.is_unanswered(),
             Phase::Leading(lead) => lead.lacks_quorum(),
         };

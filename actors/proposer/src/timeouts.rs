@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_acceptor::Slot;
+use quorate_acceptor::{Message as ToAcceptor, Slot};
 use quorate_learner::{Message as ToLearner, Mode};
 use quorate_protocol::{NodeId, Out};
 
@@ -11,7 +11,7 @@ use crate::{
     outputs::{Outbound, Timer},
 };
 
-/// After this many Prepare retries without a majority, ask the silent nodes for chosen slots.
+/// After this many retries without a majority, ask the silent nodes for chosen slots.
 const TRIES_ALONE: u32 = 2;
 
 impl Proposer {
@@ -87,7 +87,9 @@ impl Proposer {
         }
         let attempts = self.retries.next_attempt();
         match self.leader() {
-            Some(leader) if attempts <= self.attempts_max() && !self.is_down(leader) => {
+            Some(leader)
+                if (attempts <= self.attempts_max() || self.retries.unheard > 0) && leads =>
+            {
                 // A barrier distinguishes a dead leader from a slow one.
                 let probe_id = self.probe_barrier();
                 self.probe(probe_id);
@@ -98,12 +100,30 @@ impl Proposer {
                 if attempts < self.attempts_max() {
                     return self.arm_retry(out);
                 }
+                self.ask_voters(out);
                 // A live leader answers the barrier immediately, even under load.
                 let after = self.pending.watch(self.config.timing.retry / 2);
                 out.set_timer(Timer::Retry, after, after + after / 2);
             }
             _ => self.campaign(out),
         }
+    }
+
+    /// Finds out whether this node is cut off. Its campaign would then fail, and depose the leader on its return.
+    fn ask_voters(&mut self, out: &mut Out<Self>) {
+        let Some((_, configuration, _)) = self.configuration_window() else { return };
+        let mut others = Vec::from_iter(configuration.voters.iter().copied());
+        others.retain(|node| *node != self.config.me.node);
+        if others.is_empty() || !self.may_campaign() {
+            return self.retries.unheard = 0;
+        }
+        self.retries.unheard += 1;
+        if self.retries.unheard > TRIES_ALONE {
+            self.fetch_from_silent(&others, out);
+        }
+        let ballot = self.ballots.highest();
+        out.send(Outbound::Acceptors(others, ToAcceptor::Confirm { ballot, id: 0 }));
+        self.report_leader(out);
     }
 
     /// Sends Learn to the machines of silent voters, on behalf of the local learner. They may all

@@ -80,6 +80,17 @@ fn crowd_of_costly_commands_causes_no_error_and_no_election() {
     }
 }
 
+/// Returns how long a crowd takes to write 12 MB, with values on disk, while this many nodes have slow disks, followers first.
+async fn write_to_slow_disks(world: &World, slow: usize) -> Duration {
+    let (delay, began) = (Duration::from_millis(30), world.elapsed());
+    let leader = world.leader().await;
+    let mut nodes = world.servers();
+    nodes.sort_by_key(|node| Some(*node) == leader);
+    nodes.into_iter().take(slow).for_each(|it| world.disk(it).set_sync_delay(delay..=delay));
+    append_everywhere(world, (10, 20, 20_000)).await;
+    world.elapsed() - began
+}
+
 #[test]
 fn writes_that_outrun_the_checkpoints_wait_for_credit_and_get_no_error() {
     let options = Options { log_bytes_max: 256 << 10, step_bytes: 4 << 10, ..Options::servers(3) };
@@ -87,13 +98,32 @@ fn writes_that_outrun_the_checkpoints_wait_for_credit_and_get_no_error() {
         set_command_time(world, Duration::from_micros(10));
         world.servers().into_iter().for_each(|node| world.set_budget(node, Some(1 << 19)));
     };
+    prepared(options, on_disk, async |world| _ = write_to_slow_disks(world, 1).await);
     prepared(options, on_disk, async |world| {
-        let (delay, began) = (Duration::from_millis(30), world.elapsed());
-        world.servers().into_iter().for_each(|it| world.disk(it).set_sync_delay(delay..=delay));
-        append_everywhere(world, (10, 20, 20_000)).await;
         // The journals alone would take about two seconds.
-        let took = world.elapsed() - began;
+        let took = write_to_slow_disks(world, 3).await;
         assert!(took > Duration::from_secs(5), "the writes took only {took:?}");
+    });
+}
+
+#[test]
+fn follower_that_was_cut_off_does_not_depose_the_leader() {
+    on_each_engine(Options::servers(3), async |world| {
+        let leader = world.leader().await;
+        let follower = NodeId(1 + leader.expect("no leader").0 % 3);
+        let mut redis = Redis::at(world, follower.0);
+        redis.run("SET k 1").await;
+        // Its links stay up, as with an intake that is closed.
+        world.net.set_tamper(move |envelope| {
+            if (envelope.from.node == follower) != (envelope.to.node == follower) {
+                envelope.to.node = NodeId(99);
+            }
+        });
+        assert!(redis.ask("SET k 2").await.contains("INDETERMINATE"));
+        world.net.set_tamper(|_| {});
+        world.sleep_ms(3000).await;
+        redis.run("SET k 3").await;
+        assert_eq!(world.leader().await, leader);
     });
 }
 

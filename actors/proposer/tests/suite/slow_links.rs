@@ -49,5 +49,8 @@ fn follower_waits_for_as_long_as_a_candidate_gets_parts_of_promises() {
         assert_eq!(follower.highest(), ballot, "after part {slot}");
     }
     wake(&mut follower, Timer::Retry);
+    assert_eq!(follower.highest(), ballot, "it may be cut off");
+    say(&mut follower, N3, Message::Answer(Answer::Confirmed { ballot, id: 0 }));
+    wake(&mut follower, Timer::Retry);
     assert!(follower.highest() > ballot);
 }
