@@ -56,12 +56,6 @@ pub(crate) fn parse_whole(text: &[u8], base: u32) -> Option<f64> {
 
 /// Formats a number as `tostring` does, with at most 14 digits.
 pub(crate) fn show(number: f64) -> String {
-    if number == number.trunc()
-        && number.abs() < 1e14
-        && (number != 0.0 || number.is_sign_positive())
-    {
-        return (number as i64).to_string();
-    }
     general(number, 14, false)
 }
 
@@ -90,6 +84,14 @@ pub(crate) fn general(number: f64, precision: usize, keeps_zeros: bool) -> Strin
         return word.to_string();
     }
     let precision = precision.max(1);
+    // Most numbers are integers, whose digits are far cheaper to find.
+    let integer = number as i64;
+    if (integer as f64).to_bits() == number.to_bits()
+        && integer.unsigned_abs() < 10_u64.pow(precision.min(15) as u32)
+        && !keeps_zeros
+    {
+        return integer.to_string();
+    }
     let text = scientific(number, precision - 1);
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let power: i64 = exponent.parse().unwrap_or(0);

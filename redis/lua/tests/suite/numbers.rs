@@ -30,6 +30,8 @@ fn numbers_are_formatted_as_in_reference_lua() {
     assert_eq!(general(0.0, 6, true), "0.00000");
     assert_eq!(general(100_000.0, 6, false), "100000");
     assert_eq!(general(999_999.5, 6, false), "1e+06");
+    assert_eq!(general(1_000_000.0, 6, false), "1e+06");
+    assert_eq!(general(-0.0, 17, false), "-0");
 }
 
 #[test]
