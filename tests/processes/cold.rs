@@ -352,6 +352,19 @@ fn crowd_that_reads_nothing_stays_within_the_memory_and_another_reader_is_served
     assert!(peak < MEMORY_BYTES, "{peak} bytes");
 }
 
+/// The system's buffers could take all of it. A node that did not see it would outrun a crowd of slow readers.
+#[test]
+fn unread_reply_of_a_megabyte_is_counted() {
+    let cluster = Cluster::of(Engine::Raft, 1).fixed("one node's memory").ready();
+    ask::<()>(&cluster, 0, &["SET", "key", &".".repeat(1 << 20)]);
+    let mut reader = cluster.connect(0);
+    reader.send_packed_command(&redis::Cmd::get("key").get_packed_command()).unwrap();
+    wait_until("the reply is counted", || {
+        let info = ask::<redis::InfoDict>(&cluster, 0, &["INFO", "memory"]);
+        info.get::<u64>("mem_clients_normal").filter(|bytes| *bytes >= 1 << 20)
+    });
+}
+
 #[test]
 fn pipeline_goes_on_after_a_large_reply_that_fits_the_socket() {
     let cluster =

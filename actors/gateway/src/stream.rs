@@ -38,6 +38,10 @@ pub(crate) fn read_available(
     taken.map_or_else(|| emptied.map(|()| 0), Ok)
 }
 
+/// The system would take megabytes of each client's replies, which the ledger does not see. So the node would outrun its readers.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
 /// A connection that never blocks.
 pub(crate) enum Stream {
     Tcp(TcpStream),
@@ -50,6 +54,8 @@ impl From<TcpStream> for Stream {
         let _ = stream.set_nodelay(true);
         // Keepalive frees the connection of a client whose machine has disappeared.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
+        #[cfg(target_os = "linux")]
+        let _ = SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         Stream::Tcp(stream)
     }
 }
