@@ -3,7 +3,7 @@
 
 A store is a binary of Quorate, or `redis-server`. Each gets a control group for each node, so this needs the right to create those.
 `LOAD:CLIENTS` changes a load's clients, and `+` runs loads together. The arguments of the loads in `LONG_REPLIES` do not tell that their
-replies have 8 to 10 MB.
+replies have 8 to 10 MB. Those in `SPANNING` are for stores with several groups.
 """
 
 import argparse
@@ -31,6 +31,11 @@ LOADS: dict[str, tuple[int, list[str]]] = {
     "values": (500, ["--command=SET v:__key__ __value__", "--value-size=500000", "--keys=100"]),
     "ranges": (1000, ["--command=LRANGE list 0 -1"]),
     "transactions": (2000, [*(f"--command={command}" for command in TRANSACTION), "--keys=200"]),
+}
+SPANNING: dict[str, tuple[int, list[str]]] = {
+    "hot": (200, ["--pipeline=100", "--keys=200"]),
+    "gets": (200, ["--pipeline=1000", "--workload=get"]),
+    "fetches": (2000, [f"--command=MGET {' '.join(['__key__'] * 50)}"]),
 }
 UNNAMED = "EVAL \"return redis.call('zrange', 'names', 0, -1)\" 0"
 LONG_REPLIES: dict[str, tuple[int, list[str]]] = {
@@ -140,7 +145,7 @@ def measure(args: argparse.Namespace, store: Store, loads: str) -> bool:
             if name == "unread":
                 stack.enter_context(connect(servers[0].address)).sendall(encode(b"GET", b"long") * 2000)
             else:
-                usual, options = (LOADS | LONG_REPLIES)[name]
+                usual, options = (LOADS | SPANNING | LONG_REPLIES)[name]
                 running.append(bench(args, servers, int(clients or usual), options))
         running.append(bench(args, servers, 1, ["--command=SET lock v"]))
         time.sleep(args.seconds / 4)

@@ -73,8 +73,8 @@ pub mod internal {
         node.ledger()
     }
 
-    /// The nodes that `node` knows to be busy.
-    pub fn busy_nodes(node: &crate::Node) -> &BusyNodes {
+    /// Locks the list of the nodes that `node` knows to be busy.
+    pub fn busy_nodes(node: &crate::Node) -> std::sync::MutexGuard<'_, BusyNodes> {
         node.busy_nodes()
     }
 

@@ -125,7 +125,7 @@ struct Shared {
     clock: OnceLock<fn() -> u64>,
     hybrid_clock: Arc<HybridClock>,
     busy_links: Arc<BusyLinks>,
-    busy_nodes: BusyNodes,
+    busy_nodes: Mutex<BusyNodes>,
     ledger: Mutex<Ledger>,
     command_time: OnceLock<Duration>,
     gate: Gate,
@@ -164,7 +164,7 @@ impl Node {
             clock: OnceLock::new(),
             hybrid_clock: Arc::default(),
             busy_links: Arc::default(),
-            busy_nodes: BusyNodes::default(),
+            busy_nodes: Mutex::default(),
             ledger: Mutex::default(),
             command_time: OnceLock::new(),
             gate: Gate::default(),
@@ -212,8 +212,8 @@ impl Node {
         &self.0.busy_links
     }
 
-    pub(crate) fn busy_nodes(&self) -> &BusyNodes {
-        &self.0.busy_nodes
+    pub(crate) fn busy_nodes(&self) -> std::sync::MutexGuard<'_, BusyNodes> {
+        self.0.busy_nodes.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     pub(crate) fn command_time(&self) -> &OnceLock<Duration> {

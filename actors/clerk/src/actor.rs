@@ -145,18 +145,18 @@ impl Clerk {
         Clerk {
             driver: Driver::new(ClerkCore::new(config, ctx.name().node, contacts, client_ids)),
             servers,
-            excused: (busy_nodes(ctx.node()).excused(), ctx.uptime()),
+            excused: (busy_nodes(ctx.node()).excused, ctx.uptime()),
         }
     }
 
     /// Tells the core what other actors have found.
     fn update(&mut self, ctx: &Context<Self>) {
         self.driver.core_mut().await_readers(ledger(ctx.node()).is_spent(Kind::Replies));
-        let (busy, now) = (busy_nodes(ctx.node()), ctx.uptime());
-        let total = busy.excused();
+        let (total, now) = (busy_nodes(ctx.node()).excused, ctx.uptime());
         let (known, since) = std::mem::replace(&mut self.excused, (total, now));
         if total > known {
-            self.driver.core_mut().excuse(total - known, now, |node| busy.was_busy(node, since));
+            let was_busy = |node| busy_nodes(ctx.node()).was_busy(node, since);
+            self.driver.core_mut().excuse(total - known, now, was_busy);
         }
     }
 

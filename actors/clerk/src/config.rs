@@ -25,8 +25,15 @@ pub struct Config {
 pub struct MemoryBudget(pub(crate) u64);
 
 impl MemoryBudget {
-    /// Only [`Transit::logged_bytes_max`] counts. Servers count their replies, so the clerk reserves no memory for those.
+    /// Converts `transit`, and never calls the closure.
+    #[deprecated(note = "servers count their replies, so nothing is reserved: use `from`")]
     pub fn new(transit: Transit, _reserve: impl Fn(u64) -> bool + Send + Sync + 'static) -> Self {
+        transit.into()
+    }
+}
+
+impl From<Transit> for MemoryBudget {
+    fn from(transit: Transit) -> Self {
         MemoryBudget(transit.logged_bytes_max)
     }
 }

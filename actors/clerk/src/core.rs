@@ -54,7 +54,7 @@ pub struct ClerkCore<U, A> {
     masters: Masters,
     streams: Streams<U>,
     operations: Operations<U>,
-    /// Operations that wait for the first configuration or for room, oldest first.
+    /// Operations that wait for the first configuration, oldest first.
     unplaced: Vec<Submission<U>>,
     calls: Calls<A>,
     waits: Waits<U>,
@@ -198,7 +198,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         if !refusals.is_empty() {
             out.send(Outbound::Outcomes(user, refusals));
         }
-        if self.lacks_configuration() {
+        if !self.unplaced.is_empty() {
             self.ask_master(out);
         }
         out.want_drained();
@@ -258,24 +258,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     fn place(&mut self, submission: Submission<U>) {
         match self.routes.shards() {
-            Some(shards) if !self.operations.postpones(&submission.op, shards) => {
-                self.operations.add(submission, &self.routes)
-            }
-            _ => self.unplaced.push(submission),
+            Some(_) => self.operations.add(submission, &self.routes),
+            None => self.unplaced.push(submission),
         }
-    }
-
-    /// Routes the waiting operations that can proceed now.
-    fn place_waiting(&mut self) {
-        let Some(shards) = self.routes.shards() else { return };
-        if self.unplaced.first().is_some_and(|first| !self.operations.postpones(&first.op, shards))
-        {
-            std::mem::take(&mut self.unplaced).into_iter().for_each(|waiting| self.place(waiting));
-        }
-    }
-
-    fn lacks_configuration(&self) -> bool {
-        !self.unplaced.is_empty() && self.routes.shards().is_none()
     }
 
     fn on_wait(&mut self, token: u64, op: Op, user: U, out: &mut Out<Self>) {
@@ -313,7 +298,6 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 self.ask_master(out);
             }
             self.send(&next.redirects, out);
-            self.place_waiting();
             self.want_fresh_sent(out);
             if let Some(pause) = next.pause {
                 self.wake_within(pause, out);
@@ -336,7 +320,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 self.operations.on_split(&self.routes, out.now);
             }
             out.send(Outbound::Configuration(configuration));
-            self.place_waiting();
+            std::mem::take(&mut self.unplaced).into_iter().for_each(|waiting| self.place(waiting));
             self.send(&self.operations.without_server(&self.routes), out);
         }
         self.follow_master(out);
@@ -357,10 +341,9 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn on_patience(&mut self, out: &mut Out<Self>) {
         self.wakes_at = None;
         self.give_up(out.now, Refusal::NoQuorum, out);
-        self.place_waiting();
         let retries = self.operations.prepare_retries(&mut self.routes, out.now);
         self.send(&retries, out);
-        if self.lacks_configuration() || self.operations.needs_configuration() {
+        if !self.unplaced.is_empty() || self.operations.needs_configuration() {
             self.ask_next_master(out);
         }
         if !self.calls.is_empty() {

@@ -70,7 +70,6 @@ mod masters;
 mod messages;
 mod operations;
 mod order;
-mod progress;
 mod retry_time;
 mod routes;
 mod session;

@@ -28,7 +28,6 @@ use crate::{
     gather,
     messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
-    progress::Progress,
     retry_time::RetryTime,
     routes::{Lane, Routes},
     session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
@@ -102,7 +101,8 @@ pub(crate) struct Operations<U> {
     retry: RetryTime,
     session: Session,
     order: Order,
-    progress: Progress,
+    /// The lowest serial that each recent message has answered, with its server and its time.
+    answered: Vec<(u64, Server, Duration)>,
     messages_sent: u64,
     /// Boxed, because the map moves its values whenever one is removed.
     pending: BTreeMap<u64, Box<Pending<U>>>,
@@ -135,7 +135,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             retry: RetryTime::new(config.retry, config.deadline),
             session: Session::new(client_id),
             order: Order::default(),
-            progress: Progress::default(),
+            answered: vec![],
             messages_sent: 0,
             pending: BTreeMap::new(),
             cost: 0,
@@ -161,17 +161,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         self.session.client_id()
     }
 
+    /// Their number. An operation on several shards counts once.
     pub(crate) fn len(&self) -> usize {
-        self.pending.len()
-    }
-
-    /// Whether an operation is a multi-shard read that must wait for earlier ones. Otherwise their
-    /// parts would crowd out other operations.
-    pub(crate) fn postpones(&self, op: &Op, shards: u16) -> bool {
-        self.parts >= self.config.under_way_max / 2
-            && op.is_read()
-            && op.slots().next().is_some()
-            && spanning::only_shard(op, &self.families, shards).1.is_none()
+        self.pending.len() - self.parts + self.spanning.len()
     }
 
     /// Returns the error for a request that the node's memory cannot take.
@@ -396,7 +388,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         now: Duration,
     ) -> FollowUp {
         let mut next = FollowUp::default();
-        let (limit, oldest) = (self.limit(), self.pending.keys().next().copied().unwrap_or(0));
+        let limit = self.limit();
         for (token, answer) in answers {
             let serial = serial_of(token & !ASKS_SIZE);
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
@@ -472,8 +464,12 @@ impl<U: Clone + PartialEq> Operations<U> {
                     if let Outcome::Done(_) = outcome {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
                         routes.confirm_hint(pending.shard, pending.server, now);
-                        if let Some(server) = pending.server {
-                            self.progress.note(server, serial, oldest, now);
+                        let answer = pending.server.map(|server| (serial, server, now));
+                        let is_covered = |last: &(u64, Server, Duration)| {
+                            last.0 < serial && (Some(last.1), last.2) == (pending.server, now)
+                        };
+                        if !self.answered.last().is_some_and(is_covered) {
+                            self.answered.extend(answer);
                         }
                     }
                     let server =
@@ -567,29 +563,32 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Restarts the deadlines and retries that are due at `time` from the last answer to an earlier operation (CLERK-11).
-    fn follow_progress(&mut self, time: Duration) {
-        let (limit, retry) = (self.limit(), self.retry.get());
+    /// Restarts the deadlines and retries from the last answer to an earlier operation (CLERK-11).
+    fn follow_progress(&mut self) {
+        let (limit, retry, mut latest) = (self.limit(), self.retry.get(), BTreeMap::new());
+        self.answered.sort_unstable();
+        let mut answers = self.answered.drain(..).peekable();
         for (serial, pending) in &mut self.pending {
-            let since = pending.header.since;
-            if since + pending.limit <= time
-                && let Some(at) = self.progress.anywhere(*serial)
-            {
-                pending.limit = pending.limit.max(at.saturating_sub(since) + limit).min(AGE_MAX);
+            while let Some((_, server, at)) = answers.next_if(|answer| answer.0 < *serial) {
+                latest.insert(server, latest.get(&server).map_or(at, |other| at.max(*other)));
             }
-            if pending.retry_at <= time
-                && !is_planted(Bug::WaitIsAnOperation)
-                && pending.attempts.is_last_in_doubt()
-                && let Some(at) = pending.server.and_then(|it| self.progress.at(it, *serial))
+            if let Some(waited) =
+                latest.values().max().map(|at| at.saturating_sub(pending.header.since))
             {
-                pending.retry_at = pending.retry_at.max(at + retry);
+                pending.limit = pending.limit.max(waited + limit).min(AGE_MAX);
+            }
+            if !is_planted(Bug::WaitIsAnOperation)
+                && pending.attempts.is_last_in_doubt()
+                && let Some(at) = pending.server.and_then(|server| latest.get(&server))
+            {
+                pending.retry_at = pending.retry_at.max(*at + retry);
             }
         }
     }
 
     /// Gives up the operations whose deadline is at or before `time`.
     pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
-        self.follow_progress(time);
+        self.follow_progress();
         let limit = self.limit();
         for serial in
             self.serials(|pending| pending.header.since + pending.limit.max(limit) <= time)

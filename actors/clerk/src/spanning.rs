@@ -150,6 +150,10 @@ impl Spanning {
         self.support == Support::Lacking
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.rounds.len()
+    }
+
     pub(crate) fn is_supported(&self) -> bool {
         self.support == Support::Present
     }

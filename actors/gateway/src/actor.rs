@@ -161,7 +161,7 @@ impl Gateway {
         self.info.now_us = self.began_us + ctx.uptime().as_micros() as u64;
         self.info.clock_us = self.config.clock.map_or(self.info.now_us, |clock| clock());
         self.info.uptime_s = self.info.now_us.saturating_sub(self.began_us) / 1_000_000;
-        let (excused, room) = (busy_nodes(ctx.node()).excused(), self.clients.room(&self.info));
+        let (excused, room) = (busy_nodes(ctx.node()).excused, self.clients.room(&self.info));
         self.requests.admission.update(ctx.uptime(), excused, room);
     }
 
@@ -252,7 +252,6 @@ impl Gateway {
         self.info.gauges.tracking_clients = self.caches.clients();
         self.info.gauges.tracked_keys = self.caches.keys();
         self.info.gauges.tracking_readers = self.caches.readers();
-        self.info.gauges.client_bytes = self.clients.bytes() as u64;
     }
 
     /// Reads a client's requests and passes them on. Returns whether they affect more than the

@@ -127,8 +127,8 @@ struct Queue {
     bytes: u64,
     /// The cost in flight that has found no room in the window.
     reserve_used: u64,
-    /// By the virtual time at which their turns would end if all were served at once, and then by arrival.
-    waiting: BTreeSet<(u128, u64, ConnectionId)>,
+    /// By the virtual time at which their turns would end if all were served at once.
+    waiting: BTreeSet<(u128, ConnectionId)>,
     /// The cost that each waiting connection would have been served so far, with 24 binary places.
     virtual_time: u128,
     /// When the first turn after the last answer began, here or in the pool.
@@ -149,14 +149,11 @@ pub(crate) struct Admission {
     lanes: BTreeMap<Lane, Queue>,
     /// The memory of all operations in flight.
     bytes: u64,
-    arrivals: u64,
     refused: Vec<(ConnectionId, Scope)>,
     turn: Turn,
     room: Room,
     now: Duration,
     excused: Duration,
-    /// The time without that in which a node was busy. Work that waits for a long command is not overdue.
-    patient_time: Duration,
 }
 
 impl Admission {
@@ -166,7 +163,6 @@ impl Admission {
         if std::mem::replace(&mut self.excused, excused) < excused {
             self.lanes.values_mut().for_each(|queue| queue.window.on_lag());
         }
-        self.patient_time = self.patient_time.max(now.saturating_sub(excused));
     }
 
     /// The number of connections that wait for a turn.
@@ -194,30 +190,11 @@ impl Admission {
                 (Ticket { is_first: false, ..last }, left)
             }
             Turn::Refused(scope) if lane().scope == scope => return Verdict::Refused,
-            turn => {
-                let (own, all) = (lane(), demand.cost.saturating_mul(1 + followers as u64));
-                let (lane, cost) = (self.route(own), all.min(TURN_COST).max(demand.cost));
-                // Its expected reply may have changed during the wait, or its group may have fallen silent.
-                let is_granted = matches!(turn, Turn::Granted(granted) if granted == lane);
-                let Some(is_in_reserve) =
-                    is_granted.then_some(false).or_else(|| self.request(id, lane, cost))
-                else {
-                    return Verdict::Waits;
-                };
-                let admitted_at = self.now;
-                self.queue(own).silent_since.get_or_insert(admitted_at);
-                (
-                    Ticket {
-                        lane,
-                        scope: own.scope,
-                        demand,
-                        period: 0,
-                        admitted_at,
-                        is_first: true,
-                        is_in_reserve,
-                    },
-                    cost,
-                )
+            _ => {
+                let all = demand.cost.saturating_mul(1 + followers as u64);
+                let cost = all.min(TURN_COST).max(demand.cost);
+                let Some(first) = self.begin_turn(id, lane(), cost) else { return Verdict::Waits };
+                (first, cost)
             }
         };
         let bytes = demand.bytes.max(self.room.bytes_max / OPERATIONS_MAX as u64);
@@ -239,13 +216,13 @@ impl Admission {
 
     /// Returns the next waiting connection that can go on. It has the turn.
     pub(crate) fn next(&mut self) -> Option<ConnectionId> {
-        let (clocks, free) = (self.clocks(), self.free());
+        let free = self.free();
         let refused = self.refused.pop().map(|(id, scope)| (id, Turn::Refused(scope)));
         let mut queues = self.lanes.iter_mut().filter(|(_, it)| !it.waiting.is_empty());
         let granted = |(lane, queue): (&Lane, &mut Queue)| {
-            queue.window.on_time(clocks(*lane));
-            let has_room = queue.window.has_room() && queue.has_memory(*lane, free);
-            Some((has_room.then(|| queue.waiting.pop_first())??.2, Turn::Granted(*lane)))
+            queue.window.on_time(self.now);
+            let (_, id) = queue.has_room(*lane, free).then(|| queue.waiting.pop_first())??;
+            Some((id, Turn::Granted(*lane)))
         };
         let (id, turn) = refused.or_else(|| queues.find_map(granted)).unzip();
         self.turn = turn.unwrap_or_default();
@@ -268,7 +245,7 @@ impl Admission {
             // Otherwise each window of waiting commands would take another deadline to fail.
             Ending::Unanswered if is_overdue && is_silent => {
                 let waiting = std::mem::take(&mut own.waiting).into_iter();
-                self.refused.extend(waiting.map(|(.., id)| (id, scope)));
+                self.refused.extend(waiting.map(|(_, id)| (id, scope)));
             }
             Ending::Unanswered | Ending::Rejected => {}
         }
@@ -277,12 +254,6 @@ impl Admission {
     /// The memory that no lane holds.
     fn free(&self) -> Room {
         Room { bytes_max: self.room.bytes_max.saturating_sub(self.bytes), ..self.room }
-    }
-
-    /// The time of each lane's window. That of the pool never stops, so a long command holds up no other group.
-    fn clocks(&self) -> impl Fn(Lane) -> Duration + use<> {
-        let Admission { now, patient_time, .. } = *self;
-        move |lane| if lane.scope == Scope::Pool { now } else { patient_time }
     }
 
     /// The lane in which work of the lane `own` waits: the pool, unless its group is silent.
@@ -296,28 +267,34 @@ impl Admission {
     }
 
     fn queue(&mut self, lane: Lane) -> &mut Queue {
-        let time = self.clocks()(lane);
         let queue = self.lanes.entry(lane).or_default();
-        queue.window.on_time(time);
+        queue.window.on_time(self.now);
         queue
     }
 
-    /// Returns whether a turn that may begin at once is in the reserve. Otherwise the connection waits.
-    fn request(&mut self, id: ConnectionId, lane: Lane, cost: u64) -> Option<bool> {
-        self.arrivals += 1;
-        let (free, arrival) = (self.free(), self.arrivals);
+    /// Returns the first ticket of a turn, still without a demand. Otherwise the connection waits.
+    fn begin_turn(&mut self, id: ConnectionId, own: Lane, cost: u64) -> Option<Ticket> {
+        let (lane, free, admitted_at) = (self.route(own), self.free(), self.now);
+        // Its expected reply may have changed during the wait, or its group may have fallen silent.
+        let is_granted = matches!(self.turn, Turn::Granted(granted) if granted == lane);
         let queue = self.queue(lane);
-        let fits =
-            queue.waiting.is_empty() && queue.window.has_room() && queue.has_memory(lane, free);
-        if fits || queue.reserve_used + cost <= RESERVE_COST {
-            return Some(!fits);
+        let is_in_reserve =
+            !is_granted && (!queue.waiting.is_empty() || !queue.has_room(lane, free));
+        if is_in_reserve && queue.reserve_used + cost > RESERVE_COST {
+            queue.waiting.insert((queue.virtual_time + u128::from(cost << 24), id));
+            return None;
         }
-        queue.waiting.insert((queue.virtual_time + u128::from(cost << 24), arrival, id));
-        None
+        self.queue(own).silent_since.get_or_insert(admitted_at);
+        let (scope, demand) = (own.scope, Demand::default());
+        Some(Ticket { lane, scope, demand, period: 0, admitted_at, is_first: true, is_in_reserve })
     }
 }
 
 impl Queue {
+    fn has_room(&self, lane: Lane, room: Room) -> bool {
+        self.window.has_room() && self.has_memory(lane, room)
+    }
+
     fn has_memory(&self, lane: Lane, room: Room) -> bool {
         // An empty lane always goes on, however large its operation is.
         self.bytes < room.bytes_max.max(1) && !(lane.is_large && room.awaits_readers)

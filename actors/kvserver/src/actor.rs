@@ -128,7 +128,7 @@ impl KvServer {
         step: impl FnOnce(&mut Relay, Duration) -> Deliveries,
     ) {
         let Some(Relaying { relay, servers, .. }) = &mut self.relaying else { return };
-        relay.excused = busy_nodes(ctx.node()).excused();
+        relay.excused = busy_nodes(ctx.node()).excused;
         for ((group, node), messages) in step(relay, ctx.uptime()) {
             // Send newer message types separately, so that an older node can still decode the rest.
             let (old, new): (Vec<_>, Vec<_>) =

@@ -80,7 +80,7 @@ impl Credit {
 /// Finds a credit at which a replica that is behind gains on its group.
 #[derive(Default)]
 pub(crate) struct CatchUpCredit {
-    credit: Option<u64>,
+    pub(crate) credit: Option<u64>,
     /// The start of the period, with the lag and the written bytes then.
     start: Option<(Duration, u64, u64)>,
 }
@@ -88,10 +88,7 @@ pub(crate) struct CatchUpCredit {
 impl CatchUpCredit {
     /// Notes the bytes by which a replica lags, if any does, and all bytes that the group has written.
     pub(crate) fn observe(&mut self, lag: Option<u64>, written: u64, now: Duration) {
-        let Some(lag) = lag else {
-            *self = CatchUpCredit::default();
-            return;
-        };
+        let Some(lag) = lag else { return *self = CatchUpCredit::default() };
         let (since, former_lag, before) = *self.start.get_or_insert((now, lag, written));
         if now < since + PERIOD {
             return;
@@ -104,10 +101,6 @@ impl CatchUpCredit {
             self.credit = self.credit.and_then(|credit| credit.checked_add(credit / 2));
         }
         self.start = Some((now, lag, written));
-    }
-
-    pub(crate) fn get(&self) -> Option<u64> {
-        self.credit
     }
 }
 
@@ -127,13 +120,13 @@ mod tests {
                 (CatchUpCredit::default(), 1000 << 20, 0, 20);
             let seconds = (0..1000).find(|second| {
                 credit.observe(Some(lag), written, Duration::from_secs(*second));
-                let new = credit.get().unwrap_or(u64::MAX).min(20 << 20);
+                let new = credit.credit.unwrap_or(u64::MAX).min(20 << 20);
                 (written, slowest) = (written + new, slowest.min(new >> 20));
                 lag = (lag + new).saturating_sub(replayed_mib << 20);
                 lag == 0
             });
             credit.observe(None, written, Duration::MAX);
-            assert_eq!(credit.get(), None);
+            assert_eq!(credit.credit, None);
             (seconds, slowest)
         };
         assert_eq!([30, 20, 10].map(chase), [(Some(99), 20), (Some(104), 10), (Some(219), 5)]);

@@ -94,8 +94,8 @@ impl CommandPath {
         let clerk_config = ClerkConfig {
             retry: Duration::from_millis(if settings.lossy_network { 100 } else { 500 }),
             deadline: Some(Duration::from_millis(settings.request_deadline_ms)),
-            // Half is for the parts of reads on several groups. The rest exceeds what the gateway admits.
-            under_way_max: 3 * OPERATIONS_MAX,
+            // That exceeds what the gateway admits.
+            under_way_max: 2 * OPERATIONS_MAX,
             sessions: true,
         };
         let (users, known) = (gateway.clone(), members.clone());
@@ -135,7 +135,7 @@ impl CommandPath {
                 started: Some(started.clone()),
                 configured: Some(configured.clone()),
             };
-            let budget = tier.as_ref().map(|tier| MemoryBudget::new(tier.transit(), |_| true));
+            let budget = tier.as_ref().map(|tier| MemoryBudget::from(tier.transit()));
             let clerk = Clerk::new(clerk_config, servers, ctx).within(budget);
             if finds_families { clerk.sampling(ctx) } else { clerk }
         });

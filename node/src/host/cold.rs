@@ -39,23 +39,8 @@ fn memory_bytes(extras: &Extras) -> u64 {
     Some(site(extras).memory_bytes).filter(|bytes| *bytes > 0).unwrap_or(ASSUMED_BYTES)
 }
 
-/// The memory of a node that keeps values on disk.
-#[derive(Clone, Copy)]
-pub(crate) struct ColdBudget(u64);
-
-impl ColdBudget {
-    /// Returns `None` if the node keeps all values in memory.
-    pub(crate) fn of(extras: &Extras) -> Option<ColdBudget> {
-        extras.values_on_disk.then(|| ColdBudget(memory_bytes(extras)))
-    }
-
-    /// The bytes for keys and values.
-    pub(crate) fn data_bytes(self) -> u64 {
-        self.0 / DATA_PART
-    }
-
-    /// The bytes that the groups' logs share.
-    pub(crate) fn log_bytes(self) -> u64 {
-        self.0 / LOG_PART
-    }
+/// The bytes for keys and values, and those that the groups' logs share, if the node keeps values on disk.
+pub(crate) fn budget(extras: &Extras) -> Option<(u64, u64)> {
+    let bytes = extras.values_on_disk.then(|| memory_bytes(extras))?;
+    Some((bytes / DATA_PART, bytes / LOG_PART))
 }

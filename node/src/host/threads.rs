@@ -26,7 +26,7 @@ use quorate_runtime::{Fatal, Limits, Mailbox, Node, PendingActor, Sender};
 use crate::{
     error::NodeError,
     host::{
-        cold::{ColdBudget, is_under_pressure},
+        cold::{self, is_under_pressure},
         resources::{Resources, random},
     },
 };
@@ -73,7 +73,7 @@ impl Host {
         let subscribers = JournalSubscribers::default();
         let (journal_thread, journal) = journal(resources, &node, subscribers.clone())?;
         let cold =
-            ColdBudget::of(&resources.extras).map(|budget| cold_tier(resources, &node, budget));
+            cold::budget(&resources.extras).map(|budget| cold_tier(resources, &node, budget));
         let (cold_threads, cold) = cold.transpose()?.unzip();
         let (files_thread, files) = files(resources, &node, subscribers.clone(), cold.clone())?;
         let threads = [journal_thread, files_thread]
@@ -173,12 +173,11 @@ pub(crate) fn giving_way<T: Send>(start: impl FnOnce() -> io::Result<T> + Send) 
 fn cold_tier(
     resources: &Resources,
     node: &Node,
-    budget: ColdBudget,
+    (data_bytes, log_bytes): (u64, u64),
 ) -> Result<([Arbiter; 2], ColdTier), NodeError> {
     let (disk, node, dir) = (resources.disk.clone(), node.clone(), resources.config.dir.clone());
-    let (fetcher, tier) = on_thread(move || {
-        ColdTier::spawn(&node, disk, &dir, budget.data_bytes(), budget.log_bytes()).0
-    })?;
+    let (fetcher, tier) =
+        on_thread(move || ColdTier::spawn(&node, disk, &dir, data_bytes, log_bytes).0)?;
     tier.watch_pressure(is_under_pressure);
     let own = tier.clone();
     let (scanner, _) = on_thread(move || own.spawn_scanner())?;

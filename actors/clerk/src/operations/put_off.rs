@@ -15,7 +15,7 @@ use super::Operations;
 use crate::{
     routes::Routes,
     session::PAUSE,
-    submission::{Header, Submission, UNORDERED},
+    submission::{Submission, UNORDERED},
 };
 
 /// A longer reply to a write is counted.
@@ -47,29 +47,17 @@ impl PutOff {
 impl<U: Clone + PartialEq> Operations<U> {
     /// Tells the replicas that they can drop very long replies. Any further write would, but none may come.
     pub(super) fn send_receipts(&mut self, routes: &Routes, now: Duration) {
-        let oldest =
-            |pending: &BTreeMap<u64, _>| pending.keys().next().copied().unwrap_or(u64::MAX);
-        while let Some(first) =
-            self.kept.first_entry().filter(|it| *it.key() < oldest(&self.pending))
+        while let Some(first) = self.kept.first_entry()
+            && self.pending.keys().next().is_none_or(|oldest| first.key() < oldest)
         {
-            let (Submission { op, header }, bytes) = first.remove();
+            let (Submission { op, mut header }, bytes) = first.remove();
             self.put_off.kept_bytes -= bytes;
             if bytes > REPLY_BYTES_MAX / 8 {
                 let ops = op.keys().take(1).map(|key| Op::command(["exists".into(), key.clone()]));
-                let header = Header {
-                    stream: UNORDERED,
-                    since: now,
-                    is_receipt: true,
-                    may_bundle: false,
-                    ..header
-                };
-                self.add(
-                    Submission {
-                        op: Op::Atomic { conditions: vec![], ops: ops.collect() },
-                        header,
-                    },
-                    routes,
-                );
+                let op = Op::Atomic { conditions: vec![], ops: ops.collect() };
+                (header.stream, header.since) = (UNORDERED, now);
+                (header.is_receipt, header.may_bundle) = (true, false);
+                self.add(Submission { op, header }, routes);
             }
         }
     }

@@ -726,6 +726,18 @@ fn many_long_pipelines_get_few_bundles_and_no_refusal() {
 }
 
 #[test]
+fn read_of_several_groups_counts_once_towards_the_limit_of_operations() {
+    scene(async |scene| {
+        for at in 0..65 {
+            let read = of_keys("sinter", &[key(0), key(2)]);
+            scene.submit_in((1 + at) | MAY_BUNDLE, [(at, read)]).await;
+        }
+        assert_eq!(scene.sent().len(), 128);
+        assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
+    });
+}
+
+#[test]
 fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
     scene(async |scene| {
         scene.submit_in(1, (0..65).map(|at| (at, put(0, "v")))).await;

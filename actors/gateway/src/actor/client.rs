@@ -36,8 +36,8 @@ pub(super) struct Client {
     pub(super) paused: bool,
     /// The client is in the gateway's queue of throttled clients.
     pub(super) waits: bool,
-    /// Bytes of its unfinished requests.
-    pub(super) input: usize,
+    /// Bytes of its unfinished requests, beyond what each client may have.
+    pub(super) excess: usize,
     /// The update of the users that the client is waiting for.
     pub(super) awaited_users: Option<WaitCondition>,
     pub(super) tally: crate::Tally,
@@ -73,7 +73,7 @@ impl Client {
             only_writes: false,
             paused: false,
             waits: false,
-            input: 0,
+            excess: 0,
             awaited_users: None,
             tally: crate::Tally::default(),
             active: now,

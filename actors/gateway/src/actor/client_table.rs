@@ -132,12 +132,13 @@ impl ClientTable {
 
     /// Resumes reading from a client, within the limit on the input of all clients.
     pub(super) fn read_on(&mut self, id: ConnectionId, node: &mut NodeInfo) {
-        let memory = ClientMemory::of(node);
-        (self.throttle.input_max, self.throttle.free) = (memory.input, memory.free_input);
-        if let Some(client) = self.clients.get_mut(&id)
-            && self.throttle.read_on(id, client, &self.logins).is_err()
-        {
-            self.turn_away(id, logins::TOO_MUCH, node);
+        self.throttle.memory = ClientMemory::of(node);
+        if let Some(client) = self.clients.get_mut(&id) {
+            self.throttle.read_on(id, client);
+            // A stranger in the queue would delay the clients that have logged in.
+            if client.waits && !self.throttle.has_room() && self.logins.has(id) {
+                self.turn_away(id, logins::TOO_MUCH, node);
+            }
         }
         self.throttle.resume(&mut self.clients);
     }
@@ -284,11 +285,6 @@ impl ClientTable {
     /// Takes the clients that were disconnected since the last call.
     pub(super) fn take_closed(&mut self) -> impl Iterator<Item = ConnectionId> {
         self.closed.drain(..)
-    }
-
-    /// Bytes of all unfinished requests and unread replies.
-    pub(super) fn bytes(&self) -> usize {
-        self.throttle.input_bytes() + self.unread
     }
 
     fn count(&self, node: &mut NodeInfo) {

@@ -109,8 +109,10 @@ impl Reports {
             node.rates = rates;
         }
         let largest = |bytes: fn(&Client) -> usize| clients.values().map(bytes).max().unwrap_or(0);
-        node.gauges.client_input_max = largest(|client| client.input) as u64;
+        node.gauges.client_input_max = largest(|client| client.connection.input_bytes()) as u64;
         node.gauges.client_output_max = largest(|client| client.unread) as u64;
+        node.gauges.client_bytes =
+            clients.values().map(|it| (it.connection.input_bytes() + it.unread) as u64).sum();
     }
 
     /// Finds what has limited the node since the last time, unless that was just now.

@@ -2,120 +2,78 @@
 
 use std::collections::VecDeque;
 
-use super::{
-    client::{Client, Clients},
-    logins::PendingLogins,
-};
-use crate::{ConnectionId, socket::READ_BYTES};
-
-/// A client must be disconnected: it sent too much before logging in.
-pub(super) struct TooMuchInput;
+use super::client::{Client, Clients};
+use crate::{ConnectionId, client_memory::ClientMemory, socket::READ_BYTES};
 
 /// Decides which clients are read.
 #[derive(Default)]
 pub(super) struct Throttle {
-    /// Bytes of all clients' unfinished requests.
-    input: usize,
-    /// Above this, clients with large inputs are read one at a time.
-    pub(super) input_max: usize,
-    /// A client with at most this much pending input is never throttled.
-    pub(super) free: usize,
-    /// Throttled clients with large inputs. Reading resumes when there is room.
+    /// The sum of the clients' [`Client::excess`].
+    excess: usize,
+    pub(super) memory: ClientMemory,
+    /// The clients with large inputs that wait to be read.
     waiting: VecDeque<ConnectionId>,
-    /// The one client that is read despite the input limit, and its input size at the last check.
-    /// This lets requests complete one at a time and free memory.
+    /// The one client that is read beyond the limit, so that its request ends and frees memory. With its excess at the last look.
     favoured: Option<(ConnectionId, usize)>,
 }
 
 impl Throttle {
-    /// Resumes reading from a client if its connection wants input and is not throttled.
-    pub(super) fn read_on(
-        &mut self,
-        id: ConnectionId,
-        client: &mut Client,
-        logins: &PendingLogins,
-    ) -> Result<(), TooMuchInput> {
-        let input = client.connection.input_bytes();
-        self.input = self.input - std::mem::replace(&mut client.input, input) + input;
-        let is_favoured = self.favoured.is_some_and(|(favoured, _)| favoured == id);
-        if is_favoured && input <= self.free {
-            self.favoured = None;
-        }
-        if input <= self.free {
-            client.socket.limit_reads(self.free);
+    /// Reads on from a client that wants input, or queues it for [`Throttle::resume`].
+    pub(super) fn read_on(&mut self, id: ConnectionId, client: &mut Client) {
+        let (input, free) = (client.connection.input_bytes(), self.memory.free_input);
+        // Each client may send one more read before it waits. That of a crowd would else fill the limit for good.
+        let excess = input.saturating_sub(2 * free);
+        self.excess = self.excess - std::mem::replace(&mut client.excess, excess) + excess;
+        if input <= free {
+            self.favoured.take_if(|(favoured, _)| *favoured == id);
+            client.socket.limit_reads(free);
         }
         if !client.paused || client.waits || !client.connection.wants_input() {
-            return Ok(());
+            return;
         }
-        if input > self.free && !self.has_room() && !is_favoured {
-            if logins.has(id) {
-                // Queueing this client would delay authenticated clients.
-                return Err(TooMuchInput);
-            }
+        if input <= free || self.favoured.is_some_and(|(favoured, _)| favoured == id) {
+            client.read_on();
+        } else {
             client.waits = true;
             self.waiting.push_back(id);
-        } else {
-            self.read(client);
         }
-        Ok(())
     }
 
-    /// Whether the clients are so many that one full read from each would not fit.
-    fn is_crowded(&self) -> bool {
-        self.free < READ_BYTES
+    pub(super) fn has_room(&self) -> bool {
+        self.excess <= self.memory.input
     }
 
-    fn has_room(&self) -> bool {
-        // What a crowd has sent before it was throttled would otherwise fill the limit for good.
-        let unthrottled = if self.is_crowded() { self.waiting.len() * 2 * self.free } else { 0 };
-        self.input <= self.input_max + unthrottled
-    }
-
-    /// In a crowd, only a large input gets a full read, which counts at once.
-    fn read(&mut self, client: &mut Client) {
-        let is_full = self.is_crowded() && client.input > self.free;
-        if is_full {
-            (self.input, client.input) = (self.input + READ_BYTES, client.input + READ_BYTES);
-        }
-        client.socket.limit_reads(if is_full { READ_BYTES } else { self.free });
-        client.read_on();
-    }
-
+    /// Gives each waiting client a full read, which counts at once.
     pub(super) fn resume(&mut self, clients: &mut Clients) {
-        while let Some(id) = self.waiting.front().copied() {
-            let has_room = self.has_room();
-            if !has_room && self.favoured.is_some() {
-                return;
-            }
-            self.waiting.pop_front();
+        while (self.has_room() || self.favoured.is_none())
+            && let Some(id) = self.waiting.pop_front()
+        {
             let Some(client) = clients.get_mut(&id) else { continue };
-            client.waits = false;
-            self.read(client);
-            if !has_room && client.input > self.free {
-                self.favoured = Some((id, client.input));
+            if client.connection.input_bytes() > self.memory.free_input {
+                (self.excess, client.excess) =
+                    (self.excess + READ_BYTES, client.excess + READ_BYTES);
+                self.favoured = self.favoured.or((!self.has_room()).then_some((id, client.excess)));
+                client.socket.limit_reads(READ_BYTES);
             }
+            client.waits = false;
+            client.read_on();
         }
     }
 
-    /// Revokes the favoured client's priority if it sent nothing, so that it cannot stall the
-    /// others.
+    /// Ends the favour of a client that has sent nothing, so that it cannot stall the others.
     pub(super) fn look_at_favoured(&mut self, clients: &mut Clients) {
-        let Some((id, before)) = self.favoured else { return };
-        let now = clients.get(&id).map_or(before, |client| client.input);
-        // It is not its fault if a large request waits in this node.
-        let awaits_reply =
-            clients.get(&id).is_some_and(|client| client.connection.running_bytes() > self.free);
-        self.favoured = (now != before || awaits_reply).then_some((id, now));
+        self.favoured = self.favoured.and_then(|(id, before)| {
+            let client = clients.get(&id)?;
+            // It is not its fault if a large request waits in this node.
+            let awaits_reply = client.connection.running_bytes() > self.memory.free_input;
+            (client.excess != before || awaits_reply).then_some((id, client.excess))
+        });
         self.resume(clients);
     }
 
     /// Releases the input of a disconnected client.
     pub(super) fn forget(&mut self, id: ConnectionId, client: &Client) {
-        self.input -= client.input;
+        self.excess -= client.excess;
         self.favoured.take_if(|(favoured, _)| *favoured == id);
-    }
-
-    pub(super) fn input_bytes(&self) -> usize {
-        self.input
     }
 }

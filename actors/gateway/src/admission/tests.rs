@@ -168,13 +168,15 @@ fn missed_deadline_refuses_the_waiting_commands_of_its_lane_only_if_none_was_ans
 }
 
 #[test]
-fn nothing_more_is_admitted_while_a_long_command_runs() {
-    let (mut node, long) = (Node::default(), Duration::from_secs(5));
+fn few_scripts_are_admitted_while_a_long_command_runs() {
+    let mut node = Node::default();
     node.add(0..1000, WRITES, script());
     let before = node.in_flight.len();
-    node.admission.update(long, long, ROOMY);
-    node.serve_waiting();
-    assert_eq!(node.in_flight.len(), before);
+    for time in (1..=50).map(|period| period * Duration::from_millis(100)) {
+        node.admission.update(time, time, ROOMY);
+        node.serve_waiting();
+    }
+    assert!(node.in_flight.len() <= before + 50, "{} are in flight", node.in_flight.len());
 }
 
 /// Offers operations of a pipeline until one has to wait. Returns for each whether it began a turn.

@@ -82,7 +82,7 @@ pub(super) struct Spool {
     leases: BTreeMap<NodeId, Lease>,
     /// Whether a checkpoint is being fetched from this node, by a replica that may have no lease yet.
     is_fetched: bool,
-    credit: CatchUpCredit,
+    catch_up: CatchUpCredit,
 }
 
 impl Spool {
@@ -183,11 +183,11 @@ impl Spool {
             };
             counts.then_some(lag)
         });
-        self.credit.observe(lags.max(), self.recorded_bytes, now);
+        self.catch_up.observe(lags.max(), self.recorded_bytes, now);
     }
 
     pub(super) fn credit(&self) -> Option<u64> {
-        self.credit.get()
+        self.catch_up.credit
     }
 }
 
