@@ -5,7 +5,7 @@
 #   benches/all.sh throughput threads          some of them
 #   BASELINE=/path/to/quorate benches/all.sh   each beside an older build
 #
-# Environment: BASELINE, VALKEY (the path of valkey-server), and those of lib.sh. Each script lists what it needs.
+# Environment: BASELINE, REDIS and VALKEY (the paths of redis-server 8.8 and valkey-server), and those of lib.sh. Each script lists what it needs.
 set -euo pipefail
 # shellcheck source=lib.sh disable=SC1091
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -102,6 +102,10 @@ queues() { run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --tur
 import() { each import PARTS='single gigabyte'; }
 
 commands() {
+    run python3 benches/costs.py "$new" "${REDIS:-redis-server}"
+    run python3 benches/large.py memory "$new" --redis "${REDIS:-redis-server}"
+    run python3 benches/large.py history "$new"
+    run python3 benches/large.py bitmap "$new"
     run env ROUNDS=5 benches/types.sh
     run env ROUNDS=3 benches/tls.sh
     each inspect RUNS=7 CLIENTS=64

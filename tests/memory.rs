@@ -174,7 +174,11 @@ fn test_mem_put_many_clients_reliable() {
 }
 
 fn execute(machine: &mut Machine, line: &str) -> Value {
-    let args: Vec<Bytes> = line.split(' ').map(|word| word.to_string().into()).collect();
+    execute_args(machine, line.split(' ').map(|word| word.to_string().into()).collect())
+}
+
+fn execute_args(machine: &mut Machine, args: Vec<Bytes>) -> Value {
+    let name = args[0].clone();
     let is_read = commands::find(&args[0]).expect("a command").part(&args).is_read();
     let command =
         Op::Redis(RedisCall { args, is_read, unix_us: 1 << 50, ..RedisCall::default() }).into();
@@ -182,7 +186,7 @@ fn execute(machine: &mut Machine, line: &str) -> Value {
     let reply = if is_read { machine.read(at, &command) } else { Some(machine.apply(at, command)) };
     match reply {
         Some(Reply::Redis(value)) => value,
-        other => panic!("{line:.40}: {other:?}"),
+        other => panic!("{name:?}: {other:?}"),
     }
 }
 
@@ -262,4 +266,104 @@ fn xinfo_refuses_a_long_pending_list_before_it_has_read_all() {
     let (reply, bytes) = with_peak(|| run("xinfo stream x full count 0"));
     assert!(matches!(reply, Value::Error(text) if text.ends_with(b"ask for fewer")));
     assert!(bytes < 90_000_000, "{bytes} bytes");
+}
+
+/// Runs the cases of `benches/costs.txt` that the store executes, on keys of this many elements.
+/// Returns the most bytes that each had allocated, and the size of its commands and replies.
+fn allocations(size: usize) -> Vec<(&'static str, usize, usize)> {
+    let words = |line: &str| -> Vec<Bytes> {
+        let line =
+            line.replace("{size}", &size.to_string()).replace("{half}", &(size / 2).to_string());
+        let line = line.replace("{text}", &"0123456789".repeat(10 * size));
+        let split = |(at, part): (usize, &str)| match at % 2 {
+            0 => part.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect(),
+            _ => vec![Bytes::from(part.to_owned())],
+        };
+        line.split('"').enumerate().flat_map(split).collect()
+    };
+    let is_executed = |line: &&str| {
+        let is_stored = |args: Vec<Bytes>| {
+            commands::find(&args[0])
+                .is_some_and(|it| !["scripting", "server", "connection"].contains(&it.group))
+        };
+        !["{dump}", "{script}", "{librar"].iter().any(|it| line.contains(it))
+            && line.split(" ; ").map(words).all(is_stored)
+    };
+    let lines = include_str!("../benches/costs.txt").lines();
+    let mut made = Machine::whole();
+    made.on_feature_level(FeatureLevel::NEWEST);
+    for maker in lines.clone().filter(|line| line.starts_with(['+', '='])) {
+        let command = maker[2..].replace(['[', ']'], "");
+        let count =
+            if maker.starts_with('+') { size } else { usize::from(is_executed(&&*command)) };
+        (1..=count).for_each(|n| {
+            _ = execute_args(&mut made, words(&command.replace("{n}", &n.to_string())))
+        });
+    }
+    let cases = lines
+        .filter(|line| line.starts_with(char::is_uppercase))
+        .filter_map(|line| line.split(" ~ ").next());
+    let measure = |case: &'static str| {
+        let mut machine = made.clone();
+        let mut run = || {
+            let commands = Vec::from_iter(case.split(" ; ").map(words));
+            let sent = commands.iter().flatten().map(Bytes::len).sum::<usize>();
+            let (replies, peak) = with_peak(|| {
+                Value::Array(
+                    commands.into_iter().map(|args| execute_args(&mut machine, args)).collect(),
+                )
+            });
+            (case, peak, sent + format!("{replies:?}").len())
+        };
+        // The first run copies what it shares with `made`.
+        run();
+        run()
+    };
+    cases.filter(is_executed).map(measure).collect()
+}
+
+#[test]
+fn command_allocates_no_more_on_a_larger_key_unless_redis_visits_all_of_it() {
+    let visits_all = "BITOP DIGEST PFCOUNT PFMERGE SORT SORT_RO SDIFF SDIFFSTORE SINTERSTORE SUNIONSTORE ZDIFF ZDIFFSTORE \
+        ZINTERSTORE ZRANGESTORE ZREMRANGEBYSCORE ZUNIONSTORE GEOSEARCH GEOSEARCHSTORE";
+    let _alone = alone();
+    let (small, large) = (allocations(300), allocations(sized(6000, 30_000) as usize));
+    assert!(small.len() > 180, "only {} cases", small.len());
+    let is_dear = |((case, small, _), (_, large, traffic)): &(
+        &(&str, usize, usize),
+        &(&str, usize, usize),
+    )| {
+        !visits_all.split(' ').any(|name| case.split(' ').next() == Some(name))
+            && *large > 3 * small + 8 * traffic + 8192
+    };
+    let dear = Vec::from_iter(small.iter().zip(&large).filter(is_dear));
+    assert!(dear.is_empty(), "{dear:#?}");
+}
+
+#[test]
+fn small_collections_take_little_memory_and_say_how_much() {
+    const KEYS: usize = 100_000;
+    let _alone = alone();
+    for line in [
+        "hset k# name ann age 42 city Berlin plan free visits #",
+        "sadd k# red green blue t#",
+        "zadd k# 1 ann 2.5 bob # eve",
+        "rpush k# home cart help p#",
+    ] {
+        let mut machine = Machine::whole();
+        machine.on_feature_level(FeatureLevel::NEWEST);
+        let mut fill = |keys: std::ops::Range<usize>| {
+            keys.for_each(|key| _ = execute(&mut machine, &line.replace('#', &key.to_string())));
+            HEAP.current_usage()
+        };
+        let (before, after) = (fill(0..KEYS), fill(KEYS..2 * KEYS));
+        let Value::Integer(said) = execute(&mut machine, "memory usage k123456") else {
+            panic!("no size")
+        };
+        let (each, said) = ((after - before) / KEYS, said as usize);
+        assert!(
+            each < 170 && each.abs_diff(said) < each / 4,
+            "{line}: {each} bytes, and it says {said}"
+        );
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::{cell::LazyCell, collections::BTreeSet, ops::RangeInclusive};
 
+use quorate_kvserver::commands::config::SWAP;
 use quorate_kvserver::{Changes, Command, Database, Key, KeyEvent, Op};
 use quorate_protocol::decode;
 use quorate_rsm::core::Batch;
@@ -114,7 +115,12 @@ fn changes_of(
         key: Some(key),
     };
     let mut all = Vec::from_iter(changes.events.into_iter().filter(is_chosen).map(of_key));
-    let named = calls.iter().filter_map(|call| Some((call.command()?.name, call.database)));
+    let named = calls.iter().filter_map(|call| match call.command()?.name {
+        "config|set" if call.args.get(2).is_some_and(|word| word == SWAP) => {
+            Some((SWAP, call.database))
+        }
+        name => Some((name, call.database)),
+    });
     let named = Vec::from_iter(named);
     let mut flushes = Vec::from_iter(named.iter().filter(|(name, _)| FLUSHES.contains(name)));
     if flushes.is_empty() && changes.has_more {

@@ -156,6 +156,7 @@ fn restore(args: Args) -> Done {
         );
         return Err(Failure::refused(text));
     }
+    sender.restore_databases(decoder.settings())?;
     sender.floor = sender.set_floor(there > 0)?;
     if sender.floor.is_none() {
         // Failing to print this line must not stop the restore.

@@ -19,6 +19,8 @@ mod message;
 mod name;
 pub mod pending;
 pub mod planted_bugs;
+#[doc(hidden)]
+pub mod pulse;
 mod quorum;
 mod sharding;
 mod version;

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 /// | 16 | d25a698 | the stamps of hybrid clocks between cluster actors; stamps in batches; `Report` and `Decision` between archivers |
 /// | 17 | 64d3c8d | spools |
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
+/// | 19 | LEVEL7 | no message; its nodes support feature level 7 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -33,7 +34,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(18);
+    pub const NEWEST: Protocol = Protocol(19);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -74,6 +75,7 @@ impl fmt::Display for Protocol {
 /// | 4 | 44caa65 | a store is sharded, its groups change, and its shards move while it serves |
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
+/// | 7 | LEVEL7 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -84,13 +86,15 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(6);
+    pub const NEWEST: FeatureLevel = FeatureLevel(7);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
     pub const ONE_STORE: FeatureLevel = FeatureLevel(5);
     /// The first level at which a log entry puts its further commands off once its replies are long.
     pub const REPLY_BUDGET: FeatureLevel = FeatureLevel(6);
+    /// The first level at which commands on long strings, whole databases and long scripts cost only what they touch.
+    pub const LOW_COSTS: FeatureLevel = FeatureLevel(7);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

@@ -15,6 +15,7 @@ mod cold;
 mod common;
 mod connections;
 mod copies;
+mod costs;
 mod deltas;
 mod descriptors;
 mod differential;

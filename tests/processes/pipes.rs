@@ -45,7 +45,7 @@ fn data_reaches_another_store_through_pipes() {
 #[test]
 fn a_broken_pipe_fails_on_both_sides() {
     let cluster = Cluster::started(1);
-    ask::<()>(&cluster, 0, &["SETRANGE", "key", "2999999", "x"]);
+    ask::<()>(&cluster, 0, &["SET", "key", &"x".repeat(3_000_000)]);
     let (code, said) = shell(&format!(
         "quorate backup --debug http://{} --out - | head -c 1000 | quorate verify -; echo \"codes ${{PIPESTATUS[*]}}\"",
         cluster.debug(0)

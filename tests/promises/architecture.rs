@@ -441,8 +441,9 @@ fn cores_and_messages_use_no_io_clock_or_randomness() {
             .any(|name| path.ends_with(name));
         is_core || (is_actor && is_data) || others.iter().any(|start| path.starts_with(start))
     };
-    // The planted bug is the only state that is not passed in messages.
-    let pure = |path: &str| pure(path) && path != "protocol/src/planted_bugs.rs";
+    // The planted bug and the watchdog's pulse are the only state that is not passed in messages.
+    let apart = ["protocol/src/planted_bugs.rs", "protocol/src/pulse.rs"];
+    let pure = |path: &str| pure(path) && !apart.contains(&path);
     let sources: Vec<_> = sources().into_iter().filter(|(path, _)| pure(path)).collect();
     let cores = sources.iter().filter(|(path, _)| path.ends_with("/core.rs")).count();
     assert!(cores >= 6, "the cores have moved: {cores} are left; tell this test where they are");

@@ -1,6 +1,9 @@
 //! Subscriptions to channels and patterns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound::{Included, Unbounded},
+};
 
 use bytes::Bytes;
 use quorate_kvserver::{Publication, commands::glob, users::User};
@@ -45,10 +48,45 @@ impl Channels {
         self.0.get(&kind).into_iter().flatten()
     }
 
+    /// The names of a kind that begin with a prefix.
+    fn names_with<'a>(
+        &'a self,
+        kind: Kind,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = (&'a Bytes, &'a BTreeSet<u64>)> {
+        let names = self
+            .0
+            .get(&kind)
+            .into_iter()
+            .flat_map(move |names| names.range::<[u8], _>((Included(prefix), Unbounded)));
+        names.take_while(move |(name, _)| name.starts_with(prefix))
+    }
+
+    /// The patterns that may match a channel, in order. Up to its first special character, each is a prefix of the channel.
+    fn candidates<'a>(
+        &'a self,
+        channel: &[u8],
+        least: usize,
+    ) -> BTreeMap<&'a Bytes, &'a BTreeSet<u64>> {
+        let (mut found, mut prefix) = (BTreeMap::new(), channel[..least].to_vec());
+        while let Some((first, clients)) = self.names_with(Kind::Pattern, &prefix.clone()).next() {
+            if *first == channel {
+                found.insert(first, clients);
+            }
+            for special in b"*?[\\" {
+                found.extend(self.names_with(Kind::Pattern, &[&prefix, &[*special][..]].concat()));
+            }
+            let Some(next) = channel.get(prefix.len()) else { break };
+            prefix.push(*next);
+        }
+        found
+    }
+
     /// Whether any subscribed channel or pattern starts with the keyspace event prefix.
     pub fn hear_key_events(&self) -> bool {
-        let mut names = self.names(Kind::Channel).chain(self.names(Kind::Pattern));
-        names.any(|(name, _)| name.starts_with(KEY_EVENTS))
+        [Kind::Channel, Kind::Pattern]
+            .iter()
+            .any(|kind| self.names_with(*kind, KEY_EVENTS).next().is_some())
     }
 
     /// The subscribers of a message, each with its matching pattern. A client gets the message once for each
@@ -61,11 +99,12 @@ impl Channels {
     ) -> Vec<(Option<&Bytes>, &BTreeSet<u64>)> {
         let kind = if message.is_of_shard { Kind::Shard } else { Kind::Channel };
         let direct = self.0.get(&kind).and_then(|names| names.get(&message.channel));
-        let patterns = self.names(Kind::Pattern).filter(|(pattern, _)| {
-            !message.is_of_shard
-                && (!is_key_event || pattern.starts_with(KEY_EVENTS))
-                && glob::fits(pattern, &message.channel, false)
-        });
+        let least = if is_key_event { KEY_EVENTS.len().min(message.channel.len()) } else { 0 };
+        let patterns = (!message.is_of_shard).then(|| self.candidates(&message.channel, least));
+        let patterns = patterns
+            .into_iter()
+            .flatten()
+            .filter(|(pattern, _)| glob::fits(pattern, &message.channel, false));
         let direct = direct.into_iter().map(|clients| (None, clients));
         direct.chain(patterns.map(|(pattern, clients)| (Some(pattern), clients))).collect()
     }
@@ -73,6 +112,11 @@ impl Channels {
     /// The channels that have subscribers, with their subscriber counts.
     pub fn active(&self, kind: Kind) -> impl Iterator<Item = (&Bytes, u64)> {
         self.names(kind).map(|(name, clients)| (name, clients.len() as u64))
+    }
+
+    /// The number of channels or patterns that have subscribers.
+    pub(crate) fn len(&self, kind: Kind) -> usize {
+        self.0.get(&kind).map_or(0, BTreeMap::len)
     }
 
     /// The number of subscribers of a channel.
@@ -86,6 +130,8 @@ impl Channels {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscriptions {
     names: BTreeSet<Subject>,
+    /// The number of shard channels among them.
+    of_shards: usize,
     /// Changes that the gateway has not taken yet.
     changes: Vec<(Subject, bool)>,
 }
@@ -99,8 +145,8 @@ impl Subscriptions {
     /// The subscription count for this kind. Channels and patterns count together, shard channels
     /// separately.
     pub(crate) fn count(&self, kind: Kind) -> i64 {
-        let is_alike = |other: &Kind| (*other == Kind::Shard) == (kind == Kind::Shard);
-        self.names.iter().filter(|(other, _)| is_alike(other)).count() as i64
+        (if kind == Kind::Shard { self.of_shards } else { self.names.len() - self.of_shards })
+            as i64
     }
 
     /// Whether `user` is permitted all of these subscriptions.
@@ -110,7 +156,8 @@ impl Subscriptions {
 
     /// The names of a kind.
     pub(crate) fn of(&self, kind: Kind) -> Vec<Bytes> {
-        let names = self.names.iter().filter(|(other, _)| *other == kind);
+        let names =
+            self.names.range((kind, Bytes::new())..).take_while(|(other, _)| *other == kind);
         names.map(|(_, name)| name.clone()).collect()
     }
 
@@ -121,6 +168,9 @@ impl Subscriptions {
             false => self.names.remove(&subject),
         };
         if has_changed {
+            if subject.0 == Kind::Shard {
+                self.of_shards = if listens { self.of_shards + 1 } else { self.of_shards - 1 };
+            }
             self.changes.push((subject, listens));
         }
     }
@@ -128,6 +178,7 @@ impl Subscriptions {
     /// Removes all subscriptions.
     pub(crate) fn clear(&mut self) {
         let names = std::mem::take(&mut self.names);
+        self.of_shards = 0;
         self.changes.extend(names.into_iter().map(|subject| (subject, false)));
     }
 
@@ -138,5 +189,35 @@ impl Subscriptions {
 
     pub(crate) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn index_of_patterns_finds_what_a_scan_finds() {
+        let words = |letters: &'static [u8]| {
+            let longer = |words: &Vec<Vec<u8>>| {
+                Some(
+                    words
+                        .iter()
+                        .flat_map(|word| letters.iter().map(move |it| [word, &[*it][..]].concat()))
+                        .collect(),
+                )
+            };
+            std::iter::successors(Some(vec![vec![]]), longer).take(5).flatten().map(Bytes::from)
+        };
+        let mut channels = Channels::default();
+        words(b"ab*?[]\\").for_each(|pattern| channels.set(1, &(Kind::Pattern, pattern), true));
+        for channel in words(b"ab*") {
+            let all = channels.names(Kind::Pattern).map(|(pattern, _)| pattern);
+            let expected =
+                Vec::from_iter(all.filter(|it| glob::fits(it, &channel, false)).map(Some));
+            let message = Publication { channel, message: Bytes::new(), is_of_shard: false };
+            let found = channels.listeners(&message, false).into_iter().map(|(pattern, _)| pattern);
+            assert_eq!(Vec::from_iter(found), expected, "{message:?}");
+        }
     }
 }

@@ -11,7 +11,7 @@ pub(crate) const REPLY_BYTES_MAX: usize = 16 << 20;
 /// Most commands are shorter.
 const FREE_INPUT_MIN: usize = 4096;
 /// Less would slow a pipeline down.
-const REPLY_BYTES_MIN: usize = 256 * 1024;
+pub(crate) const REPLY_BYTES_MIN: usize = 256 * 1024;
 
 /// The limits, in bytes.
 #[derive(Clone, Copy, Debug)]

@@ -10,11 +10,14 @@
 //! 5. Close the socket when [`Connection::is_finished`].
 
 mod blocking;
+mod chains;
 mod long_replies;
 mod pending;
 mod reply_queue;
 mod side_effects;
 mod submission;
+
+use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::Outcome;
@@ -52,12 +55,15 @@ const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub struct Connection {
     session: Session,
     decoder: Decoder,
+    /// Requests that have left the decoder before their turn. The first `shares_users` of them need no query for the users.
+    ahead: VecDeque<Result<Vec<Bytes>, ProtocolError>>,
+    shares_users: usize,
     replies: ReplyQueue,
     /// A request that has been decoded, but must wait for others (GATEWAY-2) or for admission (GATEWAY-10).
     held: Option<(Work, Pending)>,
     /// The keys that the held request reads, if the client tracks them.
     held_reads: Vec<Key>,
-    /// Further requests must wait for an outcome: of WATCH, of EXEC after WATCH, or of CLIENT LIST.
+    /// Further requests must wait for an outcome, such as that of EXEC after WATCH, or of CLIENT LIST.
     awaits: bool,
     /// The command in flight, if it blocks when it finds no data.
     may_wait: Option<BlockingCall>,
@@ -67,7 +73,7 @@ pub struct Connection {
     is_waiting: Option<Seq>,
     /// The answer to a change of users. It waits until this gateway has the change, so the client's next command sees
     /// it.
-    changed_users: Option<(Seq, Value)>,
+    changed_users: Option<(Seq, Vec<Value>)>,
     /// Further requests must wait for the latest users.
     wants_users: bool,
     /// The request to retry after fetching the users or after a pause, and its original start time.
@@ -88,6 +94,8 @@ impl Connection {
         Connection {
             session,
             decoder: Decoder::new(),
+            ahead: VecDeque::new(),
+            shares_users: 0,
             replies: ReplyQueue::new(),
             held: None,
             held_reads: vec![],
@@ -177,7 +185,10 @@ impl Connection {
                     }
                     _ => true,
                 };
-                if is_paused || self.replies.conflicts(&pending) || !is_admitted() {
+                let follows_watch = self.session.watched.is_awaited()
+                    && !matches!(pending.responder, Responder::Versions(..));
+                if is_paused || follows_watch || self.replies.conflicts(&pending) || !is_admitted()
+                {
                     self.held = Some((work, pending));
                     break;
                 }
@@ -190,24 +201,20 @@ impl Connection {
             if self.ending || !self.has_room() || node.pauses(true) || node.access.awaits_users() {
                 break;
             }
-            if let Some(args) = self.again.take() {
-                self.on_request(args, node);
-                self.session.asked_users = None;
-                if self.again.is_some() {
-                    break;
-                }
-                continue;
+            let request = self.again.take().map(Ok).or_else(|| {
+                self.session.asked_users.take_if(|_| self.shares_users == 0);
+                self.shares_users = self.shares_users.saturating_sub(1);
+                self.decoder.bound_stranger(self.session.needs_login(node));
+                self.ahead.pop_front().or_else(|| self.decoder.decode().transpose())
+            });
+            match request {
+                None => break,
+                Some(Ok(args)) => self.on_request(args, node),
+                Some(Err(error)) => self.on_error(error),
             }
-            self.decoder.bound_stranger(self.session.needs_login(node));
-            match self.decoder.decode() {
-                Ok(None) => break,
-                Ok(Some(args)) => {
-                    self.on_request(args, node);
-                    if self.again.is_some() {
-                        break;
-                    }
-                }
-                Err(error) => self.on_error(error),
+            if self.again.is_some() {
+                self.session.asked_users = None;
+                break;
             }
         }
         // Joined reads of several groups would lock their keys.
@@ -245,9 +252,8 @@ impl Connection {
         if std::mem::take(&mut self.wants_users) {
             self.awaits = false;
             self.session.asked_users = self.again.is_some().then_some(store_replied);
-            if let Some((seq, answer)) = self.changed_users.take() {
-                self.replies.answer(seq, answer);
-                self.replies.flush();
+            if let Some((seq, answers)) = self.changed_users.take() {
+                self.answer_each(seq, answers);
             }
         }
     }
@@ -268,7 +274,11 @@ impl Connection {
         let mut answer = match pending.responder.clone() {
             Responder::Clerk(shape @ Shape::Each(_)) => self.executed(seq, shape, outcome),
             Responder::Clerk(shape) | Responder::Ordered(shape, _) => shape.answer(outcome),
-            Responder::Versions(call) => self.watch(*call, outcome),
+            Responder::Versions(call, token) => self.watch(*call, token, outcome),
+            Responder::Chain(links) => {
+                let answers = self.unchain(links, outcome);
+                return self.answer_last(seq, answers);
+            }
             _ => return,
         };
         self.replies.count_keys(command, &answer);
@@ -283,15 +293,21 @@ impl Connection {
             self.awaits = false;
         }
         if self.replies.pending(seq).is_some_and(|pending| pending.changes_users) {
-            if !matches!(answer, Value::Error(_)) {
-                (self.changed_users, self.wants_users) = (Some((seq, answer)), true);
-                self.awaits = true;
-                return;
-            }
-            self.awaits = false;
+            return self.answer_last(seq, vec![answer]);
         }
         self.replies.answer(seq, answer);
         self.replies.flush();
+    }
+
+    /// Answers the request that holds up the connection. After a change of users, it first waits for all nodes.
+    fn answer_last(&mut self, seq: Seq, answers: Vec<Value>) {
+        let has_effect = answers.iter().any(|answer| !matches!(answer, Value::Error(_)));
+        if has_effect && self.replies.pending(seq).is_some_and(|pending| pending.changes_users) {
+            (self.changed_users, self.wants_users) = (Some((seq, answers)), true);
+            self.awaits = true;
+        } else {
+            self.answer_each(seq, answers);
+        }
     }
 
     /// Sets the client's tracking options.
@@ -337,10 +353,9 @@ impl Connection {
     }
 
     /// Handles the outcome of WATCH's query for key versions.
-    fn watch(&mut self, call: RedisCall, outcome: Outcome) -> Value {
-        self.awaits = false;
+    fn watch(&mut self, call: RedisCall, token: u64, outcome: Outcome) -> Value {
         if let Outcome::Done(Reply::Copies(copies)) = &outcome {
-            self.session.watched.add(Some(copies.conditions()));
+            self.session.watched.arrived(token, Some(copies.conditions()));
             return Value::OK;
         }
         let keys = call.args.into_iter().skip(1);
@@ -357,7 +372,7 @@ impl Connection {
         };
         let found = versions.and_then(|versions| keys.zip(versions).map(watched).collect());
         let is_known = found.is_some();
-        self.session.watched.add(found);
+        self.session.watched.arrived(token, found);
         if is_known { Value::OK } else { Shape::Whole.answer(outcome) }
     }
 
@@ -416,7 +431,12 @@ impl Connection {
                 }
                 Responder::Clerk(shape) => shape.answer(lost(is_read)),
                 Responder::Ordered(shape, _) => shape.answer(lost(true)),
-                Responder::Versions(call) => self.watch(*call, lost(true)),
+                Responder::Versions(call, token) => self.watch(*call, token, lost(true)),
+                Responder::Chain(links) => {
+                    let answers = self.unchain(links, lost(false));
+                    self.answer_each(seq, answers);
+                    continue;
+                }
                 Responder::Master => cmd::administered(lost(is_read)),
                 // These requests do not go through the clerk.
                 Responder::Membership | Responder::Gateway => continue,
@@ -485,7 +505,7 @@ impl Connection {
     /// Whether every request that has arrived has its reply, and no transaction is open.
     pub(crate) fn is_idle(&self) -> bool {
         let is_held = self.held.is_some() || self.again.is_some();
-        let is_open = self.decoder.buffered() > 0 || self.session.transaction.is_some();
+        let is_open = self.has_requests() || self.session.transaction.is_some();
         !is_held && !is_open && self.outstanding() == 0
     }
 
@@ -554,6 +574,7 @@ impl Connection {
                 return values.iter().for_each(|value| self.push_local(value, false));
             }
             Action::AskUsers(args) => {
+                self.share_users(&args);
                 (self.session.replies, self.again) = (replies, Some(args));
                 self.again_since = Some(begun);
                 (self.awaits, self.wants_users) = (true, true);
@@ -570,21 +591,29 @@ impl Connection {
                 return self.ending = true;
             }
             Action::Close => return self.ending = true,
-            Action::Operate { op, shape } => {
+            Action::Operate { mut op, shape } => {
                 self.may_wait = BlockingCall::of(&op, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
+                let links = (awaits && !silent).then(|| self.chain(&mut op, node)).flatten();
+                self.may_wait.take_if(|_| links.is_some());
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
-                (Work::Operate(op), Responder::Clerk(shape), footprint, bytes)
+                (
+                    Work::Operate(op),
+                    links.map_or(Responder::Clerk(shape), Responder::Chain),
+                    footprint,
+                    bytes,
+                )
             }
             Action::Watch(call) => {
-                self.awaits = true;
+                let token = self.replies.next_seq().0;
+                self.session.watched.await_versions(token);
                 let op = match node.replicas.may_lack_one_store() {
                     true => Op::Redis(call.clone()),
                     false => Op::Fetch { call: call.clone(), need: Need::Version },
                 };
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
-                (Work::Operate(op), Responder::Versions(Box::new(call)), footprint, bytes)
+                (Work::Operate(op), Responder::Versions(Box::new(call), token), footprint, bytes)
             }
             Action::Administer(call) => {
                 let footprint = Footprint::of_call(&call);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_kvserver::commands::scripts::check;
+use quorate_kvserver::commands::scripts::{Script, shared};
 
 /// Maximum total size of the scripts from SCRIPT LOAD.
 const LOADED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -24,7 +24,7 @@ pub struct Scripts(Arc<Mutex<ScriptCache>>);
 
 #[derive(Default)]
 struct ScriptCache {
-    /// Script sources by hash.
+    /// Script sources by hash. They are the shared copies, which the replicas recognize without reading them.
     texts: BTreeMap<String, Bytes>,
     loaded_bytes: usize,
     /// Scripts that ran without SCRIPT LOAD, oldest first.
@@ -59,8 +59,7 @@ impl Scripts {
 
     /// Returns a script's source. The hash is case-insensitive.
     pub(crate) fn text(&self, name: &[u8]) -> Option<Bytes> {
-        let name = String::from_utf8_lossy(name).to_lowercase();
-        self.known().texts.get(&name).cloned()
+        self.known().texts.get(std::str::from_utf8(&name.to_ascii_lowercase()).ok()?).cloned()
     }
 
     /// Caches a script until SCRIPT FLUSH. Returns `false` if the cache is full.
@@ -78,7 +77,7 @@ impl Scripts {
             known.run_bytes -= text.len();
         }
         known.loaded_bytes += text.len();
-        known.texts.insert(name.to_string(), Bytes::copy_from_slice(text));
+        known.texts.insert(name.to_string(), text.clone());
         true
     }
 
@@ -91,9 +90,9 @@ impl Scripts {
 
     /// Caches a script that was loaded at another node.
     pub(crate) fn load_from_peer(&self, text: &Bytes) {
-        if let Ok(name) = check(text) {
+        if let Ok(Script { digest, text, .. }) = shared(text) {
             // If the cache is full, clients resend the source.
-            let _ = self.load(&name, text);
+            let _ = self.load(&String::from_utf8_lossy(&digest), &text);
         }
     }
 
@@ -103,7 +102,7 @@ impl Scripts {
         if known.texts.contains_key(name) {
             return;
         }
-        known.texts.insert(name.to_string(), Bytes::copy_from_slice(text));
+        known.texts.insert(name.to_string(), text.clone());
         known.run.push_back(name.to_string());
         known.run_bytes += text.len();
         while known.run.len() > RUN_MAX || known.run_bytes > RUN_BYTES_MAX {

@@ -54,6 +54,7 @@
 mod actor;
 pub mod backup;
 mod bundle;
+mod chain;
 mod deprecated;
 mod encoding;
 mod loans;
@@ -63,6 +64,7 @@ mod once;
 mod op;
 mod replay_window;
 mod request;
+mod scripts;
 mod sessionless;
 mod shards;
 mod storage;
@@ -79,8 +81,8 @@ pub use quorate_redis::{
     Database, Deadline, DecodeError, Deletions, EvictionPolicy, FORMAT, Flavor, Form, Function,
     FunctionLibraries, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, KeyEvent, KeyRecord, Kind,
     LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, OPERATION_BYTES_MAX, Object, OfflineStore,
-    Pair, PairExtras, Publication, RedisCall, Row, Server, Snapshot, VALUE_BYTES_MAX, Value,
-    Version, Versioned, Watched, canonical_i64, commands, users,
+    Pair, PairExtras, Publication, RedisCall, Row, STRING_BYTES_MAX, Server, Snapshot,
+    VALUE_BYTES_MAX, Value, Version, Versioned, Watched, canonical_i64, commands, users,
 };
 pub use request::{Message, Served};
 pub use shards::{
@@ -104,5 +106,5 @@ pub type PieceRound = ChunkRound;
 /// What only Quorate's own crates need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::long_replies::may_have_long_reply;
+    pub use crate::{chain::chain, long_replies::may_have_long_reply};
 }

@@ -22,7 +22,7 @@ pub enum Op {
     Atomic {
         /// Keys that must be unchanged.
         conditions: Vec<Watched>,
-        /// The operations, in order. They must not be `Atomic` themselves, except in [`Op::bundle`].
+        /// The operations, in order. They must not be `Atomic` themselves, except in [`Op::bundle`] and in a chain.
         ops: Vec<Op>,
     },
     /// Executes an operation once, even if the client retries through another node. Requires
@@ -71,6 +71,7 @@ impl Op {
             Op::Redis(call) => encoding::feature_level(call),
             Op::Fetch { .. } => Op::LOANS,
             Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
+
             Op::Atomic { ops, .. } => {
                 ops.iter().map(Op::feature_level).fold(Op::ATOMIC, FeatureLevel::max)
             }
@@ -102,6 +103,16 @@ impl Op {
             Op::Redis(_) | Op::Fetch { .. } => {}
             Op::Once { op, .. } => op.stamp(unix_us),
             Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.stamp(unix_us)),
+        }
+    }
+
+    /// Calls `change` for the command, or for those of a transaction.
+    pub(crate) fn change_calls(&mut self, change: &mut impl FnMut(&mut RedisCall)) {
+        match self {
+            Op::Redis(call) => change(call),
+            Op::Fetch { .. } => {}
+            Op::Once { op, .. } => op.change_calls(change),
+            Op::Atomic { ops, .. } => ops.iter_mut().for_each(|op| op.change_calls(change)),
         }
     }
 

@@ -161,6 +161,9 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
         // The machine handles deduplication.
         Op::Once { op, .. } => apply(store, op),
         Op::Atomic { conditions, ops } => {
+            if let Some(ops) = crate::chain::commands_of(op, store.level()) {
+                return Reply::Each(crate::chain::apply(ops, |op| apply_at_once(store, op)));
+            }
             match conditions.iter().all(|watched| store.is_unchanged(watched)) {
                 true if is_planted(Bug::TransactionCutShort) => {
                     let ops = &ops[..ops.len().saturating_sub(1)];

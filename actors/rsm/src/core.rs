@@ -413,6 +413,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             batch.stamp_ms = self.stamp_ms;
         }
         for request in &mut batch.requests {
+            M::Policy::abbreviate(self.replica.machine(), &mut request.command);
             M::Policy::enter_log(&mut request.command, self.level());
         }
         quorate_protocol::encode(&batch)

@@ -274,7 +274,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         proposal: &Proposal,
         ownership: Ownership,
     ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
-        self.apply_with(index, proposal, ownership, (&mut Effects::default(), &AtomicU64::new(0)))
+        self.apply_with(index, proposal, ownership, (&mut Effects::default(), &Arc::default()))
     }
 
     /// Like [`Replica::apply`], but keeps the machine's effects, and counts each request as it ends.
@@ -283,7 +283,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         index: Index,
         proposal: &Proposal,
         ownership: Ownership,
-        (effects, executed): (&mut Effects<M>, &AtomicU64),
+        (effects, executed): (&mut Effects<M>, &Arc<AtomicU64>),
     ) -> Result<Option<BatchResult<M::Reply>>, ApplyError> {
         self.pass(index);
         let batch: Batch<M::Command> = quorate_protocol::decode(&proposal.command)
@@ -319,6 +319,7 @@ impl<M: ReplicatedMachine> Replica<M> {
         // The sessions of its clients may have expired.
         let is_stale = batch.time_ms.saturating_add(STALE_MS) < at.time_ms;
         M::Policy::prefetch(&self.machine, batch.requests.iter().map(|request| &request.command));
+        quorate_protocol::pulse::count_in(executed);
         for request in batch.requests {
             let outcome = self.execute(at, request, is_stale, ownership, &mut result, effects);
             executed.fetch_add(1, Relaxed);
@@ -376,7 +377,8 @@ impl<M: ReplicatedMachine> Replica<M> {
             && self.holes == 0
             && session.is_none_or(|session| !session.has(after))
             && !is_done_elsewhere()
-            || *level >= FeatureLevel::REPLY_BUDGET && written.puts_off::<M>(&command);
+            || *level >= FeatureLevel::REPLY_BUDGET && written.puts_off::<M>(&command)
+            || !M::Policy::can_expand(machine, &command);
         result.duplicates += u64::from(!matches!(verdict, Verdict::Apply));
         match verdict {
             Verdict::Apply if is_early && is_planted(Bug::RenumberedBatchRefused) => Outcome::Early,

@@ -88,6 +88,14 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
     /// group's feature level supports.
     fn enter_log(_command: &mut Self::Command, _level: FeatureLevel) {}
 
+    /// Leaves out of a command what the machine has already, before it enters the log.
+    fn abbreviate(&self, _command: &mut Self::Command) {}
+
+    /// Whether the machine still has what `abbreviate` has left out. Otherwise the clerk sends the command again.
+    fn can_expand(&self, _command: &Self::Command) -> bool {
+        true
+    }
+
     /// Sets the group's feature level. Called when the level rises and after a restore.
     fn on_feature_level(&mut self, _level: FeatureLevel) {}
 
@@ -347,6 +355,14 @@ impl<M: StateMachine> Policy<M> for Adapter {
 
     fn enter_log(command: &mut M::Command, level: FeatureLevel) {
         M::enter_log(command, level);
+    }
+
+    fn abbreviate(machine: &M, command: &mut M::Command) {
+        machine.abbreviate(command);
+    }
+
+    fn can_expand(machine: &M, command: &M::Command) -> bool {
+        machine.can_expand(command)
     }
 
     fn admit(machine: &M, command: &M::Command) -> Admission<M::Reply> {

@@ -31,8 +31,8 @@ pub(super) struct Args {
 }
 
 fn database(text: &str) -> Result<Database, String> {
-    let database = text.parse().ok().and_then(Database::numbered);
-    database.ok_or_else(|| format!("expected a number from 0 to {}", Database::COUNT - 1))
+    let database = text.parse().ok().and_then(Database::among_all);
+    database.ok_or_else(|| format!("expected a number from 0 to {}", u8::MAX))
 }
 
 /// The keys to restore, and how.

@@ -54,7 +54,21 @@ impl Sender {
         }
     }
 
-    /// Restores `maxmemory`, its policy and `cluster-commands`.
+    /// Gives the cluster at least as many databases as the backup has.
+    pub(super) fn restore_databases(
+        &mut self,
+        Settings { users, .. }: &Settings,
+    ) -> Result<(), Failure> {
+        if let Some((name, saved, _)) =
+            users.numbers().next().filter(|(_, saved, default)| saved > default)
+        {
+            // A cluster that has more refuses that.
+            self.ask(&[b"CONFIG", b"SET", name.as_bytes(), saved.to_string().as_bytes()])?;
+        }
+        Ok(())
+    }
+
+    /// Restores `maxmemory`, its policy, `cluster-commands` and the limits of scripts.
     pub(super) fn restore_settings(
         &mut self,
         Settings { users, limit, .. }: &Settings,
@@ -65,7 +79,14 @@ impl Sender {
             ("maxmemory", &bytes, "0"),
             (CLUSTER_COMMANDS, if users.hides_cluster() { "no" } else { "yes" }, "yes"),
         ];
-        for (name, saved, default) in all.into_iter().filter(|(_, saved, default)| saved != default)
+        let limits = users
+            .numbers()
+            .skip(1)
+            .map(|(name, saved, default)| (name, saved.to_string(), default.to_string()));
+        let limits = Vec::from_iter(limits);
+        let limits = limits.iter().map(|(name, saved, default)| (*name, &**saved, &**default));
+        for (name, saved, default) in
+            all.into_iter().chain(limits).filter(|(_, saved, default)| saved != default)
         {
             let Some(Value::Array(pair)) =
                 self.try_to(name, &[b"CONFIG", b"GET", name.as_bytes()])?

@@ -76,16 +76,24 @@ pub(crate) fn node_info(peer_directory: &PeerDirectory, describe: &Describe) -> 
 /// The latest shard configuration that the clerk has seen, cached for a restarted gateway.
 pub(crate) type ConfigurationCache = Published<Option<Arc<Configuration>>>;
 
+fn keys_of(figures: &BTreeMap<String, u64>, database: u64) -> Keys {
+    let figure =
+        |name: &str| figures.get(&format!("db{database}_{name}")).copied().unwrap_or_default();
+    Keys { count: figure("keys"), expires: figure("expires") }
+}
+
+/// The keys of a store that has more databases than a summary has room for.
+fn keys_of_many(GroupStatus { group, status, .. }: &GroupStatus) -> Option<(GroupId, Vec<Keys>)> {
+    let databases = 0..*status.figures.get("databases")?;
+    Some((GroupId(*group), databases.map(|database| keys_of(&status.figures, database)).collect()))
+}
+
 fn held(figures: &BTreeMap<String, u64>) -> Held {
     let figure = |name: &str| figures.get(name).copied().unwrap_or_default();
     let place = usize::try_from(figure("maxmemory_policy")).unwrap_or(usize::MAX);
     let policy = EvictionPolicy::ALL.get(place).map(|(_, policy)| *policy).unwrap_or_default();
-    let keys = |database| Keys {
-        count: figure(&format!("db{database}_keys")),
-        expires: figure(&format!("db{database}_expires")),
-    };
     Held {
-        databases: std::array::from_fn(keys),
+        databases: std::array::from_fn(|database| keys_of(figures, database as u64)),
         limited_bytes: figure("maxmemory_used"),
         expired: figure("expired_keys"),
         evicted: figure("evicted_keys"),
@@ -163,7 +171,8 @@ pub(crate) fn look(
         }
         gateway.send(from, ToGateway::Families(replicas.families()));
         let counts = replicas.key_counts();
-        if !counts.is_empty() {
+        let are_counted = !counts.is_empty();
+        if are_counted {
             let keys = |[count, expires]: [u64; 2]| Keys { count, expires };
             let counts =
                 counts.into_iter().map(|(group, all)| (group, all.into_iter().map(keys).collect()));
@@ -171,6 +180,10 @@ pub(crate) fn look(
         }
         let gateway = gateway.clone();
         let reply = Sender::from_fn(move |from, groups: Vec<GroupStatus>| {
+            let many = BTreeMap::from_iter(groups.iter().filter_map(keys_of_many));
+            if !are_counted && !many.is_empty() {
+                gateway.send(from, ToGateway::Counted(many));
+            }
             let summary = |group: GroupStatus| {
                 let cold = cold_stats(&group.status.figures);
                 let bytes = group.status.size.1 - cold.map_or(0, |cold| cold.bytes);

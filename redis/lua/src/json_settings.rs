@@ -1,7 +1,7 @@
 //! The JSON settings that a script can change.
 
 /// The `cjson` settings of a script.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) encode_depth: i64,
     pub(crate) decode_depth: i64,

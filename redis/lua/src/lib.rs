@@ -31,7 +31,9 @@ mod value;
 use std::sync::Arc;
 
 pub use crate::{
-    machine::{Args, Failure, Host, Libraries, Limits, Machine, Stop, Thrown, Values},
+    machine::{
+        Args, Failure, Host, Image, Libraries, Limits, Machine, Prepared, Stop, Thrown, Values,
+    },
     value::{FunctionId, Str, TableId, ThreadId, Value},
 };
 

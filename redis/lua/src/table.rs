@@ -46,6 +46,14 @@ impl Drop for Table {
     }
 }
 
+impl Clone for Table {
+    fn clone(&self) -> Table {
+        self.memory.take(self.size());
+        let (array, nodes, memory) = (self.array.clone(), self.nodes.clone(), self.memory.clone());
+        Table { array, nodes, memory, ..*self }
+    }
+}
+
 impl Table {
     /// Creates an empty table with the given array and hash capacities.
     pub(crate) fn new(array: usize, others: usize, memory: &Memory) -> Table {
@@ -59,6 +67,11 @@ impl Table {
 
     fn size(&self) -> usize {
         TABLE_BYTES + VALUE_BYTES * self.array.len() + NODE_BYTES * self.nodes.len()
+    }
+
+    /// All keys and values, and the keys of removed values.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Value> {
+        self.array.iter().chain(self.nodes.iter().flat_map(|node| [&node.key, &node.value]))
     }
 
     pub(crate) fn get(&self, key: &Value) -> &Value {

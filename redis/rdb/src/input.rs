@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use crc::{Digest, Table};
-use quorate_redis::{VALUE_BYTES_MAX, commands::rdb::take_text};
+use quorate_redis::{STRING_BYTES_MAX, VALUE_BYTES_MAX, commands::rdb::take_text};
 
 use crate::{
     format::{CHECKSUM, VALKEY_9, kind},
@@ -114,24 +114,28 @@ impl<R: BufRead> Input<R> {
     }
 
     /// Returns `length`, and marks the value as too large if the store would refuse that length.
-    fn limited(&mut self, length: u64) -> u64 {
-        if length > VALUE_BYTES_MAX as u64 {
+    fn limited(&mut self, length: u64, limit: usize) -> u64 {
+        if length > limit as u64 {
             self.size = u64::MAX;
         }
         length
     }
 
     pub(crate) fn skip_string(&mut self) -> Result {
+        self.skip_text(VALUE_BYTES_MAX)
+    }
+
+    fn skip_text(&mut self, limit: usize) -> Result {
         let length = match self.byte()? {
             head @ 0xc0..=0xc2 => 1 << (head & 3),
             0xc3 => {
                 let (compressed, plain) = (self.number()?, self.number()?);
-                self.size = self.limited(plain).saturating_add(self.size);
+                self.size = self.limited(plain, limit).saturating_add(self.size);
                 compressed
             }
             head => self.number_after(head)?,
         };
-        let length = self.limited(length);
+        let length = self.limited(length, limit);
         self.skip(length)
     }
 
@@ -146,7 +150,7 @@ impl<R: BufRead> Input<R> {
     /// Reads a count, and skips that many elements.
     pub(crate) fn each(&mut self, mut skip: impl FnMut(&mut Self) -> Result) -> Result {
         let count = self.number()?;
-        (0..self.limited(count)).try_for_each(|_| skip(self))
+        (0..self.limited(count, VALUE_BYTES_MAX)).try_for_each(|_| skip(self))
     }
 
     pub(crate) fn skip_pair(&mut self) -> Result {
@@ -156,8 +160,8 @@ impl<R: BufRead> Input<R> {
 
     pub(crate) fn skip_value(&mut self, value_kind: u8, version: u16) -> Result {
         match value_kind {
-            kind::STRING
-            | kind::HASH_ZIPMAP
+            kind::STRING => self.skip_text(STRING_BYTES_MAX),
+            kind::HASH_ZIPMAP
             | kind::LIST_ZIPLIST
             | kind::INTSET
             | kind::ZSET_ZIPLIST
@@ -200,7 +204,7 @@ impl<R: BufRead> Input<R> {
         let has_counters = value_kind != kind::STREAM_1;
         self.each(Self::skip_pair)?;
         let entries = self.number()?;
-        self.limited(entries);
+        self.limited(entries, VALUE_BYTES_MAX);
         self.skip_numbers(if has_counters { 7 } else { 2 })?;
         self.each(|group| {
             group.skip_string()?;

@@ -152,10 +152,13 @@ fn rdb_file_round_trips_and_every_truncation_or_bit_flip_is_detected() {
 }
 
 #[test]
-fn oversized_string_is_reported_and_skipped() {
-    let file =
-        [&b"REDIS0003\0\x01k\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1], b"\0\x01a\x01b\xff"]
-            .concat();
+fn oversized_element_is_reported_and_skipped() {
+    let file = [
+        &b"REDIS0003\x01\x01k\x01\x80\x01\0\0\x01"[..],
+        &vec![0; (16 << 20) + 1],
+        b"\0\x01a\x01b\xff",
+    ]
+    .concat();
     let items: Vec<_> = Reader::new(&file[..]).unwrap().collect();
     assert!(
         matches!(&items[..], [Ok(Item::Unsupported(Unsupported::Size, Some(key))), Ok(Item::Key(_))] if key == "k")

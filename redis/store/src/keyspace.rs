@@ -41,24 +41,34 @@ impl fmt::Display for Version {
     }
 }
 
-/// One of the sixteen databases that a client can select. Each has keys of its own.
+/// One of the databases that a client can select. Each has keys of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Database(pub(crate) u8);
 
 impl Database {
-    /// Number of databases.
+    /// The number of databases, unless the setting `databases` allows more.
     pub const COUNT: u8 = 16;
     /// The default database of a new connection.
     pub const FIRST: Database = Database(0);
 
-    /// All databases, in order.
+    /// The first sixteen databases, in order.
     pub fn all() -> impl Iterator<Item = Database> {
         (0..Database::COUNT).map(Database)
     }
 
-    /// Returns the database with this zero-based number, if it exists.
+    /// Returns the database with this zero-based number, if it is one of the first sixteen.
     pub fn numbered(number: u64) -> Option<Database> {
         u8::try_from(number).ok().filter(|number| *number < Database::COUNT).map(Database)
+    }
+
+    /// Like [`Database::numbered`], for all that a store can be given.
+    pub fn among_all(number: u64) -> Option<Database> {
+        u8::try_from(number).ok().map(Database)
+    }
+
+    /// Whether every store and every format has it.
+    pub fn is_of_first_sixteen(self) -> bool {
+        self.0 < Database::COUNT
     }
 
     /// Its number.

@@ -18,7 +18,8 @@
 //! ```
 //!
 //! # Invariants
-//! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no value longer than [`VALUE_BYTES_MAX`].
+//! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no item or flat string longer than [`VALUE_BYTES_MAX`], and no rope
+//!     longer than [`STRING_BYTES_MAX`].
 //! STORE-2. A snapshot never changes, whatever is applied after it was taken.
 //! STORE-3. Stored data never keeps the buffer that it arrived in alive.
 //! STORE-4. Collection items are accessed only at valid indexes.
@@ -35,11 +36,13 @@ mod hash_slot;
 mod keyspace;
 mod limits;
 mod number;
+mod numbering;
 mod object;
 mod offline;
 mod pair;
 pub mod resp;
 mod server;
+mod settings;
 mod snapshot;
 mod snapshot_layout;
 pub mod snapshot_parts;
@@ -55,6 +58,7 @@ pub use hash_slot::{HASH_SLOT_COUNT, HashSlot};
 pub use keyspace::{Database, Key, Version, Versioned, Watched};
 pub use limits::*;
 pub use number::canonical_i64;
+pub use numbering::Numbering;
 pub use object::Object;
 pub use offline::{KeyRecord, OfflineStore};
 pub use pair::{Pair, PairExtras};

@@ -14,6 +14,7 @@ use crate::{
     },
     store::{Collection, Hash, Id, Stream, Unix},
 };
+use crate::{STRING_BYTES_MAX, commands::rdb, store::Rope};
 
 /// The size at which [`Object::parts`] starts a new part.
 const PART_BYTES: usize = 256 * 1024;
@@ -24,6 +25,12 @@ pub struct Object(pub(crate) DumpValue);
 impl Object {
     /// Decodes a type byte and the value after it. Returns `None` if they are invalid.
     pub fn decode(bytes: &[u8], rdb_version: u16) -> Option<Object> {
+        if let [0, rest @ ..] = bytes {
+            let rest = &mut &*rest;
+            let text =
+                rdb::take_text_up_to(rest, STRING_BYTES_MAX).ok().filter(|_| rest.is_empty())?;
+            return Some(Object::of_string(text));
+        }
         let mut value =
             DumpValue::take(bytes, rdb_version, Unix::default(), FeatureLevel::NEWEST).ok()?;
         if let DumpValue::Collection(collection) = &mut value
@@ -32,6 +39,16 @@ impl Object {
             hash.use_calendar();
         }
         Some(Object(value))
+    }
+
+    /// A string. One that is too long for a request has [`Object::parts`].
+    pub fn of_string(text: Vec<u8>) -> Object {
+        if text.len() <= VALUE_BYTES_MAX {
+            return Object(DumpValue::String(text));
+        }
+        let mut rope = Rope::new();
+        rope.write(0, &text, None);
+        Object(DumpValue::Collection(Arc::new(Collection::Rope(rope))))
     }
 
     /// Like [`Object::encode_for`].
@@ -92,7 +109,7 @@ impl Object {
         self.collection()?.due().time_ms(Unix::default())
     }
 
-    /// The text of a string.
+    /// The text of a string, unless it comes in parts.
     pub fn as_string(&self) -> Option<&[u8]> {
         match &self.0 {
             DumpValue::String(text) => Some(text),
@@ -100,7 +117,13 @@ impl Object {
         }
     }
 
-    /// The parts of a collection, as VRESTORE takes them. A string has none.
+    /// What DIGEST replies for a string that comes in parts. It may be too long for a DUMP.
+    pub fn long_string_digest(&self) -> Option<String> {
+        let Some(Collection::Rope(rope)) = self.collection() else { return None };
+        Some(format!("{:016x}", xxhash_rust::xxh3::xxh3_64(&rope.to_vec())))
+    }
+
+    /// The parts of a collection, as VRESTORE takes them. A string has them only if it is long.
     pub fn parts(&self) -> impl Iterator<Item = (CollectionPart, Bytes)> {
         let mut from = 0;
         std::iter::from_fn(move || {
@@ -127,6 +150,7 @@ impl Object {
     pub fn digest(&self) -> u64 {
         let content = match self.collection() {
             None => sum(self.as_string()),
+            Some(Collection::Rope(rope)) => sum([&rope.to_vec()[..]]),
             Some(Collection::List(list)) => sum(list.0.iter().enumerate()),
             Some(Collection::Set(set)) => sum(set.0.iter()),
             // Adding zero makes -0 equal to 0. Redis keeps the sign in only some encodings.

@@ -9,9 +9,9 @@ use crate::{
     Database, Deadline, HASH_SLOT_COUNT, RedisCall, Store, Value,
     commands::{self, dump::DumpValue},
     object::Object,
-    store::Loaded,
-    store::{Address, Earliest, Entry},
+    store::{Earliest, Entry},
 };
+use crate::{VALUE_BYTES_MAX, settings::NUMBERS};
 
 /// A key with its database, value and expiry time.
 pub struct KeyRecord {
@@ -37,12 +37,14 @@ impl OfflineStore {
     pub fn new(now_ms: u64) -> OfflineStore {
         let mut store = Store::new();
         store.set_level(FeatureLevel::NEWEST);
+        let [databases, ..] = &mut store.users_mut().settings.numbers;
+        *databases = NUMBERS[0].most;
         OfflineStore { store, now_ms }
     }
 
     /// Stores a key. Returns false if it exceeds the store's limits.
     pub fn insert(&mut self, record: &KeyRecord) -> bool {
-        let address = Address { database: record.database, key: &record.key };
+        let address = self.store.address(record.database, &record.key);
         self.store.put_checked(
             address,
             record.object.0.content(),
@@ -56,7 +58,8 @@ impl OfflineStore {
         // Streams cap delivery times at the current time. So set the clock as late as possible
         // without expiring the stream.
         if call.command().is_some_and(|command| command.group == "stream") {
-            let entries = call.keys().filter_map(|key| self.store.entry(Address { database, key }));
+            let entries =
+                call.keys().filter_map(|key| self.store.entry(self.store.address(database, key)));
             let deadline = entries
                 .map(Entry::due)
                 .fold(Earliest::NEVER, Earliest::min)
@@ -89,11 +92,16 @@ impl OfflineStore {
     /// All keys.
     pub fn records(&self) -> impl Iterator<Item = KeyRecord> {
         self.store.entries_from(0..=HASH_SLOT_COUNT - 1, (0, 0)).map(|(_, entry)| KeyRecord {
-            database: entry.database(),
+            database: self.store.numbering().number(entry.database()),
             key: Bytes::copy_from_slice(entry.key()),
-            object: Object(match entry.load() {
-                Loaded::Collection(collection) => DumpValue::Collection(collection),
-                Loaded::String(text) => DumpValue::String(text.value().to_vec()),
+            object: Object(match (entry.text(), entry.collection()) {
+                // Stores of any feature level take a string in one piece.
+                (Some(text), _) if text.len() <= VALUE_BYTES_MAX => {
+                    DumpValue::String(text.value().to_vec())
+                }
+                (_, collection) => {
+                    DumpValue::Collection(collection.expect("STORE-1: a flat string is too long"))
+                }
             }),
             deadline_ms: entry.deadline().map(|at| at.shifted(self.now_ms as i64).ms()),
         })

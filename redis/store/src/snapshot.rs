@@ -5,8 +5,8 @@
 //! ```text
 //! header   "quorate-kv" (10 bytes)   format u16   number of keys u64
 //! lost     number u32   that many times: hash slot u16   version u64        from format 2
-//! deleted  number u32   that many times: hash slot u16   database u8   CRC-32 of the key u32   version u64   in format 3
-//! key 1    key length u32   value length u32   version u64   [flags u8   [deadline u64]]   key   value
+//! deleted  number u32   that many times: hash slot u16   database u8   CRC-32 of the key u32   version u64   from format 3
+//! key 1    key length u32   value length u32   version u64   [flags u8   [database u8]   [deadline u64]]   key   value
 //! ...      ordered by hash slot; then by key in format 1, by CRC-32 of the key, database and key from format 2
 //! ```
 //! Format 1 dates from 01e41cb, and is used whenever it can represent the data. Format 2 adds each
@@ -14,7 +14,8 @@
 //! whether there is a deadline (bit 4), and the type (bits 5 to 7; 0 is a string). For a
 //! collection, the value length is the item count, and the value is `form u8` followed by `length
 //! u32   item` for each item; see `store::collection`. Format 3 is used if hash slots remember deleted keys
-//! (`store::deletions`). Its `lost` then covers only the deletions that are not listed.
+//! (`store::deletions`). Its `lost` then covers only the deletions that are not listed. Format 4 is used for ropes (type 6) and
+//! for databases from 16 on. Each key then has its database in a byte of its own.
 //!
 //! Equal states give equal bytes. Chunks have no checksums; the code that stores or sends them adds
 //! those. The decoder still validates everything that the machine relies on.
@@ -26,13 +27,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{
     Version,
     snapshot_layout::{
-        HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, MAGIC, TYPE_SHIFT, encoded_len, is_plain,
+        HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, MAGIC, ROPE_TYPE, TYPE_SHIFT, encoded_len,
+        format_of,
     },
     store::{Address, Collection, Deletion, Entry, Placer, Slot, Slots, Text, Totals},
 };
 
 /// The newest snapshot format. Increment it whenever the encoding changes.
-pub const FORMAT: u16 = 3;
+pub const FORMAT: u16 = 4;
 
 /// Longest chunk that is produced (256 KiB).
 pub const CHUNK_BYTES_MAX: usize = 256 * 1024;
@@ -71,14 +73,11 @@ impl Snapshot {
 
     /// The state in bytes: at least one chunk, each of 1 to [`CHUNK_BYTES_MAX`] bytes.
     pub fn encode_chunks(&self) -> Chunks {
-        let is_plain = is_plain(&self.totals);
+        let format = format_of(&self.totals);
+        let is_plain = format == 1;
         let mut header = BytesMut::with_capacity(HEADER_BYTES);
         header.put_slice(MAGIC);
-        header.put_u16_le(match self.totals.deletions {
-            _ if is_plain => 1,
-            0 => 2,
-            _ => FORMAT,
-        });
+        header.put_u16_le(format);
         header.put_u64_le(self.totals.keys);
         let slots = self.slots.iter().zip(self.first..);
         let slots = slots.filter_map(|(slot, at)| Some((at as u16, slot.as_deref()?)));
@@ -89,7 +88,7 @@ impl Snapshot {
                 header.put_u64_le(slot.deleted.forgotten.0);
             }
         }
-        if self.totals.deletions > 0 {
+        if format > 2 {
             header.put_u32_le(self.totals.deletions as u32);
             for (at, slot) in slots {
                 for Deletion { database, hash, version } in &slot.deleted.recent {
@@ -106,7 +105,15 @@ impl Snapshot {
             true => Source::Plain(ByKey { slots: slots.into_iter(), entries: vec![].into_iter() }),
             false => Source::Full(Entries::new(slots)),
         };
-        Chunks { source, prepared: head.len() as u64, head, value, items: None, placer: None }
+        Chunks {
+            source,
+            format,
+            prepared: head.len() as u64,
+            head,
+            value,
+            items: None,
+            placer: None,
+        }
     }
 }
 
@@ -114,22 +121,16 @@ impl Snapshot {
 #[derive(Clone, Debug)]
 pub struct Entries {
     slots: Slots,
-    /// Position of the next entry: slot, leaf and index in the leaf.
-    next: (usize, usize, usize),
+    /// The slot and the hash at which the next batch begins.
+    next: (usize, u32),
+    /// The rest of the present batch, and its slot.
+    batch: (usize, std::vec::IntoIter<Entry>),
 }
 
 impl Entries {
     /// Starts at the first entry of these hash slots. The disk reads their cold values ahead.
     pub fn new(slots: Slots) -> Entries {
-        Entries { slots, next: (0, 0, 0) }
-    }
-
-    fn read_ahead(&self, slot: usize, leaf: usize) {
-        if let Some(Some(slot)) = self.slots.get(slot)
-            && slot.has_cold()
-        {
-            (0..).map_while(|place| slot.entry(leaf, place).ok()?).for_each(Entry::read_ahead);
-        }
+        Entries { slots, next: (0, 0), batch: (0, vec![].into_iter()) }
     }
 }
 
@@ -139,19 +140,16 @@ impl Iterator for Entries {
 
     fn next(&mut self) -> Option<(usize, Entry)> {
         loop {
-            let (slot, leaf, place) = self.next;
-            if place == 0 {
-                self.read_ahead(slot, leaf);
+            if let Some(entry) = self.batch.1.next() {
+                return Some((self.batch.0, entry));
             }
-            let found = self.slots.get(slot)?.as_ref().map_or(Err(()), |s| s.entry(leaf, place));
-            self.next = match found {
-                Ok(Some(_)) => (slot, leaf, place + 1),
-                Ok(None) => (slot, leaf + 1, 0),
-                Err(()) => (slot + 1, 0, 0),
-            };
-            if let Ok(Some(entry)) = found {
-                return Some((slot, entry.clone()));
-            }
+            let (at, hash) = self.next;
+            let slot = self.slots.get(at)?.as_ref();
+            let (entries, next) =
+                slot.map(|slot| slot.batch(hash, VALUES_AHEAD)).unwrap_or_default();
+            entries.iter().for_each(Entry::read_ahead);
+            self.next = next.map_or((at + 1, 0), |hash| (at, hash));
+            self.batch = (at, entries.into_iter());
         }
     }
 }
@@ -190,6 +188,7 @@ enum Source {
 #[derive(Clone, Debug)]
 pub struct Chunks {
     source: Source,
+    format: u16,
     /// The unwritten rest of the current entry: lengths and key, then the value.
     head: Bytes,
     value: Bytes,
@@ -222,17 +221,22 @@ impl Chunks {
         };
         let Some(entry) = next else { return false };
         let Address { database, key } = entry.address();
-        let (collection, text) = (entry.collection(), entry.text().map(Text::into_bytes));
-        self.value = text.unwrap_or_default();
+        let collection = entry.collection();
+        self.value =
+            entry.text().filter(|_| collection.is_none()).map(Text::into_bytes).unwrap_or_default();
         let length = collection.as_ref().map_or(self.value.len(), |found| found.carried_len());
-        let mut head = BytesMut::with_capacity(LENGTHS_BYTES + 10 + key.len());
+        let mut head = BytesMut::with_capacity(LENGTHS_BYTES + 11 + key.len());
         head.put_u32_le(key.len() as u32);
         head.put_u32_le(length as u32);
         head.put_u64_le(entry.version().0);
         if let Source::Full(_) = self.source {
             let deadline = entry.deadline();
-            let kind = (entry.kind() as u8) << TYPE_SHIFT;
-            head.put_u8(database.0 | kind | if deadline.is_some() { HAS_DEADLINE } else { 0 });
+            let kind = if entry.is_rope() { ROPE_TYPE } else { entry.kind() as u8 };
+            let flags = kind << TYPE_SHIFT | if deadline.is_some() { HAS_DEADLINE } else { 0 };
+            match self.format {
+                ..=3 => head.put_u8(flags | database.0),
+                _ => head.put_slice(&[flags, database.0]),
+            }
             deadline.into_iter().for_each(|deadline| head.put_u64_le(deadline.0));
         }
         head.put_slice(key);

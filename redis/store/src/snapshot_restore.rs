@@ -14,7 +14,7 @@ use crate::{
     Version,
     snapshot_layout::{
         DATABASE, DELETION_BYTES, HAS_DEADLINE, HEADER_BYTES, LENGTHS_BYTES, LOST_BYTES, MAGIC,
-        TYPE_SHIFT,
+        ROPE_TYPE, TYPE_SHIFT, flags_bytes,
     },
     snapshot_parts::{region_of, slots_of, units_of_region},
     store::{
@@ -99,9 +99,9 @@ enum Section {
     /// `left` deleted-version records, followed by `keys` entries.
     Lost { left: u32, keys: u64, format: u16 },
     /// The number of deletions. `keys` entries follow the deletions.
-    DeletedCount { keys: u64 },
+    DeletedCount { keys: u64, format: u16 },
     /// `left` deletions, followed by `keys` entries.
-    Deleted { left: u32, keys: u64 },
+    Deleted { left: u32, keys: u64, format: u16 },
     /// `left` entries in `format`.
     Entries { left: u64, format: u16 },
 }
@@ -213,7 +213,7 @@ impl Restore {
             Section::Entries { left: 0, .. } => Ok(()),
             Section::Entries { left: missing, .. }
             | Section::LostCount { keys: missing, .. }
-            | Section::DeletedCount { keys: missing }
+            | Section::DeletedCount { keys: missing, .. }
             | Section::Deleted { keys: missing, .. }
             | Section::Lost { keys: missing, .. } => Err(DecodeError::Truncated { missing }),
             Section::Header => Err(DecodeError::Truncated { missing: 0 }),
@@ -284,7 +284,7 @@ impl Restore {
             Section::Entries { left: 0, .. } => return Err(DecodeError::TrailingBytes),
             Section::Entries { format, .. } => format,
         };
-        let fixed = if format == 1 { LENGTHS_BYTES } else { LENGTHS_BYTES + 1 };
+        let fixed = LENGTHS_BYTES + flags_bytes(format);
         if input.len() < fixed {
             return Ok(fixed);
         }
@@ -345,8 +345,10 @@ impl Restore {
                 self.store.raise_lost(HashSlot::numbered(slot), version);
                 Section::Lost { left: left - 1, keys, format }
             }
-            Section::DeletedCount { keys } => Section::Deleted { left: fields.get_u32_le(), keys },
-            Section::Deleted { left, keys } => {
+            Section::DeletedCount { keys, format } => {
+                Section::Deleted { left: fields.get_u32_le(), keys, format }
+            }
+            Section::Deleted { left, keys, format } => {
                 let (slot, database) =
                     (HashSlot::numbered(fields.get_u16_le()), Database(fields.get_u8()));
                 let (hash, version) = (fields.get_u32_le(), Version(fields.get_u64_le()));
@@ -355,7 +357,7 @@ impl Restore {
                     return Err(DecodeError::ZeroVersion);
                 }
                 self.store.restore_deletion(slot, Deletion { database, hash, version });
-                Section::Deleted { left: left - 1, keys }
+                Section::Deleted { left: left - 1, keys, format }
             }
             Section::Entries { left, format } => {
                 let (key_len, length) = (fields.get_u32_le() as usize, fields.get_u32_le());
@@ -363,9 +365,11 @@ impl Restore {
                 let is_lost = is_planted(Bug::VersionsNotRestored) && found > Version(0);
                 let version = if is_lost { Version(1) } else { found };
                 let flags = if format == 1 { 0 } else { fields.get_u8() };
+                let database =
+                    Database(if format > 3 { fields.get_u8() } else { flags & DATABASE });
                 let deadline = (flags & HAS_DEADLINE != 0).then(|| Deadline(fields.get_u64_le()));
                 let (key, value) = fields.split_at(key_len);
-                let address = Address { database: Database(flags & DATABASE), key };
+                let address = Address { database, key };
                 let hash = if format == 1 { 0 } else { hash(key) };
                 let slot = self.expect((hash, address), version)?;
                 if flags >> TYPE_SHIFT == 0 {
@@ -379,8 +383,10 @@ impl Restore {
                     self.store.change(slot.index(), |slot| slot.insert(entry));
                 } else {
                     let collection = Collection::of_form(value[0]);
-                    let collection =
-                        collection.filter(|found| found.kind() as u8 == flags >> TYPE_SHIFT);
+                    let collection = collection.filter(|found| match found {
+                        Collection::Rope(_) => format > 3 && flags >> TYPE_SHIFT == ROPE_TYPE,
+                        _ => found.kind() as u8 == flags >> TYPE_SHIFT,
+                    });
                     let collection = collection.ok_or(DecodeError::Flags { found: flags })?;
                     let (database, key, offset) = (address.database, key.to_vec(), self.decoded);
                     let open =
@@ -395,8 +401,8 @@ impl Restore {
             Section::Lost { left: 0, keys, format: 2 } => {
                 Section::Entries { left: keys, format: 2 }
             }
-            Section::Lost { left: 0, keys, .. } => Section::DeletedCount { keys },
-            Section::Deleted { left: 0, keys } => Section::Entries { left: keys, format: FORMAT },
+            Section::Lost { left: 0, keys, format } => Section::DeletedCount { keys, format },
+            Section::Deleted { left: 0, keys, format } => Section::Entries { left: keys, format },
             section => section,
         };
         Ok(wanted)

@@ -303,8 +303,7 @@ fn check_names_what_would_go_wrong_and_changes_nothing() {
         "Redis 8.8",
         "arrays",
         "vectorset",
-        "\"long\": too large",
-        "2 such keys",
+        "\"wide\": too large",
         "database 20",
         "ARSET (1 calls)",
         "raise `maxmemory`",
@@ -323,7 +322,8 @@ fn check_names_what_would_go_wrong_and_changes_nothing() {
     let file = redis.dir.path().join("dump.rdb");
     ends(import(&file, &cluster).arg("--check"), 1, "arrays: 1, first at key \"list\"");
     assert!(std::process::Command::new("gzip").arg(&file).status().unwrap().success());
-    ends(import(file.with_extension("rdb.gz"), &cluster).arg("--skip"), 0, "1 keys imported");
+    ends(import(file.with_extension("rdb.gz"), &cluster).arg("--skip"), 0, "2 keys imported");
+    assert_eq!(ask::<u64>(&cluster, 0, &["BITPOS", "long", "1"]), 160_000_001);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_client::Value;
-use quorate_kvserver::{Database, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use quorate_kvserver::{Database, KEY_BYTES_MAX, STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_rdb::{Item, Unsupported};
 use serde_json::json;
 
@@ -356,7 +356,7 @@ impl Check<'_> {
             _ => return Ok(false),
         };
         let reading = self.source.read(&[(key.clone(), query)])?.remove(0);
-        Ok(matches!(reading.reply, Value::Integer(length) if length as usize > VALUE_BYTES_MAX)
+        Ok(matches!(reading.reply, Value::Integer(length) if length as usize > STRING_BYTES_MAX)
             || matches!(reading.item(key)?, Some(Item::Unsupported(Unsupported::Size, _))))
     }
 }

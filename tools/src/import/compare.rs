@@ -59,25 +59,38 @@ fn compare(
     for ((key, query), reading) in queries.iter().zip(source.read(queries)?) {
         let item = reading.item(key)?.inspect(|item| visit(key, item));
         if !matches!(item, Some(Item::Unsupported(..))) {
-            batch.push_key(
-                Mode::Plain,
-                if let Query::Length(name) = query { name } else { "DUMP" },
-                key,
-            );
+            let digest = match &item {
+                Some(Item::Key(KeyRecord { object, .. })) => object.long_string_digest(),
+                _ => None,
+            };
+            let name = match query {
+                Query::Length(name) => name,
+                _ if digest.is_some() => "DIGEST",
+                _ => "DUMP",
+            };
+            batch.push_key(Mode::Plain, name, key);
             batch.push_key(Mode::Plain, "PEXPIRETIME", key);
-            originals.push((key, Summary::of(&reading, item)));
+            originals.push((key, Summary::of(&reading, item), digest));
         }
     }
     let (mut replies, mut keys) = (target.run(&batch)?.into_iter(), vec![]);
     let horizon_ms = horizon_ms();
-    for (key, original) in originals {
+    for (key, original, digest) in originals {
         let reply = replies.next().unwrap_or(Value::Null);
         let deadline_ms = match replies.next() {
             Some(Value::Integer(time @ 0..)) => Some(time),
             _ => None,
         };
         let reading = Reading { reply, deadline_ms, offset: None };
-        if !agree(original, Summary::of(&reading, reading.item(key)?), horizon_ms) {
+        let copy = match digest {
+            Some(digest) => {
+                let deadline_ms = deadline_ms.map_or(u64::MAX, i64::unsigned_abs);
+                let is_same = reading.reply == Value::Bytes(digest.into_bytes());
+                original.filter(|_| is_same).map(|original| Summary { deadline_ms, ..original })
+            }
+            None => Summary::of(&reading, reading.item(key)?),
+        };
+        if !agree(original, copy, horizon_ms) {
             keys.push(key.clone());
         }
     }

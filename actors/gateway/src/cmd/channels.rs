@@ -28,7 +28,7 @@ pub(super) const COMMANDS: &[Spec] = &[
                 .since("2.8.0")
                 .says("[pattern]", "Lists the channels that have subscribers on this node"),
             pubsub("pubsub|numpat", 2, |call| {
-                let patterns = call.node.channels.active(Kind::Pattern).count();
+                let patterns = call.node.channels.len(Kind::Pattern);
                 Ok(Action::Answer(Value::count(patterns as u64)))
             })
             .flags(ASKS)

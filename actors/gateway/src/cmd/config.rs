@@ -8,7 +8,7 @@ use quorate_kvserver::{
         config::{PARAMETERS, failed},
         glob,
     },
-    users::{CLUSTER_COMMANDS, DEFAULT},
+    users::{CLUSTER_COMMANDS, DEFAULT, Users},
 };
 
 use super::{
@@ -58,7 +58,6 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes"),
         (CLUSTER_COMMANDS, if call.node.access.users().hides_cluster() { "no" } else { "yes" }),
         ("cluster-enabled", if call.node.redirects() { "yes" } else { "no" }),
-        ("databases", "16"),
         // Subscribers get all events, so there is nothing to configure.
         (EVENTS, "AKE"),
         // Only the password's hash is stored.
@@ -76,21 +75,22 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
     ];
     let fixed = fixed.into_iter().map(|(name, value)| (name, value.to_owned()));
-    let mut all: Vec<_> = fixed.chain(varying).collect();
+    let mut all: Vec<_> = fixed
+        .chain(varying)
+        .chain(call.node.access.users().numbers().map(|(name, value, _)| (name, value.to_string())))
+        .collect();
     all.sort();
     all
 }
 
 /// Whether the store keeps a parameter for all nodes.
 fn is_shared(name: &[u8]) -> bool {
-    PARAMETERS
-        .iter()
-        .chain([&CLUSTER_COMMANDS])
-        .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    PARAMETERS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+        || Users::has_setting(name)
 }
 
-/// Redis refuses to set these, even to their current value.
-const IMMUTABLE: [&str; 2] = ["cluster-enabled", "databases"];
+/// Redis refuses to set this, even to its current value.
+const IMMUTABLE: &str = "cluster-enabled";
 
 fn get(call: &mut Call<'_>) -> ParseResult {
     let fits =
@@ -178,7 +178,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
             _ if is_shared(name.as_bytes()) => {}
             Some((name, value))
                 if call.arg(at + 1).eq_ignore_ascii_case(value.as_bytes())
-                    && !IMMUTABLE.contains(name) => {}
+                    && *name != IMMUTABLE => {}
             Some(_) => return Err(failed(&name, "can't set immutable config")),
             None => {
                 let start = b"ERR Unknown option or number of arguments for CONFIG SET - '";

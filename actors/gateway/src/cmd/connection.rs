@@ -1,7 +1,7 @@
 //! Connection commands, such as HELLO, AUTH, PING and QUIT.
 
 use bytes::Bytes;
-use quorate_kvserver::{Database, canonical_i64, users::DEFAULT};
+use quorate_kvserver::{canonical_i64, users::DEFAULT};
 
 use super::spec::{Call, Spec};
 use super::{Action, action::ParseResult, error, users};
@@ -102,7 +102,8 @@ fn auth(call: &mut Call<'_>) -> ParseResult {
 
 fn select(call: &mut Call<'_>) -> ParseResult {
     let number = call.integer(1)?;
-    let database = u64::try_from(number).ok().and_then(Database::numbered);
+    let database =
+        u64::try_from(number).ok().and_then(|number| call.node.access.users().database(number));
     call.session.database = database.ok_or(error::fixed("ERR DB index is out of range"))?;
     Ok(Action::Answer(Value::OK))
 }

@@ -1,8 +1,8 @@
 //! INFO: the fields that clients and people look for.
 
-use std::{fmt::Write, time::Duration};
+use std::sync::LazyLock;
 
-use quorate_kvserver::Database;
+use std::{fmt::Write, time::Duration};
 
 use super::sentinel::NAME;
 use super::spec::{Call, Spec};
@@ -234,10 +234,8 @@ fn cluster(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     vec![("cluster_enabled", u8::from(node.redirects()).to_string())]
 }
 
-const DATABASES: [&str; Database::COUNT as usize] = [
-    "db0", "db1", "db2", "db3", "db4", "db5", "db6", "db7", "db8", "db9", "db10", "db11", "db12",
-    "db13", "db14", "db15",
-];
+static DATABASES: LazyLock<Vec<String>> =
+    LazyLock::new(|| (0..=u8::MAX).map(|number| format!("db{number}")).collect());
 
 /// The databases that have keys. Cluster clients sum over the leaders, so each node counts the same
 /// keys as its DBSIZE.
@@ -246,7 +244,7 @@ fn keyspace(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     let leads = |group| node.redirects() && topology.leader(group) == Some(topology.own().node);
     let leads_any = topology.configuration().owners.iter().any(|group| leads(*group));
     let keys = node.replicas.keys_of(|group| !leads_any || leads(group));
-    let databases = DATABASES.into_iter().zip(keys);
+    let databases = DATABASES.iter().map(String::as_str).zip(keys);
     let line = |Keys { count, expires }| format!("keys={count},expires={expires}");
     databases.filter(|(_, keys)| keys.count > 0).map(|(name, keys)| (name, line(keys))).collect()
 }

@@ -57,27 +57,26 @@ const fn part(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseRes
 }
 
 fn eval(call: &mut Call<'_>) -> ParseResult {
-    let text = call.args[1].clone();
-    let name = scripts::check(&text)?;
-    call.node.scripts.has_run(&name, &text);
+    let scripts::Script { digest, text, .. } = scripts::shared(&call.args[1])?;
+    call.node.scripts.has_run(&String::from_utf8_lossy(&digest), &text);
+    call.args[1] = text;
     store::forward(call)
 }
 
 fn evalsha(call: &mut Call<'_>) -> ParseResult {
     let text = call.node.scripts.text(call.arg(1));
-    let text = text.ok_or(error::fixed("NOSCRIPT No matching script. Please use EVAL."))?;
+    let text = text.ok_or(error::fixed(quorate_kvserver::commands::errors::NO_SCRIPT))?;
     let name = if call.spec.name == "evalsha" { "eval" } else { "eval_ro" };
     (call.args[0], call.args[1]) = (Bytes::from_static(name.as_bytes()), text);
     store::forward(call)
 }
 
 fn load(call: &mut Call<'_>) -> ParseResult {
-    let text = call.take(2);
-    let name = scripts::check(&text)?;
-    match call.node.scripts.load(&name, &text) {
+    let scripts::Script { digest, text, .. } = scripts::shared(&call.take(2))?;
+    match call.node.scripts.load(&String::from_utf8_lossy(&digest), &text) {
         true => {
             call.session.outbox.scripts.push(text);
-            Ok(Action::Answer(Value::bulk(name.to_string())))
+            Ok(Action::Answer(Value::Bulk(digest)))
         }
         false => Err(error::fixed(
             "ERR the scripts exceed 64 MiB together: remove them with SCRIPT FLUSH",

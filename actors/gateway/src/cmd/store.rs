@@ -13,6 +13,7 @@ use super::{
     spec::{Call, Spec},
 };
 use crate::{NodeInfo, Redirect, resp::Value};
+use quorate_protocol::FeatureLevel;
 
 const ALL_SLOTS: (u16, u16) = (0, HASH_SLOT_COUNT - 1);
 
@@ -79,6 +80,12 @@ fn scanned(call: &mut Call<'_>, slots: &[(u16, u16)]) -> Option<(u16, u16)> {
 /// Forwards a command to the store unchanged.
 pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     call.check_lengths()?;
+    if call.spec.name == "swapdb"
+        && call.node.is_sharded()
+        && call.node.replicas.have_level(FeatureLevel::LOW_COSTS)
+    {
+        call.args.splice(..1, ["config", "set", commands::config::SWAP].map(Bytes::from));
+    }
     let row = Row::of(&call.args);
     let command = row.command(&call.args);
     let is_read = command.is_some_and(|command| command.only_reads(&call.args));

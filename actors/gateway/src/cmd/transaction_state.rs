@@ -1,5 +1,7 @@
 //! A connection's queued commands and watched keys.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_kvserver::{OPERATION_BYTES_MAX, Watched};
 
@@ -63,11 +65,13 @@ impl Transaction {
 pub struct WatchList {
     /// The keys with their versions. `None` if a version is unknown, so the transaction must fail.
     keys: Option<Vec<Watched>>,
+    /// The requests whose versions are on their way.
+    awaited: BTreeSet<u64>,
 }
 
 impl Default for WatchList {
     fn default() -> Self {
-        WatchList { keys: Some(vec![]) }
+        WatchList { keys: Some(vec![]), awaited: BTreeSet::new() }
     }
 }
 
@@ -79,6 +83,25 @@ impl WatchList {
 
     /// Adds keys to watch.
     pub(crate) fn add(&mut self, found: Option<Vec<Watched>>) {
-        self.keys = self.keys.take().zip(found).map(|(keys, found)| [keys, found].concat());
+        self.keys = self.keys.take().zip(found).map(|(mut keys, found)| {
+            keys.extend(found);
+            keys
+        });
+    }
+
+    pub(crate) fn await_versions(&mut self, token: u64) {
+        self.awaited.insert(token);
+    }
+
+    /// Whether commands on keys, and EXEC, must wait for a WATCH.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    /// Adds the keys of a WATCH, unless the client has stopped watching since.
+    pub(crate) fn arrived(&mut self, token: u64, found: Option<Vec<Watched>>) {
+        if self.awaited.remove(&token) {
+            self.add(found);
+        }
     }
 }

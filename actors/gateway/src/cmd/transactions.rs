@@ -91,6 +91,9 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
     let Some(transaction) = &call.session.transaction else {
         return Err(error::fixed("ERR EXEC without MULTI"));
     };
+    if call.session.watched.is_awaited() {
+        return Ok(Action::Hold(call.args.clone()));
+    }
     // A queued login needs the latest users, and the commands after it depend on its result.
     let is_login =
         |args: &Vec<Bytes>| call.table.find(args).is_ok_and(|spec| spec.has_flag("no_auth"));

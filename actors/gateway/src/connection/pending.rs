@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quorate_clerk::{Outcome, Refusal};
-use quorate_kvserver::users::CLUSTER_COMMANDS;
+use quorate_kvserver::users::Users;
 use quorate_kvserver::{KvError, Op, RedisCall, Reply};
 
-use super::submission::Work;
+use super::{chains::Links, submission::Work};
 use crate::{
     NodeInfo, cmd::Shape, command_stats::Access, order::Footprint, resp::Protocol,
     slow_log::CommandStart,
@@ -19,8 +19,10 @@ pub(super) enum Responder {
     /// The clerk, for reads that go through the log. The operation holds this many reads: this one
     /// and those after it.
     Ordered(Shape, usize),
-    /// The clerk, which returns the versions of these keys.
-    Versions(Box<RedisCall>),
+    /// The clerk, which returns the versions of these keys. The watch list knows the request by this number.
+    Versions(Box<RedisCall>, u64),
+    /// The clerk, for a chain of these commands.
+    Chain(Links),
     /// The shardmaster.
     Master,
     /// The membership actor.
@@ -70,7 +72,8 @@ impl Pending {
     pub(super) fn access(&self) -> Option<Access> {
         match &self.responder {
             Responder::Clerk(_) if !self.footprint.is_read() => Some(Access::Write),
-            Responder::Clerk(_) | Responder::Ordered(..) | Responder::Versions(_) => {
+            Responder::Chain(_) => Some(Access::Write),
+            Responder::Clerk(_) | Responder::Ordered(..) | Responder::Versions(..) => {
                 Some(Access::Read)
             }
             Responder::Master | Responder::Membership | Responder::Gateway => None,
@@ -81,7 +84,7 @@ impl Pending {
 pub(super) fn changes_users(op: &Op) -> bool {
     match op {
         Op::Redis(call) if !call.is_read => {
-            let is_switch = |arg: &Bytes| arg.eq_ignore_ascii_case(CLUSTER_COMMANDS.as_bytes());
+            let is_switch = |arg: &Bytes| Users::has_setting(arg);
             call.args[0].eq_ignore_ascii_case(b"acl")
                 || call.args[0].eq_ignore_ascii_case(b"config") && call.args.iter().any(is_switch)
         }

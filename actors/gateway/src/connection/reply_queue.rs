@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     NodeInfo, Publication, Tally,
+    client_memory::REPLY_BYTES_MIN,
     command_stats::Access,
     order::UnderWay,
     resp::{self, Protocol, Value},
@@ -111,7 +112,10 @@ impl ReplyQueue {
 
     /// Whether the client should read before it gets more values.
     pub(super) fn awaits_reader(&self) -> bool {
-        self.long_replies.has_any() && self.output.len() >= self.long_replies.memory.replies
+        let unread = self.output.len() + self.outcome_bytes;
+        self.long_replies.has_any()
+            && self.has_output()
+            && unread >= self.long_replies.memory.replies
     }
 
     /// Whether it should, and has not for a while.
@@ -276,6 +280,13 @@ impl ReplyQueue {
         };
     }
 
+    /// Ends a request without a reply, because it will be read again.
+    pub(super) fn withdraw(&mut self, seq: Seq) {
+        self.silence(seq);
+        self.answer(seq, Value::Null);
+        self.ended.pop();
+    }
+
     /// Flushes replies, so that a client that sends without reading can continue.
     fn make_room(&mut self) {
         if self.output_bytes_max > OUTPUT_BYTES_MAX {
@@ -288,7 +299,9 @@ impl ReplyQueue {
     fn may_encode(&self) -> bool {
         let is_full = self.answers.len() >= OUTSTANDING_MAX
             || self.local_bytes + self.message_bytes >= LOCAL_BYTES_MAX;
-        let waits = self.awaits_reader() && self.long_replies.memory.shares_values && !is_full;
+        // A short output stays in the cache, and needs no fresh pages.
+        let has_enough = self.long_replies.has_any() && self.output.len() >= REPLY_BYTES_MIN;
+        let waits = has_enough && self.long_replies.memory.shares_values && !is_full;
         self.output.len() < self.output_bytes_max && !waits
     }
 

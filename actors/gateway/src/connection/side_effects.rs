@@ -22,7 +22,7 @@ impl Connection {
 
     /// Whether there may be a request to read.
     pub(crate) fn has_requests(&self) -> bool {
-        self.decoder.buffered() > 0 || self.again.is_some()
+        self.decoder.buffered() > 0 || self.again.is_some() || !self.ahead.is_empty()
     }
 
     /// Drains the commands completed since the last call.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_kvserver::{Database, Op};
+use quorate_kvserver::Op;
 use quorate_protocol::{FeatureLevel, GroupId};
 
 use crate::{ClusterStatus, ColdStats, GroupSummary, Keys, KeyspaceStats, Persistence};
@@ -127,14 +127,12 @@ impl ReplicaSummary {
 
     /// Sums the keys of the selected groups, by database. Prefers the reported counts, because a
     /// local replica also counts the copy of a moving shard.
-    pub(crate) fn keys_of(
-        &self,
-        is_counted: impl Fn(GroupId) -> bool,
-    ) -> [Keys; Database::COUNT as usize] {
+    pub(crate) fn keys_of(&self, is_counted: impl Fn(GroupId) -> bool) -> Vec<Keys> {
         let groups =
             if self.reported_keys.is_empty() { &self.local_keys } else { &self.reported_keys };
-        let mut sums = [Keys::default(); Database::COUNT as usize];
+        let mut sums = vec![];
         for (_, databases) in groups.iter().filter(|(group, _)| is_counted(**group)) {
+            sums.resize(sums.len().max(databases.len()), Keys::default());
             for (sum, keys) in sums.iter_mut().zip(databases) {
                 sum.count = sum.count.saturating_add(keys.count);
                 sum.expires = sum.expires.saturating_add(keys.expires);

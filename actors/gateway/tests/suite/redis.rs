@@ -72,8 +72,9 @@ fn table() -> Vec<(&'static str, &'static str)> {
         .flat_map(parts)
         .map(|command| (command.name, command.syntax));
     let elsewhere = [NEWER, KEPT, CHOSEN, SCRIPTS, PARAMETERS].concat();
-    // Tested in `functions.rs` and `users.rs`.
-    let is_elsewhere = |name: &str| name.starts_with("function") || name.starts_with("acl");
+    // Tested in `functions.rs`, `users.rs` and `scripts.rs`.
+    let is_elsewhere =
+        |name: &str| ["function", "acl", "evalsha"].iter().any(|it| name.starts_with(it));
     let data = data.filter(|(name, _)| !elsewhere.contains(name) && !is_elsewhere(name));
     let own = [("ping", "[message]"), ("echo", "message"), ("select", "index")];
     data.chain(own).collect()
@@ -156,10 +157,11 @@ fn random_commands_match_redis() {
             // Redis counts expired keys until it removes them.
             let varies = [&b"ttl"[..], b"time", b"dbsize"];
             let has_time = all.iter().any(|words| varies.iter().any(|end| words[0].ends_with(end)));
+            let has_sum = all.iter().any(|words| words[0] == b"incrbyfloat");
             let is_same = answer == theirs
                 || count == 1 && !is_atomic && is_near(&all[0][0], &answer, &theirs)
-                || has_time && answer.len() == theirs.len();
-            if !is_same && all.iter().any(|words| words[0] == b"incrbyfloat") {
+                || has_time && !has_sum && answer.len() == theirs.len();
+            if !is_same && has_sum {
                 // Redis rounds to 64 binary digits. Reset both sides.
                 rounded += 1;
                 redis.send(&request(&["flushall"]), 1);
@@ -269,7 +271,6 @@ fn config_and_out_of_memory_replies_match_redis() {
         "config|get|maxmemory",
         "config|set|maxmemory",
         "config|set|maxmemory|1|maxmemory-policy",
-        "config|set|databases|16",
         "config|set|save|",
         "config|set|notify-keyspace-events|",
         "config|set|maxmemory-policy|noeviction|save|",

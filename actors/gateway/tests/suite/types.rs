@@ -118,6 +118,7 @@ fn every_command_matches_redis_on_every_key_type() {
     let (mut differences, mut done) = (vec![], BTreeMap::<&str, u32>::new());
     let elsewhere = [NEWER, SCRIPTS].concat();
     let table: Vec<_> = commands::all()
+        .filter(|it| !it.name.starts_with("evalsha"))
         .filter(is_old)
         .flat_map(parts)
         .filter(|command| command.keys.first > 0 && !elsewhere.contains(&command.name))

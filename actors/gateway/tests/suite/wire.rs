@@ -362,7 +362,7 @@ fn append_getrange_and_setrange_operate_on_substrings() {
         ("GET p", "$3\n\\x00\\x00x\n"),
         ("SETRANGE p -1 x", "-ERR offset is out of range\n"),
         ("SETRANGE p x x", NOT_AN_INTEGER),
-        ("SETRANGE p 16777216 x", TOO_LONG),
+        ("SETRANGE p 536870912 x", TOO_LONG),
         ("SETRANGE p 9223372036854775807 x", TOO_LONG),
         ("SETRANGE p 9223372036854775807 ", ":3\n"),
         ("SETRANGE none 5 ", ":0\n"),
@@ -480,8 +480,7 @@ fn oversized_values_get_a_specific_error() {
     assert_eq!(server.send(&request(&[b"SET", &b"k"[..], &longest])), b"+OK\r\n");
     assert_eq!(server.send(&request(&[b"SET", &b"k"[..], &too_long])), error);
     assert_eq!(server.send(&request(&[b"MSET", &b"k"[..], &too_long])), error);
-    assert_eq!(server.command("APPEND k x"), error.escape_ascii().to_string());
-    server.transcript(&[("STRLEN k", ":16777216\n"), ("CONFIG GET proto-max*", BOUND)]);
+    server.transcript(&[("APPEND k x", ":16777217\n"), ("CONFIG GET proto-max*", BOUND)]);
 
     let key = vec![b'k'; KEY_BYTES_MAX];
     assert_eq!(server.send(&request(&[&b"SET"[..], &key, b"v"])), b"+OK\r\n");
@@ -607,8 +606,8 @@ fn object_and_memory_usage_describe_a_value() {
         ("OBJECT REFCOUNT text", ":1\n"),
         ("OBJECT IDLETIME text", ":0\n"),
         ("OBJECT IDLETIME none", "$-1\n"),
-        ("MEMORY USAGE text", ":67\n"),
-        ("MEMORY USAGE text SAMPLES 5", ":67\n"),
+        ("MEMORY USAGE text", ":72\n"),
+        ("MEMORY USAGE text SAMPLES 5", ":72\n"),
         ("MEMORY USAGE text SAMPLES", "-ERR syntax error\n"),
         ("MEMORY USAGE none", "$-1\n"),
     ]);

@@ -9,6 +9,7 @@ use quorate_shardmaster::ShardId;
 
 use super::{Encoder, Heading, Held, Point, Settings, format::PAIRS_BYTES};
 use crate::{FunctionLibraries, HASH_SLOT_COUNT, PairExtras};
+use quorate_redis::Numbering;
 
 /// A group's state at one log index. Later writes copy the data first, so a capture never changes.
 /// It can use as much memory as the store until it is dropped.
@@ -26,6 +27,7 @@ pub struct Capture {
     pub(crate) functions: Arc<FunctionLibraries>,
     pub(crate) families: Arc<Families>,
     pub(crate) settings: Settings,
+    pub(crate) numbering: Numbering,
     /// Log time of the capture.
     pub(crate) time_ms: u64,
 }
@@ -36,7 +38,8 @@ impl Capture {
         let (configuration, owners, places) = (0, vec![], vec![]);
         let (snapshot, time_ms) = (store.snapshot(), store.time_ms());
         let (functions, families) = (store.functions().clone(), store.families().clone());
-        let settings = Settings { users: store.users().clone(), limit: store.limit() };
+        let settings =
+            Settings { users: store.users().without_numbering().into(), limit: store.limit() };
         Capture {
             index,
             configuration,
@@ -46,6 +49,7 @@ impl Capture {
             functions,
             families,
             settings,
+            numbering: store.numbering().clone(),
             time_ms,
         }
     }
@@ -72,7 +76,10 @@ impl Capture {
     /// metadata to `heading`.
     pub fn stream(self: Arc<Self>, group: u32, heading: Heading) -> Stream {
         let mut slots = self.snapshot.slots.iter().flatten();
-        let mut encoder = Encoder::of_format(match is_plain(&self.snapshot.totals) {
+        let totals = &self.snapshot.totals;
+        let is_swapped = self.numbering != Numbering::default();
+        let mut encoder = Encoder::of_format(match is_plain(totals) && !is_swapped {
+            _ if totals.need_level_7() || self.settings.users.need_level_7() => 4,
             true => 1,
             false if slots.any(|slot| slot.has_calendar()) => 3,
             false => 2,
@@ -92,6 +99,7 @@ impl Capture {
             whole,
             entries,
             open: None,
+            numbering: self.numbering.clone(),
             time_ms: self.time_ms,
         }
     }
@@ -118,6 +126,7 @@ pub struct Stream {
     first: Option<Bytes>,
     whole: Vec<bool>,
     entries: Entries,
+    numbering: Numbering,
     /// A partly written collection and the number of items written.
     open: Option<(Entry, usize)>,
     /// Log time of the capture.
@@ -141,17 +150,18 @@ impl Iterator for Stream {
                 continue;
             }
             let deadline = entry.deadline().map(|at| at.since(self.time_ms));
-            let database = entry.address().database;
+            let (database, version) =
+                (self.numbering.number(entry.database()), self.numbering.version(&entry));
             let mut extras = PairExtras { database, deadline, part: None };
             let room = PAIRS_BYTES - block.len();
             let Some((part, items, written)) = entry.part(written, room, self.time_ms) else {
                 let text = entry.text();
                 let text = text.as_ref().map_or(&[][..], AsRef::as_ref);
-                block.push_full(entry.key(), text, entry.version(), extras);
+                block.push_full(entry.key(), text, version, extras);
                 continue;
             };
             extras.part = Some(part);
-            block.push_full(entry.key(), &items, entry.version(), extras);
+            block.push_full(entry.key(), &items, version, extras);
             if !part.is_last {
                 self.open = Some((entry, written));
             }

@@ -17,9 +17,9 @@ use crate::{
     Version,
 };
 
-/// The newest supported format. Backups use format 2 if no deadline is a Unix time, and format 1 if
+/// The newest supported format. Backups use format 3 unless they have something of feature level 7, format 2 if also no deadline is a Unix time, and format 1 if
 /// all keys are strings in database 0 without a deadline.
-pub const BACKUP_FORMAT: u32 = 3;
+pub const BACKUP_FORMAT: u32 = 4;
 
 /// Target size of a block of pairs. The last pair may exceed it.
 pub const PAIRS_BYTES: usize = 256 * 1024;
@@ -28,8 +28,8 @@ const MAGIC: [u8; 4] = *b"QRBK";
 const HEADER_BYTES: usize = 12;
 const FRAME_BYTES: usize = 9;
 const LENGTHS_BYTES: usize = 4 + 4 + 8;
-/// Maximum overhead of a full pair: flags, deadline and collection part.
-const FLAGS_BYTES: usize = 1 + 8 + 10;
+/// Maximum overhead of a full pair: flags, database, deadline and collection part.
+const FLAGS_BYTES: usize = 2 + 8 + 10;
 const END_BYTES: usize = 8 + 8 + 8 + 4;
 /// Maximum heading size. 16384 shards and their owners take less than a tenth of it.
 const HEADING_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -50,6 +50,8 @@ const FULL_PAIRS: u8 = 4;
 const HAS_DEADLINE: u8 = 0x10;
 /// Flag of a full pair: its value is part of a collection.
 const IS_PART: u8 = 0x20;
+/// Flag of a full pair, from format 4: its database follows in a byte of its own.
+const HAS_DATABASE: u8 = 0x40;
 
 /// A heading as it is written.
 #[derive(Serialize)]
@@ -248,7 +250,12 @@ impl PairsBlock<'_> {
         if self.encoder.format > 1 {
             let has_deadline = if extras.deadline.is_some() { HAS_DEADLINE } else { 0 };
             let is_part = if extras.part.is_some() { IS_PART } else { 0 };
-            self.bytes.put_u8(extras.database.number() | has_deadline | is_part);
+            match (extras.database.is_of_first_sixteen(), extras.database.number()) {
+                (true, number) => self.bytes.put_u8(number | has_deadline | is_part),
+                (false, number) => {
+                    self.bytes.put_slice(&[HAS_DATABASE | has_deadline | is_part, number])
+                }
+            }
             extras
                 .deadline
                 .into_iter()
@@ -542,6 +549,10 @@ fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
         let value = payload.try_get_u32_le().ok()? as usize;
         let version = Version(payload.try_get_u64_le().ok()?);
         let flags = if is_full { payload.try_get_u8().ok()? } else { 0 };
+        let database = match flags & !(HAS_DEADLINE | IS_PART) {
+            HAS_DATABASE => Database::among_all(payload.try_get_u8().ok()?.into())?,
+            number => Database::numbered(number.into())?,
+        };
         let has_deadline = flags & HAS_DEADLINE != 0;
         let deadline = if has_deadline {
             Some(Deadline::from_bits(payload.try_get_u64_le().ok()?))
@@ -556,7 +567,7 @@ fn pairs(mut payload: Bytes, is_full: bool) -> Option<Block> {
                 is_last: payload.try_get_u8().ok()? != 0,
             }),
         };
-        let database = Database::numbered(u64::from(flags & !(HAS_DEADLINE | IS_PART)))?;
+
         let fits = key <= KEY_BYTES_MAX && value <= VALUE_BYTES_MAX && version > Version(0);
         if !fits || payload.len() < key + value {
             return None;

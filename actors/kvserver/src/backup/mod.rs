@@ -9,7 +9,7 @@
 //! block    kind u8 (1 heading, 2 pairs, 3 end) | length u32 | crc u32 | that many bytes
 //! heading  rmp-serde, with names: which cluster, which groups, as of which index ([`Heading`])
 //! pairs    group u32 | one or more: key length u32 | value length u32 | version u64 | key | value
-//! full pairs (kind 4, from format 2 on)   the same with flags before the key: u8 | [deadline u64]
+//! full pairs (kind 4, from format 2 on)   the same with flags before the key: u8 | [database u8] | [deadline u64]
 //! end      keys u64 | bytes of keys and values u64 | pairs blocks u64 | sum u32
 //! ```
 //! All numbers are little-endian. A block's checksum covers its index, kind, length and payload.

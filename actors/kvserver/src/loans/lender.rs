@@ -359,6 +359,9 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     if turn.sharing.is_enabled {
         copier.add_deletions(claim.keys.keys().filter(|key| table.serves_key(key)));
     }
+    if claim.has_shared_state {
+        copier.add_highest_version();
+    }
     copier.add_replies(&claim.calls, frozen);
     let rests = claim.pinned.is_none_or(|number| table.rests_at(number));
     let mut copies = copier.finish().filter(|_| fits && rests).map(Arc::new);

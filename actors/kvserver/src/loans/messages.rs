@@ -235,6 +235,9 @@ impl LoanMessage {
 
     /// The feature level that its receiver must have.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
+        if self.needs_level_7() {
+            return FeatureLevel::LOW_COSTS;
+        }
         let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
             Step::Lend { claim, .. } if claim.grant_bytes_max > 0 => {
@@ -259,6 +262,22 @@ impl LoanMessage {
             _ => false,
         };
         if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
+    }
+
+    fn needs_level_7(&self) -> bool {
+        let is_new = |changes: &Copies, shared: &Option<SharedState>| {
+            changes.need_level_7()
+                || shared.as_ref().is_some_and(|state| state.users.need_level_7())
+        };
+        match &self.0 {
+            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_7()),
+            Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_7()),
+            Step::Executed { result, .. } => {
+                matches!(&**result, Execution::Done { changes, shared, .. } if is_new(changes, shared))
+            }
+            Step::Return { effect, .. } => is_new(&effect.changes, &effect.shared),
+            _ => false,
+        }
     }
 
     /// Identifies a message that executes an operation or ends a loan. Returns `None` for all others.

@@ -141,12 +141,14 @@ impl Loans {
     /// Returns the state for a checkpoint that also has `store`.
     pub(crate) fn beside(&self, store: &Store) -> Loans {
         let mut loans = self.clone();
+        loans.sharing.highest = store.highest_version();
         loans.lender.frozen_mut().for_each(|frozen| frozen.leave_to(store));
         loans
     }
 
     /// Completes the state of a checkpoint from that checkpoint's store.
-    pub(crate) fn complete_from(&mut self, store: &Store) {
+    pub(crate) fn complete_from(&mut self, store: &mut Store) {
+        store.set_highest_version(self.sharing.highest.take());
         if !is_planted(Bug::FrozenKeyForgotten) {
             self.lender.frozen_mut().for_each(|frozen| frozen.take_from(store));
         }

@@ -15,6 +15,7 @@ use quorate_redis::Store;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::scripts::LoggedScripts;
 use crate::{FunctionLibraries, MemoryLimit, Op, Reply, storage::Storage, users::Users};
 
 /// The shared state at one version.
@@ -66,13 +67,30 @@ pub(crate) struct Sharing {
     /// It decides what the memory limit counts in this group.
     #[serde(default)]
     pub(crate) storage: Storage,
+    /// In a checkpoint: see [`quorate_redis::Store::highest_version`]. Requires feature level 7, like the next field.
+    #[serde(default)]
+    pub(super) highest: Option<crate::Version>,
+    #[serde(default)]
+    pub(crate) scripts: LoggedScripts,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Sharing {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Sharing { is_enabled, able, version, broadcast, family_state, storage } = self;
-        if *storage != Storage::default() {
+        let Sharing {
+            is_enabled,
+            able,
+            version,
+            broadcast,
+            family_state,
+            storage,
+            highest,
+            scripts,
+        } = self;
+        if highest.is_some() {
+            (is_enabled, able, version, broadcast, family_state, storage, highest, scripts)
+                .serialize(serializer)
+        } else if *storage != Storage::default() {
             (is_enabled, able, version, broadcast, family_state, storage).serialize(serializer)
         } else if !family_state.is_unused() {
             (is_enabled, able, version, broadcast, family_state).serialize(serializer)

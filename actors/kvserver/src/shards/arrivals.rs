@@ -24,6 +24,10 @@ pub(super) fn has_edits(pair: &Pair) -> bool {
     pair.extras.part.is_some_and(|part| part.form == EditList::FORM)
 }
 
+fn needs_level_7(Pair { extras, .. }: &Pair) -> bool {
+    extras.part.is_some_and(|part| part.is_of_string()) || !extras.database.is_of_first_sixteen()
+}
+
 impl Machine {
     pub(super) fn receive(
         &mut self,
@@ -101,6 +105,7 @@ impl Machine {
             && (!chunk.extras.has_calendar || level >= CORRECTIONS)
             && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
             && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits) && !chunk.ends_within_value())
+            && (level >= FeatureLevel::LOW_COSTS || !chunk.extras.users.need_level_7() && !chunk.pairs.iter().any(needs_level_7))
             && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !chunk.pairs.iter().any(is_foreign)
             && fits()

@@ -312,8 +312,10 @@ impl Decoder<Machine> for MachineRestore {
             }
         }
         // The relay looks for the messages that have no answer yet.
-        let outputs =
-            Outputs { outbox: (!self.loans.is_unused()).then(Vec::new), ..Outputs::default() };
+        let outputs = Outputs {
+            outbox: (table.is_some() && !self.loans.is_unused()).then(Vec::new),
+            ..Outputs::default()
+        };
         let (rounds, dirty) = self.rounds;
         let mut machine = Machine {
             store,
@@ -326,7 +328,7 @@ impl Decoder<Machine> for MachineRestore {
         };
         machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
         machine.store.restore_dirty(dirty);
-        machine.loans.complete_from(&machine.store);
+        machine.loans.complete_from(&mut machine.store);
         Ok(machine)
     }
 }

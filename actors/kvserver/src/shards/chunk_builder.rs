@@ -119,7 +119,7 @@ impl Machine {
 
     fn has_collections(&self, shard: ShardId) -> bool {
         let mut entries = self.store.entries_from(self.slots(shard), (0, 0));
-        entries.any(|(_, entry)| entry.kind() != quorate_redis::Kind::String)
+        entries.any(|(_, entry)| entry.kind() != Kind::String || entry.item_count() > 1)
     }
 }
 
@@ -185,7 +185,7 @@ impl<'a> ChunkBuilder<'a> {
                 return false;
             }
             self.bytes += entry.weight() as usize + self.pair_bytes;
-            self.chunk.pairs.push(self.pair(&entry));
+            self.chunk.pairs.push(self.pair(&entry, true));
             self.chunk.next = self.chunk.pairs.last().map(|pair| Cursor::Key(pair.key.clone()));
         }
         true
@@ -279,11 +279,12 @@ impl<'a> ChunkBuilder<'a> {
             }
             _ => Offset::default(),
         };
-        let mut pair = self.pair(entry);
+
         // A part that was begun ends with the item in which it was cut.
         let room = if sent.bytes > 0 { sent.bytes + 1 } else { self.room_for(entry) };
-        let mut rest = None;
-        if let Some((part, items, to)) = entry.part(sent.items, room, self.since) {
+        let (part, mut rest) = (entry.part(sent.items, room, self.since), None);
+        let mut pair = self.pair(entry, part.is_none());
+        if let Some((part, items, to)) = part {
             (pair.value, pair.extras.part) = (items, Some(part));
             rest = (!part.is_last).then_some((to, 0));
         }
@@ -336,9 +337,9 @@ impl<'a> ChunkBuilder<'a> {
         self.bytes >= self.bytes_max && self.bytes > 0
     }
 
-    fn pair(&self, entry: &Entry) -> Pair {
+    fn pair(&self, entry: &Entry, with_value: bool) -> Pair {
         let Address { database, key, .. } = entry.address();
-        let value = entry.text().map(Text::into_bytes).unwrap_or_default();
+        let value = entry.text().filter(|_| with_value).map(Text::into_bytes).unwrap_or_default();
         let key = Key::copy_from_slice(key);
         let deadline = entry.deadline().map(|at| at.since(self.since));
         let extras = PairExtras { database, deadline, part: None };

@@ -61,6 +61,8 @@ const EXPIRED_KEYS_MAX: usize = 1000;
 /// when it takes twice the memory of the log.
 const UNSAVED_STEP_BYTES: u64 = 1 << 20;
 const UNSAVED_PART: u64 = 4;
+/// So do the steps of scripts, at this rate: they take a restart as long as a byte of the log. So a checkpoint follows a long one.
+const STEPS_PER_BYTE: u64 = 8;
 
 /// The store of a group.
 #[derive(Clone, Debug, Default)]
@@ -254,6 +256,16 @@ impl StateMachine for Machine {
         }
     }
 
+    fn abbreviate(&self, command: &mut Command) {
+        if let Command::Op(op) = command {
+            self.loans.sharing.scripts.abbreviate(op);
+        }
+    }
+
+    fn can_expand(&self, command: &Command) -> bool {
+        !matches!(command, Command::Op(op) if !self.loans.sharing.scripts.can_expand(op))
+    }
+
     fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
@@ -368,7 +380,12 @@ impl StateMachine for Machine {
         self.store.allow_edit_lists(self.loans.is_one_store());
         self.store.limit_edit_lists(self.loans.sharing.storage.edit_bytes_max());
         match command {
-            Command::Op(op) => self.apply_op(caller, op, scopes),
+            Command::Op(mut op) => {
+                if self.store.level() >= FeatureLevel::LOW_COSTS {
+                    self.loans.sharing.scripts.expand(&mut op);
+                }
+                self.apply_op(caller, op, scopes)
+            }
             Command::Loan { from, message } => {
                 self.with_loans(scopes, |loans, parts| loans.receive(&from, message, parts))
             }
@@ -462,7 +479,8 @@ impl StateMachine for Machine {
 
     fn take_garbage(&mut self) -> Option<Garbage> {
         let flushed = self.store.take_garbage();
-        let unsaved = self.store.take_unsaved_memory(UNSAVED_STEP_BYTES) / UNSAVED_PART;
+        let unsaved = self.store.take_unsaved_memory(UNSAVED_STEP_BYTES) / UNSAVED_PART
+            + self.store.take_script_steps(UNSAVED_STEP_BYTES * STEPS_PER_BYTE) / STEPS_PER_BYTE;
         if self.garbage.is_none() && flushed.is_empty() && unsaved == 0 {
             return None;
         }

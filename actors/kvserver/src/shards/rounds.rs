@@ -163,7 +163,7 @@ fn large_keys(store: &Store, keys: &Dirty) -> Vec<LargeKey> {
     let mut large: Vec<&Entry> = large.collect();
     large.sort_by_key(|entry| Reverse(entry.weight()));
     let name = |entry: &Entry| LargeKey {
-        database: entry.database(),
+        database: store.numbering().number(entry.database()),
         key: Key::copy_from_slice(entry.key()),
         bytes: entry.weight(),
     };

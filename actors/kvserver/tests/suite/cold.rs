@@ -273,7 +273,7 @@ fn only_commands_that_need_a_value_read_it_and_its_block_is_foreseen() {
         ("get s4", 1),
         ("mget s4 s5 s1", 2),
         ("set s5 new get", 1),
-        ("set s6 new ifeq old", 1),
+        ("set s6 new ifdeq 0123456789abcdef", 1),
         ("append s7 x", 1),
         ("hget h4 f", 1),
         ("lpop l4", 1),
@@ -537,11 +537,13 @@ fn read_of_many_random_members_is_long() {
 fn script_spills_the_values_that_it_changes_and_can_still_be_undone() {
     let mut cold = Cold::with_pages(1000, 8192, 500_000);
     let calls = |byte: char| {
-        String::from_iter((0..100).map(|n| format!("redis.call('setrange','k{n}',99999,'{byte}')")))
+        String::from_iter(
+            (0..100).map(|n| format!("redis.call('set','k{n}',string.rep('{byte}',100000))")),
+        )
     };
     cold.saved.run(&format!("eval {} 0", calls('a')));
     assert!(cold.saved.log.machine.resident_bytes() < 700_000);
-    let undone = cold.saved.run(&format!("eval {}string.rep('x',200000000) 0", calls('b')));
+    let undone = cold.saved.run(&format!("eval {}string.rep('x',400000000) 0", calls('b')));
     assert!(format!("{undone:?}").contains("was undone"), "{undone:?}");
     (0..100).for_each(|n| {
         assert_eq!(cold.saved.run(&format!("getrange k{n} -1 -1")), Value::bulk("a"))
@@ -689,7 +691,8 @@ fn groups_with_pages() -> (loans::Store, Disk) {
 
 #[test]
 fn attempt_gives_the_pager_what_it_makes_of_own_and_borrowed_keys() {
-    let calls = ["'setrange',KEYS[i],99999,'x'", "'rpush',KEYS[i],string.rep('x',100000)"];
+    let calls =
+        ["'setrange',KEYS[i],0,string.rep('x',100000)", "'rpush',KEYS[i],string.rep('x',100000)"];
     for (call, group) in calls.into_iter().flat_map(|call| [(call, "a"), (call, "b")]) {
         let (mut store, disk) = groups_with_pages();
         let keys = String::from_iter((0..50).map(|n| format!(" {group}:{n}")));

@@ -110,6 +110,9 @@ pub(crate) const USUAL: &[&str] = &[
     // These two keys have the same hash slot and the same hash.
     "rpush {t}plumless $",
     "set {t}buckeroo $ px 9",
+    "setrange t@ #000 $",
+    "append t@ $",
+    "setbit t@ #0000 @",
     "hset h@ f# $ f# $",
     "hdel h@ f#",
     "hpexpire h@ 1# fields 2 f# f#",
@@ -135,6 +138,8 @@ pub(crate) const RARE: &[&str] = &[
     "del h@",
     "rename z@ z@",
     "rename l@ l@",
+    "rename t@ t@",
+    "bitop xor t@ t0 t1",
     "copy s@ s@ db @ replace",
     "set s0 $ px 20",
     "pexpire x@ 50",

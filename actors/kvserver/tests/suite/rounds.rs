@@ -534,7 +534,7 @@ fn large_hot_string_is_reported_and_moves_in_the_last_round() {
     scene.ask(OLD, &format!("set #queue\n {item}{item}{item}"));
     scene.ask(OLD, &format!("rpush #still {item} {item} {item}"));
     while scene.begin_round() == Reply::Count(1) && scene.is_served(OLD) {
-        scene.ask(OLD, "append #queue\n job");
+        scene.ask(OLD, &format!("set #queue\n {item}{item}{item}job"));
         let mut pairs = scene.round(1000).into_iter().flat_map(|chunk| chunk.pairs);
         assert!(pairs.all(|pair| pair.key.ends_with(b"still")), "the queue would travel in vain");
     }

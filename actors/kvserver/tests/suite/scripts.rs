@@ -1,14 +1,14 @@
 //! Scripts keep their writes unless they exceed their limits, and give the same result on every
 //! replica.
 
-use quorate_kvserver::{Machine, Op, RedisCall, Reply, Value};
+use quorate_kvserver::{Command, Machine, Op, RedisCall, Reply, Value};
 use quorate_protocol::{
-    FeatureLevel, GroupId,
+    FeatureLevel, GroupId, decode, encode,
     planted_bugs::{Bug, plant},
 };
 use quorate_rsm::StateMachine;
 
-use super::log::Log;
+use super::{deltas::Saved, log::Log};
 
 /// Applies operations atomically.
 fn atomic(log: &mut Log, ops: Vec<Op>) -> Vec<Value> {
@@ -137,4 +137,65 @@ fn scripts_give_the_same_result_on_every_replica() {
         assert_ne!(first, replica(0), "the planted error is found");
         plant(None);
     }
+}
+
+#[test]
+fn script_text_enters_the_log_once_and_outlasts_a_checkpoint() {
+    let mut saved = Saved::new(FeatureLevel::NEWEST, 0);
+    let call = |log: &Log, name: usize| -> Command {
+        let script = format!("--{name:020000}\nreturn redis.call('incr', KEYS[1])");
+        let mut command = log.call_of(["eval", &script, "1", "k"]).into();
+        log.machine.abbreviate(&mut command);
+        command
+    };
+    let mut sizes = vec![];
+    for count in 1..=3 {
+        let logged = encode(&call(&saved.log, 0));
+        sizes.push(logged.len());
+        saved.save();
+        saved.log.machine = saved.restored(1000);
+        let reply = saved.log.machine.apply(saved.log.at, decode(&logged).unwrap());
+        assert_eq!(reply, Reply::Redis(Value::Integer(count)));
+    }
+    assert!(sizes[0] > 20_000 && sizes[1] < 150 && sizes[2] < 150, "{sizes:?}");
+    // A call that outlasts its text is sent again, with the text.
+    let (late, log) = (call(&saved.log, 0), &mut saved.log);
+    assert!(log.machine.can_expand(&late));
+    (1..300).for_each(|name| _ = log.machine.apply(log.at, call(log, name)));
+    assert!(!log.machine.can_expand(&late) && encode(&call(log, 0)).len() > 20_000);
+}
+
+#[test]
+fn limits_of_scripts_are_settings_that_outlast_a_checkpoint() {
+    let mut saved = Saved::new(FeatureLevel::NEWEST, 0);
+    let eval = |saved: &mut Saved, script: &str| {
+        let call = saved.log.call_of(["eval", script, "0"]);
+        atomic(&mut saved.log, vec![call]).remove(0)
+    };
+    // It takes more steps than the former limit, and leaves more garbage than the limit of memory.
+    let long = "for i = 1, 3e7 do end for i = 1, 400 do local s = i .. ('x'):rep(1e6) end return 1";
+    assert_eq!(eval(&mut saved, long), Value::Integer(1));
+    for line in ["config set script-max-steps 5000000", "config set script-max-memory 2000000"] {
+        assert_eq!(saved.run(line), Value::OK);
+    }
+    saved.save();
+    saved.log.machine = saved.restored(100);
+    for (ending, words) in [
+        ("while true do end", "script-max-steps"),
+        ("local t = {} for i = 1, 1e9 do t[i] = {} end", "script-max-memory"),
+    ] {
+        let answer = eval(&mut saved, &format!("redis.call('set', 'k', 1) {ending}"));
+        assert!(error_of(&answer).contains(words), "{answer:?}");
+        assert_eq!(saved.run("exists k"), Value::Integer(0));
+    }
+}
+
+#[test]
+fn function_finds_its_library_as_it_was_loaded() {
+    let mut log = Saved::new(FeatureLevel::NEWEST, 0).log;
+    let library = "#!lua name=l\nlocal calls, seen = 0, {}\n\
+        redis.register_function('f', function() calls = calls + 1 seen[#seen + 1] = {} return calls + #seen end)";
+    let ops = [&["function", "load", library][..], &["fcall", "f", "0"], &["fcall", "f", "0"]];
+    let ops = ops.map(|args| log.call_of(args.iter().copied())).into();
+    assert_eq!(atomic(&mut log, ops)[1..], [Value::Integer(2), Value::Integer(2)]);
 }

@@ -166,3 +166,27 @@ fn watch_misses_a_created_and_deleted_key_at_an_older_feature_level() {
     Machine::enter_log(&mut command, FeatureLevel::GROWTH);
     assert_eq!(log.machine.apply(log.at, command), Reply::Each(vec![]));
 }
+
+#[test]
+fn watch_of_an_absent_key_notices_a_swap_only_if_that_brought_the_key() {
+    for (before, between, is_unchanged) in [
+        ("set b:k 1;del b:k", "swapdb 0 1", true),
+        ("set b:k 1;move b:k 2", "swapdb 0 1", true),
+        ("set b:k 1;move b:k 1;swapdb 1 2", "set b:other 1", true),
+        ("set b:k 1;move b:k 1", "swapdb 0 1", false),
+        ("set b:k 1;move b:k 1", "swapdb 0 1;swapdb 0 1", false),
+        ("set b:k 1;move b:k 1;set b:x 1;set b:x 2;set b:x 3;del b:x", "swapdb 0 1;del b:k", false),
+        ("set b:k 1;move b:k 1;set b:x 1;set b:x 2;set b:x 3;del b:x", "swapdb 0 1;flushdb", false),
+    ] {
+        let mut store = Store::new();
+        let run = |store: &mut Store, lines: &str| {
+            for line in lines.replace("swapdb", "config set swapdb").split(';') {
+                assert!(!matches!(store.ask(line), Value::Error(_)), "{line}");
+            }
+        };
+        run(&mut store, before);
+        let watched = watch(&mut store, "b:k");
+        run(&mut store, between);
+        assert_eq!(holds(&mut store, &watched), is_unchanged, "{before}, then {between}");
+    }
+}

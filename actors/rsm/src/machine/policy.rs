@@ -35,6 +35,14 @@ pub trait Policy<M: ReplicatedMachine> {
     /// Converts a command to the form that the log takes at the group's feature level.
     fn enter_log(_command: &mut M::Command, _level: FeatureLevel) {}
 
+    /// Leaves out of a command what the machine has already, before it enters the log.
+    fn abbreviate(_machine: &M, _command: &mut M::Command) {}
+
+    /// Whether the machine still has what `abbreviate` has left out. Otherwise the clerk sends the command again.
+    fn can_expand(_machine: &M, _command: &M::Command) -> bool {
+        true
+    }
+
     /// Whether the machine serves a command now. The rsm asks before it proposes a command, and
     /// again before it applies it.
     fn admit(_machine: &M, _command: &M::Command) -> Admission<M::Reply> {

@@ -8,6 +8,9 @@ use super::{
 };
 use crate::{Str, Value, code::ALL, compiler::CALLED};
 
+/// See [`Machine::meter`].
+const CALL_STEPS: u64 = 30;
+
 impl Machine<'_> {
     /// Calls a function from Rust and returns its results.
     pub fn call(&mut self, function: &Value, args: Vec<Value>) -> Result<Values, Stop> {
@@ -28,14 +31,13 @@ impl Machine<'_> {
         let (frames, height, count) = (self.frames.len(), self.stack.len(), args.len());
         self.stack.push(function.clone());
         self.stack.extend(args);
-        self.natives += 1;
-        let result = self.enter(count, ALL, by_script).and_then(|()| {
-            if let Some(frame) = self.frames.get_mut(frames) {
+        let result = self.nested(|machine| {
+            machine.enter(count, ALL, by_script)?;
+            if let Some(frame) = machine.frames.get_mut(frames) {
                 frame.is_entry = true;
             }
-            self.run_until(frames)
+            machine.run_until(frames)
         });
-        self.natives -= 1;
         match result {
             Ok(()) => Ok(self.stack.split_off(height)),
             Err(stop) => {
@@ -84,6 +86,7 @@ impl Machine<'_> {
             }
             function => function.clone(),
         };
+        self.charge(CALL_STEPS)?;
         let args = Args { values: self.stack.split_off(place + 1), function: id, by_script };
         self.stack.pop();
         let values = match function {

@@ -9,6 +9,7 @@ use crate::{
 };
 
 impl Machine<'_> {
+    #[inline(always)]
     fn pop(&mut self) -> Value {
         self.stack.pop().unwrap_or_default()
     }
@@ -37,17 +38,31 @@ impl Machine<'_> {
             }
             self.steps_left -= 1;
             if self.steps_left.is_multiple_of(256) {
+                self.attend()?;
                 self.check_memory(0)?;
             }
             match op {
                 Op::Nil => self.stack.push(Value::Nil),
                 Op::True => self.stack.push(Value::Boolean(true)),
                 Op::False => self.stack.push(Value::Boolean(false)),
-                Op::Constant(number) => self.stack.push(constant(number)),
-                Op::Local(local) => self.stack.push(self.stack[place(local)].clone()),
+                Op::Constant(number) => match &constants[number as usize] {
+                    Value::Number(number) => self.push_number(*number),
+                    other => self.stack.push(other.clone()),
+                },
+                Op::Local(local) => match &self.stack[place(local)] {
+                    Value::Number(number) => self.push_number(*number),
+                    other => self.stack.push(other.clone()),
+                },
                 Op::SetLocal(local) => {
+                    if let [Value::Number(own), .., Value::Number(number)] =
+                        &mut self.stack[place(local)..]
+                    {
+                        *own = *number;
+                        self.drop_last();
+                        continue;
+                    }
                     let value = self.pop();
-                    self.stack[place(local)] = value;
+                    discard(std::mem::replace(&mut self.stack[place(local)], value));
                 }
                 Op::Declare(_) => {}
                 Op::DeclareShared(local) => self.share(place(local)),
@@ -63,7 +78,11 @@ impl Machine<'_> {
                     let value = shared(&closure.upvalues[usize::from(number)]).borrow().clone();
                     self.stack.push(value);
                 }
-                Op::SetUpvalue(number) => self.pop_shared(&closure.upvalues[usize::from(number)]),
+                Op::SetUpvalue(number) => {
+                    let cell = &closure.upvalues[usize::from(number)];
+                    self.heap.base.iter_mut().for_each(|base| base.save_cell(cell));
+                    self.pop_shared(cell);
+                }
                 Op::Global(name) => {
                     let globals = Value::Table(GLOBALS);
                     let value = self.index(&globals, &constants[name as usize], 0)?;
@@ -108,6 +127,8 @@ impl Machine<'_> {
                     }
                 }
                 Op::NewTable { array, others } => {
+                    self.attend()?;
+                    self.charge(2 * super::OBJECT_STEPS)?;
                     let table = self.heap.add_table(array.into(), others.into());
                     self.stack.push(Value::Table(table));
                 }
@@ -123,6 +144,8 @@ impl Machine<'_> {
                     }
                 }
                 Op::Closure(number) => {
+                    self.attend()?;
+                    self.charge(super::OBJECT_STEPS)?;
                     let body = closure.body.inner(number as usize, &self.heap.memory);
                     let captured = |capture: &Capture| match capture {
                         Capture::Local(local) => self.stack[place(*local)].clone(),
@@ -142,6 +165,7 @@ impl Machine<'_> {
                     self.give(values, results);
                 }
                 Op::Call { args, is_open, results } => {
+                    self.attend()?;
                     let count = usize::from(args) + if is_open { self.open } else { 0 };
                     let last = self.frames.len() - 1;
                     self.frames[last].at = *at;
@@ -151,6 +175,7 @@ impl Machine<'_> {
                     }
                 }
                 Op::TailCall { args, is_open } => {
+                    self.attend()?;
                     let count = usize::from(args) + if is_open { self.open } else { 0 };
                     let last = self.frames.len() - 1;
                     self.frames[last].at = *at;
@@ -170,7 +195,7 @@ impl Machine<'_> {
                 Op::Multiply => self.calculate(Event::Multiply, |one, other| one * other)?,
                 Op::Divide => self.calculate(Event::Divide, |one, other| one / other)?,
                 Op::Modulo => {
-                    self.calculate(Event::Modulo, |one, other| one - (one / other).floor() * other)?
+                    self.calculate(Event::Modulo, |one, other| one - floor(one / other) * other)?
                 }
                 Op::Power => self.calculate(Event::Power, libm::pow)?,
                 Op::Negate => {
@@ -197,6 +222,19 @@ impl Machine<'_> {
                     self.stack.push(Value::Boolean(are_equal == (op == Op::Equal)));
                 }
                 Op::Less | Op::LessOrEqual | Op::Greater | Op::GreaterOrEqual => {
+                    if let [.., Value::Number(one), Value::Number(other)] = self.stack[..] {
+                        let (one, other) = if matches!(op, Op::Less | Op::LessOrEqual) {
+                            (one, other)
+                        } else {
+                            (other, one)
+                        };
+                        let holds = one < other
+                            || one == other && matches!(op, Op::LessOrEqual | Op::GreaterOrEqual);
+                        self.drop_last();
+                        self.drop_last();
+                        self.push_plain(|| Value::Boolean(holds));
+                        continue;
+                    }
                     let (other, one) = (self.pop(), self.pop());
                     let holds = match op {
                         Op::Less => self.is_less(&one, &other)?,
@@ -208,9 +246,10 @@ impl Machine<'_> {
                 }
                 Op::Jump(to) => *at = to as usize,
                 Op::JumpIfFalse(to) => {
-                    if !self.pop().is_true() {
+                    if !self.stack.last().is_some_and(Value::is_true) {
                         *at = to as usize;
                     }
+                    self.drop_last();
                 }
                 Op::And(to) | Op::Or(to) => {
                     let is_true = self.stack.last().is_some_and(Value::is_true);
@@ -241,7 +280,7 @@ impl Machine<'_> {
                     let (number, limit) = (*number, *limit);
                     let goes_on = if *step > 0.0 { number <= limit } else { limit <= number };
                     match goes_on {
-                        true => self.stack.push(Value::Number(number)),
+                        true => self.push_number(number),
                         false => *at = exit as usize,
                     }
                 }
@@ -255,8 +294,36 @@ impl Machine<'_> {
                         value => self.stack[variable - 1] = value,
                     }
                 }
-                Op::Truncate(height) => self.stack.truncate(place(height)),
+                Op::Truncate(height) => {
+                    while self.stack.len() > place(height) {
+                        self.drop_last();
+                    }
+                }
             }
+        }
+    }
+
+    /// Writes a value straight into the stack. Moving it there would stall the processor, which has just written its parts.
+    #[inline(always)]
+    fn push_plain(&mut self, make: impl Fn() -> Value) {
+        if self.stack.len() == self.stack.capacity() {
+            self.stack.reserve(1);
+        }
+        if self.stack.len() < self.stack.capacity() {
+            self.stack.push(make());
+        }
+    }
+
+    #[inline(always)]
+    fn push_number(&mut self, number: f64) {
+        self.push_plain(|| Value::Number(number));
+    }
+
+    #[inline(always)]
+    fn drop_last(&mut self) {
+        match self.stack.last() {
+            Some(Value::String(_) | Value::Shared(_)) => drop(self.stack.pop()),
+            _ => std::mem::forget(self.stack.pop()),
         }
     }
 
@@ -279,5 +346,19 @@ fn shared(value: &Value) -> &RefCell<Value> {
     match value {
         Value::Shared(value) => value,
         _ => unreachable!("the compiler has declared it as shared"),
+    }
+}
+
+/// Like [`f64::floor`], which is a call on processors that the build cannot count on.
+#[inline(always)]
+fn floor(number: f64) -> f64 {
+    if (1.0..1e15).contains(&number) { number as i64 as f64 } else { number.floor() }
+}
+
+/// Drops a value. Most are numbers, which need no call.
+#[inline(always)]
+fn discard(value: Value) {
+    if !matches!(value, Value::String(_) | Value::Shared(_)) {
+        std::mem::forget(value);
     }
 }

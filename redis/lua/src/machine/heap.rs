@@ -3,6 +3,7 @@
 use std::{cell::OnceCell, fmt, rc::Rc, sync::Arc};
 
 use super::{Args, Machine, Stop, Values};
+use super::{collector::Arena, image::Base};
 use crate::{
     FunctionId, Str, TableId, Value,
     code::{Constant, Prototype},
@@ -77,6 +78,15 @@ impl Body {
         })
     }
 
+    /// Like `new`, with all nested functions at once.
+    pub(crate) fn whole(prototype: &Arc<Prototype>, memory: &Memory) -> Rc<Body> {
+        let body = Body::new(prototype, memory);
+        for (inner, prototype) in body.inner.iter().zip(&prototype.functions) {
+            inner.get_or_init(|| Body::whole(prototype, memory));
+        }
+        body
+    }
+
     /// Returns the body of a nested function.
     pub(crate) fn inner(&self, number: usize, memory: &Memory) -> Rc<Body> {
         let made = || Body::new(&self.prototype.functions[number], memory);
@@ -92,7 +102,7 @@ pub(crate) struct Closure {
 }
 
 /// Memory charged per function.
-const FUNCTION_BYTES: usize = 96;
+pub(super) const FUNCTION_BYTES: usize = 96;
 
 #[derive(Clone)]
 pub(crate) enum Function {
@@ -140,26 +150,39 @@ impl fmt::Debug for Libraries {
 pub(crate) struct Heap {
     pub(crate) libraries: Rc<Libraries>,
     pub(crate) memory: Memory,
-    tables: Vec<Table>,
-    functions: Vec<Function>,
+    pub(super) tables: Arena<Table>,
+    pub(super) functions: Arena<Function>,
+    /// The number of calls from Rust into Lua so far.
+    pub(super) calls: u64,
+    /// `Some` if it is that of an [`Image`](super::Image).
+    pub(super) base: Option<Box<Base>>,
 }
 
 impl Heap {
     pub(crate) fn new(libraries: &Rc<Libraries>) -> Heap {
         let memory = Memory::default();
-        let tables = (0..libraries.own_tables).map(|_| Table::new(0, 0, &memory)).collect();
-        Heap { libraries: Rc::clone(libraries), tables, functions: vec![], memory }
+        let (tables, functions) = Default::default();
+        let mut heap = Heap {
+            libraries: Rc::clone(libraries),
+            tables,
+            functions,
+            memory,
+            calls: 0,
+            base: None,
+        };
+        (0..libraries.own_tables).for_each(|_| _ = heap.add_table(0, 0));
+        heap
     }
 
     pub(crate) fn add_table(&mut self, array: usize, others: usize) -> TableId {
-        self.tables.push(Table::new(array, others, &self.memory));
-        TableId((self.libraries.tables.len() + self.tables.len() - 1) as u32)
+        let at = self.tables.add(Table::new(array, others, &self.memory), self.calls);
+        TableId((self.libraries.tables.len() + at) as u32)
     }
 
     pub(crate) fn table(&self, TableId(number): TableId) -> &Table {
         let shared = &self.libraries.tables;
         match (number as usize).checked_sub(shared.len()) {
-            Some(own) => &self.tables[own],
+            Some(own) => &self.tables.objects[own],
             None => &shared[number as usize],
         }
     }
@@ -167,20 +190,23 @@ impl Heap {
     /// Returns a mutable table. Fails for the read-only library tables.
     pub(crate) fn table_mut(&mut self, TableId(number): TableId) -> Result<&mut Table, Stop> {
         let own = (number as usize).checked_sub(self.libraries.tables.len());
-        own.map(|own| &mut self.tables[own])
-            .ok_or_else(|| Stop::Plain("Attempt to modify a readonly table".into()))
+        let own = own.ok_or_else(|| Stop::Plain("Attempt to modify a readonly table".into()))?;
+        let table = &mut self.tables.objects[own];
+        self.base.iter_mut().for_each(|base| base.save_table(own, table));
+        Ok(table)
     }
 
     pub(crate) fn add_function(&mut self, function: Function) -> FunctionId {
         self.memory.take(FUNCTION_BYTES);
-        self.functions.push(function);
-        FunctionId((self.libraries.functions.len() + self.functions.len() - 1) as u32)
+        FunctionId(
+            (self.libraries.functions.len() + self.functions.add(function, self.calls)) as u32,
+        )
     }
 
     pub(crate) fn function(&self, FunctionId(number): FunctionId) -> &Function {
         let shared = &self.libraries.functions;
         match (number as usize).checked_sub(shared.len()) {
-            Some(own) => &self.functions[own],
+            Some(own) => &self.functions.objects[own],
             None => &shared[number as usize],
         }
     }
@@ -195,7 +221,9 @@ impl Heap {
 
     pub(crate) fn keep(&mut self, FunctionId(number): FunctionId, values: Rc<[Value]>) {
         let own = number as usize - self.libraries.functions.len();
-        if let Function::Native(_, kept) = &mut self.functions[own] {
+        let function = &mut self.functions.objects[own];
+        self.base.iter_mut().for_each(|base| base.save_function(own, function));
+        if let Function::Native(_, kept) = function {
             *kept = values;
         }
     }

@@ -2,8 +2,10 @@
 
 mod arguments;
 mod calls;
+mod collector;
 mod execute;
 mod heap;
+mod image;
 mod operators;
 mod stop;
 mod threads;
@@ -15,6 +17,7 @@ use bytes::Bytes;
 pub use self::{
     arguments::Args,
     heap::Libraries,
+    image::Image,
     stop::{Failure, Stop, Thrown},
 };
 pub(crate) use self::{
@@ -37,6 +40,9 @@ const STACK_MAX: usize = 1_000_000;
 /// Maximum nesting of calls from Rust back into Lua.
 const NATIVES_MAX: usize = 200;
 
+/// See [`Machine::meter`].
+const OBJECT_STEPS: u64 = 50;
+
 /// A script's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -56,6 +62,20 @@ pub trait Host {
         function: &str,
         args: Args,
     ) -> Result<Values, Stop>;
+
+    /// Hears now and then that a long script goes on.
+    fn on_progress(&mut self) {}
+}
+
+/// A script whose constants are ready. It serves many machines of one thread, and none is charged for them.
+#[derive(Clone, Debug)]
+pub struct Prepared(Rc<Body>);
+
+impl Program {
+    /// Makes the constants ready.
+    pub fn prepare(&self) -> Prepared {
+        Prepared(Body::whole(&self.0, &Default::default()))
+    }
 }
 
 /// A call frame.
@@ -87,19 +107,30 @@ pub struct Machine<'h> {
     open: usize,
     /// Current nesting of calls from Rust into Lua.
     natives: usize,
-    threads: Vec<Thread>,
+    threads: collector::Arena<Thread>,
     running: Option<ThreadId>,
     /// The value of `natives` when the current coroutine was resumed.
     natives_outside: usize,
     steps_left: u64,
     memory_max: usize,
+    /// The steps for one unit of [`Machine::work`]. It is 1 until [`Machine::meter`] is called.
+    step_scale: u64,
+    /// The memory at which to collect, and the steps left at which to report progress.
+    collect_above: usize,
+    report_below: u64,
+    /// The number of the running call from Rust, and the value of `natives` at the last collection.
+    innermost_call: u64,
+    collected_within: usize,
     host: Option<&'h mut dyn Host>,
 }
 
 impl<'h> Machine<'h> {
     /// A machine with these libraries.
     pub fn new(libraries: &Rc<Libraries>, limits: Limits, host: &'h mut dyn Host) -> Machine<'h> {
-        let heap = Heap::new(libraries);
+        Machine::with_heap(Heap::new(libraries), limits, host)
+    }
+
+    fn with_heap(heap: Heap, limits: Limits, host: &'h mut dyn Host) -> Machine<'h> {
         Machine {
             memory_max: heap.memory.held() + limits.memory,
             heap,
@@ -109,10 +140,15 @@ impl<'h> Machine<'h> {
             frames: vec![],
             open: 0,
             natives: 0,
-            threads: vec![],
+            threads: Default::default(),
             running: None,
             natives_outside: 0,
             steps_left: limits.steps,
+            step_scale: 1,
+            collect_above: usize::MAX,
+            report_below: 0,
+            innermost_call: 0,
+            collected_within: 0,
             host: Some(host),
         }
     }
@@ -121,6 +157,31 @@ impl<'h> Machine<'h> {
     pub fn run(&mut self, program: &Program) -> Result<Values, Failure> {
         let function = self.function_of(program);
         self.call(&function, vec![]).map_err(Failure::from)
+    }
+
+    /// Like [`Machine::run`].
+    pub fn run_prepared(&mut self, Prepared(body): &Prepared) -> Result<Values, Failure> {
+        let closure = Function::Lua(Rc::new(Closure { body: body.clone(), upvalues: vec![] }));
+        let function = Value::Function(self.heap.add_function(closure));
+        self.call(&function, vec![]).map_err(Failure::from)
+    }
+
+    /// Fits the machine for long scripts. It then frees what a script cannot reach, and reports progress. And it charges steps
+    /// for new objects and for calls of libraries, so that any step takes about as long as an instruction.
+    pub fn meter(&mut self) {
+        self.step_scale = 4;
+        self.collect_above =
+            self.heap.memory.held() + collector::SLACK_BYTES.min(self.memory_max / 2);
+        self.report_below = self.steps_left / 1024 * 1023;
+    }
+
+    /// Charges steps if the machine is metered.
+    #[inline]
+    pub(crate) fn charge(&mut self, steps: u64) -> Result<(), Stop> {
+        let steps = if self.step_scale > 1 { steps } else { 0 };
+        let has_enough = self.steps_left >= steps;
+        self.steps_left = self.steps_left.saturating_sub(steps);
+        if has_enough { Ok(()) } else { Err(Stop::TooManySteps) }
     }
 
     /// Wraps a script in a function value.
@@ -159,7 +220,7 @@ impl<'h> Machine<'h> {
 
     /// Charges steps for work that a library or the host does for the script.
     pub fn work(&mut self, steps: usize) -> Result<(), Stop> {
-        match self.steps_left.checked_sub(steps as u64) {
+        match self.steps_left.checked_sub((steps as u64).saturating_mul(self.step_scale)) {
             Some(left) => {
                 self.steps_left = left;
                 self.check_memory(0)
@@ -182,6 +243,7 @@ impl<'h> Machine<'h> {
     /// Creates a string.
     pub fn text(&mut self, bytes: impl Into<Bytes>) -> Result<Value, Stop> {
         let bytes = bytes.into();
+        self.charge(OBJECT_STEPS)?;
         self.work(bytes.len() / 16)?;
         self.check_memory(bytes.len())?;
         Ok(Value::String(Str::new(bytes, &self.heap.memory)))

@@ -73,13 +73,19 @@ impl Machine<'_> {
     }
 
     /// Replaces the top two values with the result of an arithmetic operation.
-    #[inline]
+    #[inline(always)]
     pub(super) fn calculate(&mut self, event: Event, run: fn(f64, f64) -> f64) -> Result<(), Stop> {
+        let [.., Value::Number(one), Value::Number(other)] = &mut self.stack[..] else {
+            return self.calculate_slowly(event, run);
+        };
+        *one = run(*one, *other);
+        std::mem::forget(self.stack.pop());
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn calculate_slowly(&mut self, event: Event, run: fn(f64, f64) -> f64) -> Result<(), Stop> {
         let other = self.stack.pop().unwrap_or_default();
-        if let (Some(Value::Number(one)), Value::Number(other)) = (self.stack.last_mut(), &other) {
-            *one = run(*one, *other);
-            return Ok(());
-        }
         let one = self.stack.pop().unwrap_or_default();
         let value = match (as_number(&one), as_number(&other)) {
             (Some(one), Some(other)) => Value::Number(run(one, other)),

@@ -31,20 +31,27 @@ impl State {
 pub(super) struct Thread {
     state: State,
     /// The entry function, until the first resume.
-    function: Option<Value>,
-    stack: Vec<Value>,
-    frames: Vec<Frame>,
+    pub(super) function: Option<Value>,
+    pub(super) stack: Vec<Value>,
+    pub(super) frames: Vec<Frame>,
+}
+
+impl Thread {
+    pub(super) fn dead() -> Thread {
+        Thread { state: State::Dead, function: None, stack: vec![], frames: vec![] }
+    }
 }
 
 /// Memory charged per coroutine.
-const THREAD_BYTES: usize = 1024;
+pub(super) const THREAD_BYTES: usize = 1024;
 
 impl Machine<'_> {
     pub(crate) fn new_thread(&mut self, function: Value) -> Value {
         self.heap.memory.take(THREAD_BYTES);
         let (state, function) = (State::Suspended, Some(function));
-        self.threads.push(Thread { state, function, stack: vec![], frames: vec![] });
-        Value::Thread(ThreadId(self.threads.len() as u32 - 1))
+        Value::Thread(ThreadId(
+            self.threads.add(Thread { state, function, ..Thread::dead() }, self.heap.calls) as u32,
+        ))
     }
 
     pub(crate) fn running(&self) -> Option<ThreadId> {
@@ -52,7 +59,7 @@ impl Machine<'_> {
     }
 
     pub(crate) fn state(&self, thread: ThreadId) -> State {
-        self.threads[thread.0 as usize].state
+        self.threads.objects[thread.0 as usize].state
     }
 
     /// Runs a coroutine until it yields or ends. The inner `Err` is the value that it threw.
@@ -69,37 +76,35 @@ impl Machine<'_> {
         if self.natives + 1 >= NATIVES_MAX {
             return Err(raised("C stack overflow"));
         }
-        let function = self.threads[id.0 as usize].function.take();
+        let function = self.threads.objects[id.0 as usize].function.take();
         self.exchange(id, State::Running);
         let former = self.running.replace(id);
         if let Some(former) = former {
-            self.threads[former.0 as usize].state = State::Normal;
+            self.threads.objects[former.0 as usize].state = State::Normal;
         }
-        self.natives += 1;
-        let outside = std::mem::replace(&mut self.natives_outside, self.natives);
-        let result = match function {
+        let outside = std::mem::replace(&mut self.natives_outside, self.natives + 1);
+        let result = self.nested(|machine| match function {
             Some(function) => {
                 let count = args.len();
-                self.stack.push(function);
-                self.stack.extend(args);
-                self.enter(count, ALL, false).and_then(|()| self.run_until(0))
+                machine.stack.push(function);
+                machine.stack.extend(args);
+                machine.enter(count, ALL, false).and_then(|()| machine.run_until(0))
             }
             None => {
-                let wanted = self.frames.last().map_or(ALL, |frame| {
+                let wanted = machine.frames.last().map_or(ALL, |frame| {
                     match frame.closure.body.prototype.code[frame.at - 1] {
                         Op::Call { results, .. } => results,
                         _ => ALL,
                     }
                 });
-                self.give(args, wanted);
-                self.run_until(0)
+                machine.give(args, wanted);
+                machine.run_until(0)
             }
-        };
-        self.natives -= 1;
+        });
         self.natives_outside = outside;
         self.running = former;
         if let Some(former) = former {
-            self.threads[former.0 as usize].state = State::Running;
+            self.threads.objects[former.0 as usize].state = State::Running;
         }
         let result = result.map_err(|stop| {
             let memory = self.heap.memory.clone();
@@ -113,7 +118,7 @@ impl Machine<'_> {
         };
         self.exchange(id, state);
         if state == State::Dead {
-            let thread = &mut self.threads[id.0 as usize];
+            let thread = &mut self.threads.objects[id.0 as usize];
             (thread.stack, thread.frames) = (vec![], vec![]);
         }
         result
@@ -121,7 +126,7 @@ impl Machine<'_> {
 
     /// Swaps the machine's stack with a coroutine's.
     fn exchange(&mut self, id: ThreadId, state: State) {
-        let thread = &mut self.threads[id.0 as usize];
+        let thread = &mut self.threads.objects[id.0 as usize];
         thread.state = state;
         std::mem::swap(&mut thread.stack, &mut self.stack);
         std::mem::swap(&mut thread.frames, &mut self.frames);

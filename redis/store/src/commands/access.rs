@@ -4,10 +4,7 @@ use super::{
     blocking::NOTHING, command::REDIS_8, context::ALL_SLOTS, key_positions::Keys, single_key, sort,
     sort_options, strings,
 };
-use crate::{
-    Form, Key, RedisCall, Store, Value,
-    store::{Address, Need},
-};
+use crate::{Form, Key, RedisCall, Store, Value, store::Need};
 
 /// Commands that need only a key's existence or version.
 const WITHOUT_VALUES: [&str; 5] = ["del", "exists", "touch", "unlink", "version"];
@@ -126,8 +123,7 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
 /// because the command would then skip to keys that it does not need.
 fn record_until_found(store: &mut Store, call: &RedisCall) -> bool {
     for key in call.keys() {
-        let exists =
-            |store: &Store| store.entry(Address { database: call.database, key }).is_some();
+        let exists = |store: &Store| store.entry(store.address(call.database, key)).is_some();
         if exists(store) {
             store.record(key, Need::Whole);
             return exists(store);

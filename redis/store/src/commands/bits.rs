@@ -1,14 +1,17 @@
 //! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
+use std::{iter::zip, ops::Range};
+
 use bytes::Bytes;
 
+use super::string_edits::{Edited, gather};
 use super::{
     arguments::{integer, is},
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
 };
-use crate::{Deadline, VALUE_BYTES_MAX, Value, canonical_i64, store::Text};
+use crate::{STRING_BYTES_MAX, VALUE_BYTES_MAX, Value, canonical_i64, store::Text};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("bitcount", -2, "bitmap", Run::Read(bitcount))
@@ -53,12 +56,9 @@ fn bad_offset() -> Value {
     Value::error("ERR bit offset is not an integer or out of range")
 }
 
-/// Redis' maximum value size. Reads past the end of a value are valid up to this offset.
-const READABLE_BYTES: usize = 512 * 1024 * 1024;
-
 /// Returns the byte limit for reading bits.
 fn readable(is_corrected: bool) -> usize {
-    if is_corrected { READABLE_BYTES } else { VALUE_BYTES_MAX }
+    if is_corrected { STRING_BYTES_MAX } else { VALUE_BYTES_MAX }
 }
 
 /// Parses a bit offset within the first `bytes` bytes. A `#` prefix multiplies it by `width`.
@@ -72,56 +72,44 @@ fn offset(arg: &[u8], width: Option<u64>, bytes: usize) -> Result<u64, Value> {
     place.filter(|place| place / 8 < bytes as u64).ok_or_else(bad_offset)
 }
 
-fn bit(value: &[u8], at: u64) -> bool {
-    value.get((at / 8) as usize).is_some_and(|byte| byte & (0x80 >> (at % 8)) != 0)
+/// The bytes of a string from `offset` on, with zeros beyond its end.
+fn read<const N: usize>(text: Option<&Text>, offset: usize) -> [u8; N] {
+    gather(|visit| text.into_iter().for_each(|text| text.visit(offset..offset + N, &mut *visit)))
 }
 
-fn set(value: &mut [u8], at: u64, is_set: bool) {
-    let (byte, mask) = (&mut value[(at / 8) as usize], 0x80 >> (at % 8));
-    *byte = if is_set { *byte | mask } else { *byte & !mask };
+/// The byte that has a bit, and the bit's mask.
+fn byte_of(text: Option<&Text>, at: u64) -> (u8, u8) {
+    (read::<1>(text, (at / 8) as usize)[0], 0x80 >> (at % 8))
 }
 
 fn getbit(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let at = offset(&args[2], None, readable(reader.is_corrected()))?;
-    let text = reader.string(&args[1])?;
-    Ok(Value::Integer(text.is_some_and(|text| bit(text.value(), at)).into()))
-}
-
-/// Returns a copy of a value, padded to at least `bits` bits, and its deadline.
-fn widened(
-    writer: &Writer<'_>,
-    key: &[u8],
-    bits: u64,
-) -> Result<(Vec<u8>, Option<Deadline>), Value> {
-    let text = writer.string_to_change(key)?;
-    let mut value = text.as_ref().map_or(vec![], |text| text.value().to_vec());
-    let len = value.len().max(bits.div_ceil(8) as usize);
-    value.resize(len, 0);
-    Ok((value, text.and_then(|text| text.deadline())))
+    let (byte, mask) = byte_of(reader.string(&args[1])?.as_ref(), at);
+    Ok(Value::Integer((byte & mask != 0).into()))
 }
 
 fn setbit(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let at = offset(&args[2], None, VALUE_BYTES_MAX)?;
+    let at = offset(&args[2], None, writer.string_bytes_max())?;
     let is_set = match &args[3][..] {
         b"0" => false,
         b"1" => true,
         _ => return Err(Value::error("ERR bit is not an integer or out of range")),
     };
-    let len = writer.string_to_change(&args[1])?.map(|text| text.value().len());
-    let (mut value, deadline) = widened(writer, &args[1], at + 1)?;
-    let former = bit(&value, at);
-    if former != is_set || len != Some(value.len()) {
-        set(&mut value, at, is_set);
-        writer.put(&args[1], &value, deadline)?;
+    let (stored, offset) = (writer.string_to_change(&args[1])?, (at / 8) as usize);
+    let (byte, mask) = byte_of(stored.as_ref(), at);
+    let next = if is_set { byte | mask } else { byte & !mask };
+    if next != byte || stored.as_ref().is_none_or(|text| text.len() <= offset) {
+        writer
+            .edit_string((&args[1], stored), offset + 1, |string| string.write(offset, &[next]))?;
     }
-    Ok(Value::Integer(former.into()))
+    Ok(Value::Integer((byte & mask != 0).into()))
 }
 
 /// Returns the first and last bit of a range, or `None` if it is empty. `start` and `end` are byte
 /// or bit indexes; negative ones count from the end.
-fn bits_of(value: &[u8], (start, end): (i64, i64), in_bits: bool) -> Option<(u64, u64)> {
+fn bits_of(text: &Text, (start, end): (i64, i64), in_bits: bool) -> Option<(u64, u64)> {
     let unit = if in_bits { 1 } else { 8 };
-    let len = value.len() as i64 * 8 / unit;
+    let len = text.len() as i64 * 8 / unit;
     let place = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
     let (start, end) = (place(start), place(end).min(len - 1));
     (start <= end).then(|| ((start * unit) as u64, (end * unit + unit - 1) as u64))
@@ -160,12 +148,51 @@ fn bitcount(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         return Ok(Value::Integer(0));
     };
     let is_empty = ends.0 < 0 && ends.1 < 0 && ends.0 > ends.1;
-    let range = bits_of(entry.value(), ends, in_bits).filter(|_| !is_empty);
+    let range = bits_of(&entry, ends, in_bits).filter(|_| !is_empty);
     let Some((first, last)) = range else { return Ok(Value::Integer(0)) };
-    let whole = (first / 8) as usize..=(last / 8) as usize;
-    let all: u64 = entry.value()[whole].iter().map(|byte| u64::from(byte.count_ones())).sum();
-    let outside = (first / 8 * 8..first).chain(last + 1..(last / 8 + 1) * 8);
-    Ok(Value::count(all - outside.filter(|at| bit(entry.value(), *at)).count() as u64))
+    let mut all = 0;
+    entry.visit((first / 8) as usize..(last / 8) as usize + 1, |part| {
+        all += ones(part);
+        true
+    });
+    let [(before, _), (behind, _)] = [first, last].map(|at| byte_of(Some(&entry), at));
+    let outside = (u16::from(before) >> (8 - first % 8)).count_ones()
+        + (behind & 0x7f >> (last % 8)).count_ones();
+    Ok(Value::count(all - u64::from(outside)))
+}
+
+/// Counts the bits that are set. It adds up eight vectors at a time, and counts only their carries (Harley and Seal).
+fn ones(bytes: &[u8]) -> u64 {
+    type Vector = [u64; 4];
+    let count =
+        |vector: Vector| vector.iter().map(|word| u64::from(word.count_ones())).sum::<u64>();
+    let add = |sum: &mut Vector, one: Vector, other: Vector| -> Vector {
+        let carries = std::array::from_fn(|at| sum[at] & one[at] | (sum[at] ^ one[at]) & other[at]);
+        *sum = std::array::from_fn(|at| sum[at] ^ one[at] ^ other[at]);
+        carries
+    };
+    let (blocks, rest) = bytes.as_chunks::<512>();
+    let ([mut ones, mut twos, mut fours, mut eights], mut sixteens) = ([Vector::default(); 4], 0);
+    for block in blocks {
+        let words = block.as_chunks().0;
+        let vector =
+            |at: usize| std::array::from_fn(|lane| u64::from_ne_bytes(words[4 * at + lane]));
+        let mut four = |at: usize| {
+            let carries = [at, at + 2].map(|at| add(&mut ones, vector(at), vector(at + 1)));
+            add(&mut twos, carries[0], carries[1])
+        };
+        let carries = [0, 8].map(|at| add(&mut fours, four(at), four(at + 4)));
+        sixteens += count(add(&mut eights, carries[0], carries[1]));
+    }
+    let (words, rest) = rest.as_chunks();
+    let few = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
+    let few: u32 = few.chain(rest.iter().map(|byte| byte.count_ones())).sum();
+    16 * sixteens
+        + 8 * count(eights)
+        + 4 * count(fours)
+        + 2 * count(twos)
+        + count(ones)
+        + u64::from(few)
 }
 
 fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
@@ -185,51 +212,75 @@ fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((entry, (start, end, in_bits))) = with_range(reader, &args[1], range)? else {
         return Ok(Value::Integer(if wanted { -1 } else { 0 }));
     };
-    let value = entry.value();
-    let Some((first, last)) = bits_of(value, (start, end), in_bits) else {
+    let Some((first, last)) = bits_of(&entry, (start, end), in_bits) else {
         return Ok(Value::Integer(-1));
     };
     let skipped = if wanted { 0 } else { 0xff };
-    let mut at = first;
-    while at <= last {
-        if at % 8 == 0 && value[(at / 8) as usize] == skipped {
-            at += 8;
-        } else if bit(value, at) == wanted {
-            return Ok(Value::count(at));
-        } else {
-            at += 1;
+    let (mut offset, mut found) = (first / 8, None);
+    entry.visit(offset as usize..(last / 8) as usize + 1, |part| {
+        let mut passed = 0;
+        while found.is_none() && passed < part.len() {
+            if part[passed..].first_chunk() == Some(&[skipped; 256]) {
+                passed += 256;
+                continue;
+            }
+            let (byte, start) = (part[passed] ^ skipped, 8 * (offset + passed as u64));
+            let is_wanted = |at: &u64| byte & 0x80 >> (at % 8) != 0;
+            found = (byte != 0)
+                .then(|| (start.max(first)..=last.min(start + 7)).find(is_wanted))
+                .flatten();
+            passed += 1;
         }
+        offset += part.len() as u64;
+        found.is_none()
+    });
+    if let Some(at) = found {
+        return Ok(Value::count(at));
     }
     // Without an explicit end, the value counts as padded with zeros.
     let goes_on = !wanted && args.len() < 5;
-    Ok(Value::Integer(if goes_on { value.len() as i64 * 8 } else { -1 }))
+    Ok(Value::Integer(if goes_on { entry.len() as i64 * 8 } else { -1 }))
 }
 
-/// How BITOP combines the bytes at one index. It begins with the first source's byte and a zero, and takes the other sources one
-/// at a time, since all of them may exceed the memory.
+/// How BITOP combines its sources. Each step changes two buffers, with a part of one source. It begins with the first source and
+/// zeros, and takes the other sources one at a time, since all of them may exceed the memory. The last step leaves the result in
+/// the first buffer.
 struct Operation {
-    add: fn([u8; 2], u8) -> [u8; 2],
-    finish: fn([u8; 2]) -> u8,
+    add: Combine,
+    finish: Option<Combine>,
 }
 
-impl Operation {
-    fn fold(add: fn([u8; 2], u8) -> [u8; 2]) -> Operation {
-        Operation { add, finish: |[kept, dropped]| kept & !dropped }
-    }
+type Combine = fn(&mut [u8], &mut [u8], &[u8]);
 
-    /// Combines the first source with the union of the others.
-    fn with_others(finish: fn([u8; 2]) -> u8) -> Operation {
-        Operation { add: |[first, others], byte| [first, others | byte], finish }
-    }
+/// Makes a [`Combine`] from a function on the bytes at one index.
+macro_rules! bytewise {
+    (|$first:ident, $second:ident, $byte:ident| $change:expr) => {
+        |first, second, bytes| {
+            for (($first, $second), $byte) in first.iter_mut().zip(second).zip(bytes) {
+                $change
+            }
+        }
+    };
 }
 
-fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+/// BITOP combines this many bytes of each source at a time. A flat string fits.
+const WINDOW_BYTES: usize = VALUE_BYTES_MAX;
+
+fn operation(writer: &Writer<'_>, args: &[Bytes]) -> Result<Operation, Value> {
     let name = String::from_utf8_lossy(&args[1]).to_ascii_uppercase();
-    let Operation { add, finish } = match &*name {
-        "AND" => Operation::fold(|[all, _], byte| [all & byte, 0]),
-        "OR" => Operation::with_others(|[first, others]| first | others),
-        "XOR" => Operation::fold(|[odd, _], byte| [odd ^ byte, 0]),
-        "NOT" if args.len() == 4 => Operation::with_others(|[first, _]| !first),
+    let fold = |add: Combine| Operation { add, finish: None };
+    // These combine the first source with the union of the others.
+    let with_others = |finish: Combine| Operation {
+        add: bytewise!(|_first, others, byte| *others |= byte),
+        finish: Some(finish),
+    };
+    Ok(match &*name {
+        "AND" => fold(bytewise!(|all, _unused, byte| *all &= byte)),
+        "OR" => fold(bytewise!(|any, _unused, byte| *any |= byte)),
+        "XOR" => fold(bytewise!(|odd, _unused, byte| *odd ^= byte)),
+        "NOT" if args.len() == 4 => {
+            with_others(|first, _, _| first.iter_mut().for_each(|it| *it = !*it))
+        }
         "NOT" => {
             return Err(Value::error("ERR BITOP NOT must be called with a single source key."));
         }
@@ -238,27 +289,57 @@ fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             let error = format!("ERR BITOP {name} must be called with at least two source keys.");
             return Err(Value::error(error));
         }
-        "DIFF" => Operation::with_others(|[first, others]| first & !others),
-        "DIFF1" => Operation::with_others(|[first, others]| !first & others),
-        "ANDOR" => Operation::with_others(|[first, others]| first & others),
-        "ONE" => Operation::fold(|[any, several], byte| [any | byte, several | any & byte]),
+        "DIFF" => fold(bytewise!(|first, _unused, byte| *first &= !byte)),
+        "DIFF1" => with_others(|first, others, _| {
+            zip(first, others).for_each(|(it, others)| *it = !*it & *others)
+        }),
+        "ANDOR" => with_others(|first, others, _| {
+            zip(first, others).for_each(|(it, others)| *it &= *others)
+        }),
+        "ONE" => fold(bytewise!(|once, several, byte| {
+            *several |= *once & byte;
+            *once = (*once | byte) & !*several;
+        })),
         _ => return Err(Value::error(errors::SYNTAX)),
-    };
-    let mut columns: Vec<[u8; 2]> = vec![];
-    for (nth, key) in args[3..].iter().enumerate() {
-        let text = writer.string_to_change(key)?;
-        let value = text.as_ref().map_or(&[][..], Text::value);
-        columns.resize(columns.len().max(value.len()), [0; 2]);
-        for (column, byte) in columns.iter_mut().zip(value.iter().chain(std::iter::repeat(&0))) {
-            *column = if nth == 0 { [*byte, 0] } else { add(*column, *byte) };
-        }
-    }
-    let len = columns.len();
+    })
+}
+
+fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let Operation { add, finish } = operation(writer, args)?;
+    let source = |key: &Bytes| writer.string_to_change(key);
+    let longer = |most: usize, key| source(key).map(|text| most.max(text.map_or(0, |it| it.len())));
+    let len = args[3..].iter().try_fold(0, longer)?;
     if len == 0 {
         writer.remove(&args[2]);
         return Ok(Value::Integer(0));
     }
-    writer.put(&args[2], &columns.into_iter().map(finish).collect::<Vec<u8>>(), None)?;
+    let (made, ()) = writer.make_string(len, |result| {
+        for start in (0..len).step_by(WINDOW_BYTES) {
+            let window = start..len.min(start + WINDOW_BYTES);
+            let mut sources = args[3..].iter().map(|key| source(key).ok().flatten());
+            let mut first =
+                sources.next().flatten().map_or(vec![], |text| text.copy(window.clone()));
+            first.resize(window.len(), 0);
+            let mut second = vec![0; window.len()];
+            for text in sources {
+                let mut done = 0;
+                text.iter().for_each(|text| {
+                    text.visit(window.clone(), |part| {
+                        add(&mut first[done..], &mut second[done..], part);
+                        done += part.len();
+                        true
+                    });
+                });
+                // Zeros change only the result of AND.
+                if is(&args[1], "AND") {
+                    first[done..].fill(0);
+                }
+            }
+            finish.iter().for_each(|finish| finish(&mut first, &mut second, &[]));
+            result.write(start, &first);
+        }
+    });
+    writer.keep_string(&args[2], made, None)?;
     Ok(Value::count(len as u64))
 }
 
@@ -298,20 +379,26 @@ impl Field {
         Ok(Field { is_signed, width, at: offset(at, Some(width), bytes)? })
     }
 
-    fn get(self, value: &[u8]) -> i64 {
-        let bits = (self.at..self.at + self.width)
-            .fold(0_u64, |bits, at| bits << 1 | u64::from(bit(value, at)));
+    /// The bytes that it overlaps.
+    fn bytes(self) -> Range<usize> {
+        (self.at / 8) as usize..(self.at + self.width).div_ceil(8) as usize
+    }
+
+    /// Takes the number from the bytes that begin with its first one.
+    fn get(self, bytes: [u8; 16]) -> i64 {
+        let bits = (u128::from_be_bytes(bytes) << (self.at % 8) >> 64) as u64;
         match self.is_signed {
-            // The two shifts sign-extend the value.
-            true => (bits << (64 - self.width)) as i64 >> (64 - self.width),
-            false => bits as i64,
+            true => bits as i64 >> (64 - self.width),
+            false => (bits >> (64 - self.width)) as i64,
         }
     }
 
-    fn set(self, value: &mut [u8], number: i64) {
-        for (place, at) in (self.at..self.at + self.width).rev().enumerate() {
-            set(value, at, number >> place & 1 != 0);
-        }
+    fn set(self, string: &mut Edited<'_>, number: i64) {
+        let (bytes, shift) = (self.bytes(), 128 - self.at % 8 - self.width);
+        let mask = ((1_u128 << self.width) - 1) << shift;
+        let kept = u128::from_be_bytes(string.read(bytes.start)) & !mask;
+        let bits = kept | u128::from(number as u64) << shift & mask;
+        string.write(bytes.start, &bits.to_be_bytes()[..bytes.len()]);
     }
 
     /// Applies the overflow policy. `None` means that the write is skipped.
@@ -338,7 +425,11 @@ enum Step {
     Add(i64, Overflow),
 }
 
-fn steps(args: &[Bytes], is_corrected: bool) -> Result<Vec<(Field, Step)>, Value> {
+fn steps(
+    args: &[Bytes],
+    is_corrected: bool,
+    bytes_max: usize,
+) -> Result<Vec<(Field, Step)>, Value> {
     let (mut steps, mut overflow, mut at) = (vec![], Overflow::default(), 2);
     while at < args.len() {
         let rest = args.len() - at - 1;
@@ -356,7 +447,7 @@ fn steps(args: &[Bytes], is_corrected: bool) -> Result<Vec<(Field, Step)>, Value
             steps.push((field, Step::Get));
             at += 3;
         } else if (is(word, "SET") || is(word, "INCRBY")) && rest >= 3 {
-            let field = Field::read(&args[at + 1], &args[at + 2], VALUE_BYTES_MAX)?;
+            let field = Field::read(&args[at + 1], &args[at + 2], bytes_max)?;
             let number = integer(args, at + 3)?;
             let step = if is(word, "SET") { Step::Set } else { Step::Add };
             steps.push((field, step(number, overflow)));
@@ -368,47 +459,53 @@ fn steps(args: &[Bytes], is_corrected: bool) -> Result<Vec<(Field, Step)>, Value
     Ok(steps)
 }
 
+/// The bytes of each field that a call names.
+pub(super) fn fields_bytes(args: &[Bytes]) -> impl Iterator<Item = Range<usize>> {
+    steps(args, true, STRING_BYTES_MAX).into_iter().flatten().map(|(field, _)| field.bytes())
+}
+
+fn get_all(text: Option<&Text>, steps: &[(Field, Step)]) -> Value {
+    let get =
+        |(field, _): &(Field, Step)| Value::Integer(field.get(read(text, field.bytes().start)));
+    Value::Array(steps.iter().map(get).collect())
+}
+
 fn bitfield(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let steps = steps(args, writer.is_corrected())?;
+    let steps = steps(args, writer.is_corrected(), writer.string_bytes_max())?;
+    let stored = writer.string_to_change(&args[1])?;
     let writes = steps.iter().filter(|(_, step)| !matches!(step, Step::Get));
-    let bits = writes.map(|(field, _)| field.at + field.width).max();
-    let (mut value, deadline) = widened(writer, &args[1], bits.unwrap_or(0))?;
-    let mut answers = vec![];
-    for (field, step) in steps {
-        let stored = field.get(&value);
-        let (next, answers_next) = match step {
-            Step::Get => (None, false),
-            Step::Set(number, overflow) => {
-                // For unsigned fields, Redis reinterprets a negative number as a large one.
-                let number =
-                    if field.is_signed { number.into() } else { i128::from(number as u64) };
-                (field.fit(number, overflow), false)
+    let Some(len) = writes.map(|(field, _)| field.bytes().end).max() else {
+        return Ok(get_all(stored.as_ref(), &steps));
+    };
+    let run = |string: &mut Edited<'_>, (field, step): (Field, Step)| {
+        let stored = field.get(string.read(field.bytes().start));
+        let next = match step {
+            Step::Get => return Value::Integer(stored),
+            // For unsigned fields, Redis reinterprets a negative number as a large one.
+            Step::Set(number, overflow) if !field.is_signed => {
+                field.fit((number as u64).into(), overflow)
             }
+            Step::Set(number, overflow) => field.fit(number.into(), overflow),
             Step::Add(delta, overflow) => {
-                (field.fit(i128::from(stored) + i128::from(delta), overflow), true)
+                field.fit(i128::from(stored) + i128::from(delta), overflow)
             }
         };
-        next.into_iter().for_each(|next| field.set(&mut value, next));
-        answers.push(match (matches!(step, Step::Get), next) {
-            (false, None) => Value::Null,
-            (false, Some(next)) if answers_next => Value::Integer(next),
-            _ => Value::Integer(stored),
-        });
-    }
-    if bits.is_some() {
-        writer.put(&args[1], &value, deadline)?;
-    }
-    Ok(Value::Array(answers))
+        next.map_or(Value::Null, |next| {
+            field.set(string, next);
+            Value::Integer(if matches!(step, Step::Add(..)) { next } else { stored })
+        })
+    };
+    writer.edit_string((&args[1], stored), len, |string| {
+        Value::Array(steps.into_iter().map(|step| run(string, step)).collect())
+    })
 }
 
 fn bitfield_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let steps = steps(args, reader.is_corrected())?;
+    let steps = steps(args, reader.is_corrected(), VALUE_BYTES_MAX)?;
     if steps.iter().any(|(_, step)| !matches!(step, Step::Get)) {
         return Err(Value::error("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    let text = reader.string(&args[1])?;
-    let value = text.as_ref().map_or(&[][..], Text::value);
-    Ok(Value::Array(steps.iter().map(|(field, _)| Value::Integer(field.get(value))).collect()))
+    Ok(get_all(reader.string(&args[1])?.as_ref(), &steps))
 }
 
 /// A read-only call needs only read access. Unrecognized arguments count as a write.

@@ -169,10 +169,15 @@ impl<'a> Combine<'a> {
                 sets[least].visit(|member, own| {
                     let mut score =
                         |at: usize| if at == least { Some(own) } else { finders[at](member) };
-                    let scores = self.weights.iter().enumerate();
-                    let scores: Option<Vec<f64>> =
-                        scores.map(|(at, weight)| Some(weigh(score(at)?, *weight))).collect();
-                    if let Some(score) = scores.and_then(|s| s.into_iter().reduce(self.together)) {
+                    let mut scores = self
+                        .weights
+                        .iter()
+                        .enumerate()
+                        .map(|(at, weight)| Some(weigh(score(at)?, *weight)));
+                    let first = scores.next().flatten();
+                    if let Some(score) = first.and_then(|first| {
+                        scores.try_fold(first, |all, next| Some((self.together)(all, next?)))
+                    }) {
                         found.put(member, score);
                     }
                 });
@@ -229,9 +234,20 @@ pub(super) fn zintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
-    let least = sets.iter().min_by_key(|set| set.len());
-    let members = least.map(|least| least.members()).into_iter().flatten();
-    let found = members.filter(|(member, _)| sets.iter().all(|set| set.score(member).is_some()));
-    let most = if most == 0 { usize::MAX } else { most };
+    let Some(least) = (0..sets.len()).min_by_key(|at| sets[*at].len()) else {
+        return Ok(Value::Integer(0));
+    };
+    let others = sets.iter().enumerate().filter(|(at, _)| *at != least);
+    let mut finders = Vec::from_iter(others.map(|(_, set)| set.finder(sets[least])));
+    let mut is_common = |member: &[u8]| finders.iter_mut().all(|find| find(member).is_some());
+    if most == 0 {
+        let mut count = 0;
+        sets[least].visit(|member, _| count += u64::from(is_common(member)));
+        return Ok(Value::count(count));
+    }
+    let found = sets[least]
+        .members()
+        .filter(|(member, _)| sets.iter().all(|set| set.score(member).is_some()));
+
     Ok(Value::count(found.take(most).count() as u64))
 }

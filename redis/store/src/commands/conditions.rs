@@ -1,7 +1,7 @@
 //! Conditions on a string's value or digest, for SET and DELEX.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use super::{
     arguments::is,
@@ -10,6 +10,7 @@ use super::{
     errors,
 };
 use crate::Value;
+use crate::store::Text;
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     StoreCommand::new("delex", -2, "string", Run::Write(delex))
@@ -44,10 +45,10 @@ impl Comparison {
     }
 
     /// An absent key differs from everything.
-    pub(super) fn holds(self, stored: Option<&[u8]>, operand: &[u8]) -> Result<bool, Value> {
+    pub(super) fn holds(self, stored: Option<&Text>, operand: &[u8]) -> Result<bool, Value> {
         let is_equal = match stored {
             None => false,
-            Some(value) if !self.is_of_digest => value == operand,
+            Some(value) if !self.is_of_digest => value.is(operand),
             Some(value) if operand.len() == DIGEST_DIGITS => is(operand, &digest_of(value)),
             Some(_) => return Err(Value::error("ERR must be exactly 16 hexadecimal characters")),
         };
@@ -55,12 +56,23 @@ impl Comparison {
     }
 }
 
-fn digest_of(value: &[u8]) -> String {
-    format!("{:0DIGEST_DIGITS$x}", xxh3_64(value))
+fn digest_of(text: &Text) -> String {
+    let digest = text.short().map_or_else(
+        || {
+            let mut hasher = Xxh3Default::new();
+            text.visit(0..text.len(), |part| {
+                hasher.update(part);
+                true
+            });
+            hasher.digest()
+        },
+        xxh3_64,
+    );
+    format!("{digest:0DIGEST_DIGITS$x}")
 }
 
 fn digest(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    Ok(reader.string(&args[1])?.map_or(Value::Null, |text| Value::bulk(digest_of(text.value()))))
+    Ok(reader.string(&args[1])?.map_or(Value::Null, |text| Value::bulk(digest_of(&text))))
 }
 
 fn delex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -71,7 +83,7 @@ fn delex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             let stored = writer.string(key).map_err(|_| Value::error(not_text))?;
             let Some(stored) = stored else { return Ok(Value::Integer(0)) };
             let unknown = || Value::error("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
-            Comparison::named(word).ok_or_else(unknown)?.holds(Some(stored.value()), operand)?
+            Comparison::named(word).ok_or_else(unknown)?.holds(Some(&stored), operand)?
         }
         _ => return Err(errors::wrong_arity("delex")),
     };

@@ -1,17 +1,24 @@
 //! CONFIG, for the parameters that all nodes share through the log.
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
+use super::keys;
 use super::{
     arguments::is,
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors, glob,
 };
+use crate::settings::NUMBERS;
 use crate::{EvictionPolicy, MemoryLimit, Value, users::CLUSTER_COMMANDS};
 
 /// The Redis names of the parameters.
 pub const PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
+
+/// The word after `CONFIG SET` with which a gateway has a sharded store swap two databases. That is a change to what all groups
+/// share. Requires feature level 7.
+pub const SWAP: &str = "swapdb";
 
 pub(super) const COMMANDS: &[StoreCommand] = &[StoreCommand::new(
     "config",
@@ -45,7 +52,15 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let (mut limit, mut hides_cluster) = (*writer.limit(), None);
+    let has_numbers = writer.store.level() >= FeatureLevel::LOW_COSTS;
+    if has_numbers && args[2] == SWAP && args.len() == 5 {
+        let (one, other) = keys::swapped(writer.store, &args[3..])?;
+        return match one == other || writer.store.swap_numbers(one, other) {
+            true => Ok(Value::OK),
+            false => Err(Value::error("TRYAGAIN some groups do not have feature level 7 yet")),
+        };
+    }
+    let (mut limit, mut settings) = (*writer.limit(), writer.store.users().settings.clone());
     for pair in args[2..].chunks(2) {
         let name = String::from_utf8_lossy(&pair[0]).to_lowercase();
         let value = pair.get(1).map_or(&[][..], |value| value);
@@ -61,13 +76,26 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                 if !is(value, "yes") && !is(value, "no") {
                     return Err(failed(&name, "argument must be 'yes' or 'no'"));
                 }
-                hides_cluster = Some(is(value, "no"));
+                settings.hides_cluster = is(value, "no");
             }
-            _ => return Err(Value::error("ERR this parameter is not one of the store")),
+            _ => {
+                // The reply below that level must be the same as that of older replicas.
+                let at = NUMBERS.iter().position(|it| it.name == name).filter(|_| has_numbers);
+                let at =
+                    at.ok_or_else(|| Value::error("ERR this parameter is not one of the store"))?;
+                // No group knows alone whether a database is empty, so their number only grows.
+                let least = if at == 0 { settings.numbers[at] } else { NUMBERS[at].least };
+                let most = NUMBERS[at].most;
+                let why = || format!("argument must be between {least} and {most} inclusive");
+                let number = memory(value).filter(|number| (least..=most).contains(number));
+                settings.numbers[at] = number.ok_or_else(|| failed(&name, &why()))?;
+            }
         }
     }
     *writer.limit() = limit;
-    hides_cluster.into_iter().for_each(|hides| writer.store.users_mut().hide_cluster(hides));
+    if settings != writer.store.users().settings {
+        writer.store.users_mut().settings = settings;
+    }
     Ok(Value::OK)
 }
 

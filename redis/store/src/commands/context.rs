@@ -1,6 +1,7 @@
 //! What a command sees of the store: a [`Reader`] or a [`Writer`].
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     command::REDIS_8,
@@ -22,6 +23,7 @@ pub(crate) type Answer = Result<Value, Value>;
 /// The execution context of a read-only command.
 pub(crate) struct Reader<'a> {
     pub(super) store: &'a Store,
+    /// As it is stored.
     pub(super) database: Database,
     /// The time of execution.
     pub(super) now: Now,
@@ -80,20 +82,23 @@ impl Reader<'_> {
 
     /// Iterates over the database's entries from `place`, ordered by hash slot and key hash.
     pub(super) fn entries_from(&self, place: (u16, u32)) -> impl Iterator<Item = (u16, &Entry)> {
-        let slots = self.slots.iter();
-        let entries =
-            slots.flat_map(move |(first, last)| self.store.entries_from(*first..=*last, place));
-        entries.filter(|(_, entry)| is_visible(entry, self.database, self.store.now()))
+        self.slots.iter().flat_map(move |(first, last)| {
+            self.store.entries_of(self.database, *first..=*last, place)
+        })
     }
 
     /// How many keys the database has.
     pub(super) fn len(&self) -> u64 {
-        match self.slots {
-            ALL_SLOTS => self.store.len_of(self.database),
-            slots if self.database == Database::FIRST => {
-                slots.iter().map(|(first, last)| self.store.count(*first, *last)).sum()
-            }
-            _ => self.entries_from((0, 0)).count() as u64,
+        let is_counted = self.slots == ALL_SLOTS
+            || self.database == Database::FIRST
+            || self.store.level() >= FeatureLevel::LOW_COSTS;
+        match is_counted {
+            true => self
+                .slots
+                .iter()
+                .map(|(first, last)| self.store.count(self.database, *first..=*last))
+                .sum(),
+            false => self.entries_from((0, 0)).count() as u64,
         }
     }
 
@@ -164,6 +169,7 @@ impl Reader<'_> {
 /// The execution context of a write command.
 pub(crate) struct Writer<'a> {
     pub(super) store: &'a mut Store,
+    /// As it is stored.
     pub(super) database: Database,
     /// Unix time of the request.
     pub(super) unix_us: u64,
@@ -307,12 +313,14 @@ impl Writer<'_> {
         self.store.note_data_ready();
     }
 
+    /// The database as clients number it.
     pub(super) fn database(&self) -> Database {
-        self.database
+        self.store.numbering().number(self.database)
     }
 
-    /// Returns a writer for another database.
+    /// Returns a writer for the database with this number.
     pub(super) fn among(&mut self, database: Database) -> Writer<'_> {
+        let database = self.store.numbering().stored(database);
         Writer { store: self.store, database, loads: Loads::default(), ..*self }
     }
 
@@ -336,10 +344,9 @@ impl Writer<'_> {
     /// Returns all unexpired entries of the database.
     pub(super) fn all(&self) -> Vec<Entry> {
         let slots = self.slots.iter();
-        let entries =
-            slots.flat_map(|(first, last)| self.store.entries_from(*first..=*last, (0, 0)));
-        let is_visible = |entry: &&Entry| is_visible(entry, self.database, self.store.now());
-        entries.map(|(_, entry)| entry).filter(is_visible).cloned().collect()
+        let entries = slots
+            .flat_map(|(first, last)| self.store.entries_of(self.database, *first..=*last, (0, 0)));
+        entries.map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Removes all keys of this database, or of all databases.
@@ -352,16 +359,6 @@ impl Writer<'_> {
     /// Stores a string with an optional deadline. Fails if it is too long.
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline: Option<Deadline>) -> Answer {
         self.keep(key, Content::String(value), deadline)
-    }
-
-    /// Like `put`, for a value given in parts.
-    pub(super) fn put_parts(
-        &mut self,
-        key: &[u8],
-        value: &[&[u8]],
-        deadline: Option<Deadline>,
-    ) -> Answer {
-        self.keep(key, Content::Parts(value), deadline)
     }
 
     /// Like `put`, for content of any type.
@@ -412,9 +409,4 @@ impl Writer<'_> {
     pub(crate) fn unix(&self) -> Unix {
         self.store.unix()
     }
-}
-
-/// Whether an entry belongs to `database` and has not expired.
-fn is_visible(entry: &Entry, database: Database, now: Now) -> bool {
-    entry.address().database == database && !entry.has_expired(now)
 }

@@ -112,7 +112,11 @@ fn increx(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let until = options.expiry.map(|(time, text)| time.until_of(writer, text)).transpose()?;
     let stored = writer.string(key)?;
-    let old = number(stored.as_ref().map_or(b"0", Text::value), options.is_float, "value")?;
+    let old = number(
+        stored.as_ref().map_or(b"0", |text| text.short().unwrap_or_default()),
+        options.is_float,
+        "value",
+    )?;
     let old = old.finite("ERR value cannot be Infinity")?;
     let step = options.step.clone().unwrap_or(1.into());
     let sum = Number::Finite(old + step.finite(INFINITE)?);

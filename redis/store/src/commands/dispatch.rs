@@ -46,7 +46,8 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
             if store.notes_changes() {
                 store.name_changes(events::name(command.name), "del");
             }
-            let (database, unix_us, slots) = (call.database, call.unix_us, slots_of(call));
+            let database = store.numbering().stored(call.database);
+            let (unix_us, slots) = (call.unix_us, slots_of(call));
             let write = |store: &mut Store| {
                 let (user, loads) = (&call.user, Loads::default());
                 let mut writer = Writer { store, database, unix_us, slots, user, is_old, loads };
@@ -75,7 +76,7 @@ pub fn query(store: &Store, call: &RedisCall, time_ms: u64) -> Value {
 }
 
 fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value {
-    let (database, unix_us) = (call.database, call.unix_us);
+    let (database, unix_us) = (store.numbering().stored(call.database), call.unix_us);
     let now = store.now_for_reply(call, time_ms, !is_alone);
     let (slots, loads) = (slots_of(call), Loads::default());
     let reader = Reader { store, database, now, unix_us, slots, is_alone, loads };

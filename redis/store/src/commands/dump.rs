@@ -26,7 +26,7 @@ use crate::{
     store::{Collection, Content, Entry, Typed, Unix},
 };
 
-const CHECKSUM: Crc<u64> = Crc::<u64>::new(&CRC_64_REDIS);
+static CHECKSUM: Crc<u64, crc::Table<16>> = Crc::<u64, crc::Table<16>>::new(&CRC_64_REDIS);
 /// The format version of Redis 7.0. The next constant is the first version with field deadlines.
 pub(super) const WRITTEN_VERSION: u16 = 10;
 const DEADLINES_VERSION: u16 = 12;
@@ -55,6 +55,7 @@ fn dump(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     if entry.is_some_and(|entry| entry.weight() > reader.store.loaded_bytes_max()) {
         return Err(super::answers::too_large_to_load());
     }
+    super::strings::check_reply(entry.and_then(Entry::text).map_or(0, |text| text.len()))?;
     let dumped = |entry| dumped(entry, reader.unix(), reader.store.level());
     Ok(entry.map_or(Value::Null, |entry| Value::Bulk(dumped(entry))))
 }

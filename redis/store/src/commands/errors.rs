@@ -45,6 +45,9 @@ pub(super) fn check_count(count: i64, with_more: bool) -> Result<(), Value> {
     }
 }
 
+/// No script has this digest.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
 /// EVAL_RO and related commands run only scripts that are declared read-only.
 pub(super) const READ_ONLY_SCRIPT: &str =
     "ERR Can not execute a script with write flag using *_ro command.";

@@ -5,15 +5,22 @@
 //! dense    16,384 numbers of 6 bits, the lowest bits first
 //! sparse   00nnnnnn: n + 1 registers hold 0 | 01nnnnnn nnnnnnnn: the same | 1vvvvvnn: n + 1 registers hold v + 1
 //! ```
-//! Redis caches the result of PFCOUNT in the value. Here PFCOUNT is read-only and always recomputes
-//! it.
+//! Redis caches the result of PFCOUNT in the value. Here PFCOUNT is read-only, so each thread remembers
+//! its latest results.
+
+use std::{
+    cell::RefCell,
+    iter::{from_fn, repeat_n, zip},
+};
 
 use bytes::Bytes;
 
+use super::context::string;
 use super::{
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
 };
+
 use crate::{Value, store::Entry};
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -64,82 +71,188 @@ const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
 const SPARSE_BYTES_MAX: usize = HEAD_BYTES + 3000;
 const SPARSE_NUMBER_MAX: u8 = 32;
 
-/// The registers of a HyperLogLog.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// PFADD looks up this many elements one by one. For more, it decodes all registers.
+const FEW_ELEMENTS: usize = 16;
+/// The number of results of PFCOUNT that a thread remembers.
+const REMEMBERED: usize = 256;
+
+thread_local! {
+    /// An entry that is held here cannot change in place.
+    static COUNTS: RefCell<Vec<Option<(Entry, u64)>>> = RefCell::new(vec![None; REMEMBERED]);
+}
+
+/// A register value, and how many registers in a row have it. Each value is the highest position of a lowest set bit among the
+/// hashes that select the register.
+type Stretch = (u8, usize);
+
+/// The registers of a stored value.
+enum Encoded<'a> {
+    Dense(&'a [u8]),
+    Sparse(&'a [u8]),
+}
+
+impl<'a> Encoded<'a> {
+    fn of(text: &'a impl AsRef<[u8]>) -> Result<Encoded<'a>, Value> {
+        let value = text.as_ref();
+        match value.strip_prefix(MAGIC).filter(|_| value.len() >= HEAD_BYTES) {
+            Some([DENSE, ..]) if value.len() == DENSE_BYTES => {
+                Ok(Encoded::Dense(&value[HEAD_BYTES..]))
+            }
+            Some([SPARSE, ..]) => {
+                let packed = &value[HEAD_BYTES..];
+                let is_whole =
+                    stretches(packed).map(|(_, times)| times).sum::<usize>() == REGISTERS;
+                is_whole.then_some(Encoded::Sparse(packed)).ok_or_else(|| Value::error(DAMAGED))
+            }
+            _ => Err(Value::error(NOT_ONE)),
+        }
+    }
+
+    fn get(&self, register: usize) -> u8 {
+        match self {
+            Encoded::Dense(packed) => unpack(packed.as_chunks().0[register / 4])[register % 4],
+            Encoded::Sparse(packed) => {
+                let mut end = 0;
+                let found = stretches(packed).find(|(_, times)| {
+                    end += times;
+                    end > register
+                });
+                found.map_or(0, |(number, _)| number)
+            }
+        }
+    }
+
+    /// Returns the value with some registers raised. They must be sorted.
+    fn raised(&self, raised: &[(usize, u8)]) -> Vec<u8> {
+        let packed = match self {
+            Encoded::Sparse(packed) => packed,
+            Encoded::Dense(packed) => {
+                let mut value = value_of(DENSE, packed);
+                for (register, number) in raised {
+                    let bytes = &mut value[HEAD_BYTES..].as_chunks_mut().0[register / 4];
+                    let mut numbers = unpack(*bytes);
+                    numbers[register % 4] = numbers[register % 4].max(*number);
+                    *bytes = pack(numbers);
+                }
+                return value;
+            }
+        };
+        let (mut all, mut start, mut rest) =
+            (Vec::with_capacity(packed.len() + 2 * raised.len()), 0, raised);
+        for (number, times) in stretches(packed) {
+            let end = start + times;
+            while let [(register, higher), later @ ..] = rest
+                && *register < end
+            {
+                // The highest value of a register comes last.
+                if later.first().is_none_or(|(next, _)| next != register) {
+                    all.extend([(number, register - start), (*higher, 1)]);
+                    start = register + 1;
+                }
+                rest = later;
+            }
+            all.push((number, end - start));
+            start = end;
+        }
+        sparse_value(all.iter().copied()).unwrap_or_else(|| {
+            dense_value(&Vec::from_iter(
+                all.iter().flat_map(|(number, times)| repeat_n(*number, *times)),
+            ))
+        })
+    }
+}
+
+/// All registers of a HyperLogLog.
 struct Registers {
-    /// The register values. Each is the highest position of a lowest set bit among the hashes that
-    /// select the register.
     numbers: Vec<u8>,
     /// A dense encoding never becomes sparse again.
     is_dense: bool,
 }
 
 impl Registers {
-    fn new() -> Registers {
-        Registers { numbers: vec![0; REGISTERS], is_dense: false }
+    /// The union of some keys. An absent one is empty.
+    fn of<'a>(entries: impl Iterator<Item = Option<&'a Entry>>) -> Result<Registers, Value> {
+        let mut all = Registers { numbers: vec![0; REGISTERS], is_dense: false };
+        for entry in entries {
+            match string(entry)?.as_ref().map(Encoded::of).transpose()? {
+                Some(Encoded::Dense(packed)) => {
+                    all.is_dense = true;
+                    for (own, bytes) in
+                        zip(all.numbers.as_chunks_mut::<8>().0, packed.as_chunks().0)
+                    {
+                        *own = higher(u64::from_le_bytes(*own), unpack_eight(*bytes)).to_le_bytes();
+                    }
+                }
+                Some(Encoded::Sparse(packed)) => {
+                    let mut end = 0;
+                    for (number, times) in stretches(packed) {
+                        end += times;
+                        if number > 0 {
+                            all.numbers[end - times..end]
+                                .iter_mut()
+                                .for_each(|own| *own = (*own).max(number));
+                        }
+                    }
+                }
+                None => {}
+            }
+        }
+        Ok(all)
     }
 
-    /// Decodes a key's registers. Returns `None` if the key is absent.
-    fn of(entry: Option<&Entry>) -> Result<Option<Registers>, Value> {
-        let Some(entry) = super::context::string(entry)? else { return Ok(None) };
-        let value = entry.value();
-        if value.len() < HEAD_BYTES || !value.starts_with(MAGIC) || value[4] > SPARSE {
-            return Err(Value::error(NOT_ONE));
-        }
-        let is_dense = value[4] == DENSE;
-        if is_dense && value.len() != DENSE_BYTES {
-            return Err(Value::error(NOT_ONE));
-        }
-        let packed = &value[HEAD_BYTES..];
-        let numbers = if is_dense { Some(unpack(packed)) } else { expand(packed) };
-        let numbers = numbers.ok_or_else(|| Value::error(DAMAGED))?;
-        Ok(Some(Registers { numbers, is_dense }))
+    fn stretches(&self) -> impl Iterator<Item = Stretch> {
+        let blocks = self.numbers.as_chunks::<32>().0.iter();
+        blocks.flat_map(|block| {
+            let (numbers, times) =
+                if *block == [0; 32] { (&block[..1], 32) } else { (&block[..], 1) };
+            numbers.iter().map(move |number| (*number, times))
+        })
     }
 
-    /// Adds an element. Returns whether a register changed.
-    fn add(&mut self, element: &[u8]) -> bool {
-        let hash = murmur64a(element);
-        let register = &mut self.numbers[hash as usize % REGISTERS];
-        let rest = hash >> INDEX_BITS | 1 << COUNTED_BITS;
-        let number = rest.trailing_zeros() as u8 + 1;
-        let is_more = number > *register;
-        *register = number.max(*register);
-        is_more
-    }
-
-    fn merge(&mut self, other: &Registers) {
-        self.is_dense |= other.is_dense;
-        for (one, other) in self.numbers.iter_mut().zip(&other.numbers) {
-            *one = (*one).max(*other);
+    fn estimate(&self) -> u64 {
+        if !self.is_dense {
+            return estimate(self.stretches());
         }
+        // Neighbours are often equal, and would wait for each other at one counter.
+        let mut counts = [[0_u16; 256]; 4];
+        for four in self.numbers.as_chunks::<4>().0 {
+            zip(&mut counts, four).for_each(|(counts, number)| counts[usize::from(*number)] += 1);
+        }
+        estimate((0..64).map(|number| {
+            (number, counts.iter().map(|it| usize::from(it[usize::from(number)])).sum())
+        }))
     }
 
     /// Encodes the registers as a string value.
     fn value(&self) -> Vec<u8> {
-        let shrunk = if self.is_dense { None } else { shrink(&self.numbers) };
-        let shrunk = shrunk.filter(|packed| HEAD_BYTES + packed.len() <= SPARSE_BYTES_MAX);
-        let form = if shrunk.is_some() { SPARSE } else { DENSE };
-        let packed = shrunk.unwrap_or_else(|| pack(&self.numbers));
-        [MAGIC, &[form, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, UNKNOWN], &packed].concat()
+        let sparse = if self.is_dense { None } else { sparse_value(self.stretches()) };
+        sparse.unwrap_or_else(|| dense_value(&self.numbers))
     }
+}
 
-    /// Estimates the cardinality (Ertl, *New cardinality estimation algorithms for HyperLogLog
-    /// sketches*, 2017, algorithm 6).
-    fn estimate(&self) -> u64 {
-        /// Half of 1 / ln 2.
-        const ALPHA: f64 = 0.721_347_520_444_481_7;
-        let mut counts = [0_u32; COUNTED_BITS + 2];
-        for number in &self.numbers {
-            counts[usize::from(*number).min(COUNTED_BITS + 1)] += 1;
-        }
-        let all = REGISTERS as f64;
-        let mut z = all * tau((all - f64::from(counts[COUNTED_BITS + 1])) / all);
-        for count in counts[1..=COUNTED_BITS].iter().rev() {
-            z = (z + f64::from(*count)) * 0.5;
-        }
-        z += all * sigma(f64::from(counts[0]) / all);
-        (ALPHA * all * all / z).round() as u64
+/// The register that an element selects, and the value that it gives.
+fn register_of(element: &[u8]) -> (usize, u8) {
+    let hash = murmur64a(element);
+    let rest = hash >> INDEX_BITS | 1 << COUNTED_BITS;
+    (hash as usize % REGISTERS, rest.trailing_zeros() as u8 + 1)
+}
+
+/// Estimates the cardinality (Ertl, *New cardinality estimation algorithms for HyperLogLog
+/// sketches*, 2017, algorithm 6).
+fn estimate(stretches: impl Iterator<Item = Stretch>) -> u64 {
+    /// Half of 1 / ln 2.
+    const ALPHA: f64 = 0.721_347_520_444_481_7;
+    let mut counts = [0_u32; COUNTED_BITS + 2];
+    stretches.for_each(|(number, times)| {
+        counts[usize::from(number).min(COUNTED_BITS + 1)] += times as u32
+    });
+    let all = REGISTERS as f64;
+    let mut z = all * tau((all - f64::from(counts[COUNTED_BITS + 1])) / all);
+    for count in counts[1..=COUNTED_BITS].iter().rev() {
+        z = (z + f64::from(*count)) * 0.5;
     }
+    z += all * sigma(f64::from(counts[0]) / all);
+    (ALPHA * all * all / z).round() as u64
 }
 
 fn sigma(mut x: f64) -> f64 {
@@ -174,61 +287,65 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// Decodes the dense encoding, which packs four registers into three bytes.
-fn unpack(packed: &[u8]) -> Vec<u8> {
-    let numbers = packed.chunks_exact(3).flat_map(|bytes| {
-        let all = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
-        [0, 6, 12, 18].map(|at| (all >> at & 63) as u8)
-    });
-    numbers.collect()
+/// The dense encoding packs four registers into three bytes.
+#[inline]
+fn unpack([one, two, three]: [u8; 3]) -> [u8; 4] {
+    let all = u32::from_le_bytes([one, two, three, 0]);
+    (all & 0x3f | all << 2 & 0x3f00 | all << 4 & 0x3f_0000 | all << 6 & 0x3f00_0000).to_le_bytes()
 }
 
-fn pack(numbers: &[u8]) -> Vec<u8> {
-    let bytes = numbers.chunks_exact(4).flat_map(|four| {
-        let all = four.iter().rev().fold(0_u32, |all, number| all << 6 | u32::from(*number));
-        let [one, two, three, _] = all.to_le_bytes();
-        [one, two, three]
-    });
-    bytes.collect()
+#[inline]
+fn pack(numbers: [u8; 4]) -> [u8; 3] {
+    let all = u32::from_le_bytes(numbers);
+    let [one, two, three, _] =
+        (all & 0x3f | all >> 2 & 0xfc0 | all >> 4 & 0x3_f000 | all >> 6 & 0xfc_0000).to_le_bytes();
+    [one, two, three]
 }
 
-/// Decodes the sparse encoding. Returns `None` if the register count is wrong.
-fn expand(mut packed: &[u8]) -> Option<Vec<u8>> {
-    let mut numbers = Vec::with_capacity(REGISTERS);
-    while let Some((byte, rest)) = packed.split_first() {
-        packed = rest;
-        let (number, times) = match byte >> 6 {
-            0 => (0, usize::from(byte & 63) + 1),
-            1 => {
-                let (low, rest) = packed.split_first()?;
-                packed = rest;
-                (0, (usize::from(byte & 63) << 8 | usize::from(*low)) + 1)
-            }
-            _ => ((byte >> 2 & 31) + 1, usize::from(byte & 3) + 1),
-        };
-        if numbers.len() + times > REGISTERS {
-            return None;
+/// Decodes the sparse encoding. A byte that lacks its second one counts as too many registers.
+fn stretches(packed: &[u8]) -> impl Iterator<Item = Stretch> {
+    let mut bytes = packed.iter().map(|byte| usize::from(*byte));
+    from_fn(move || {
+        let byte = bytes.next()?;
+        Some(match byte >> 6 {
+            0 => (0, byte + 1),
+            1 => (0, bytes.next().map_or(REGISTERS, |low| (byte & 63) << 8 | low) + 1),
+            _ => ((byte >> 2 & 31) as u8 + 1, (byte & 3) + 1),
+        })
+    })
+}
+
+fn value_of(encoding: u8, packed: &[u8]) -> Vec<u8> {
+    [MAGIC, &[encoding, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, UNKNOWN], packed].concat()
+}
+
+fn dense_value(numbers: &[u8]) -> Vec<u8> {
+    value_of(
+        DENSE,
+        Vec::from_iter(numbers.as_chunks().0.iter().map(|four| pack(*four))).as_flattened(),
+    )
+}
+
+/// Returns the sparse encoding, or `None` if a register or the whole is too large for it.
+fn sparse_value(stretches: impl Iterator<Item = Stretch>) -> Option<Vec<u8>> {
+    let (mut value, mut stretches) =
+        (value_of(SPARSE, &[]), stretches.filter(|(_, times)| *times > 0).peekable());
+    while let Some((number, mut times)) = stretches.next() {
+        while let Some((_, more)) = stretches.next_if(|(next, _)| *next == number) {
+            times += more;
         }
-        numbers.resize(numbers.len() + times, number);
-    }
-    (numbers.len() == REGISTERS).then_some(numbers)
-}
-
-/// Returns the sparse encoding, or `None` if a register is too large for it.
-fn shrink(numbers: &[u8]) -> Option<Vec<u8>> {
-    let mut packed = vec![];
-    for run in numbers.chunk_by(|one, next| one == next) {
-        match run[0] {
-            0 if run.len() <= 64 => packed.push(run.len() as u8 - 1),
-            0 => packed.extend((0x4000 | (run.len() as u16 - 1)).to_be_bytes()),
-            number if number > SPARSE_NUMBER_MAX => return None,
-            number => {
-                let times = run.chunks(4).map(<[u8]>::len);
-                packed.extend(times.map(|times| 0x80 | (number - 1) << 2 | (times as u8 - 1)));
-            }
+        match number {
+            0 if times <= 64 => value.push(times as u8 - 1),
+            0 => value.extend((0x4000 | (times as u16 - 1)).to_be_bytes()),
+            _ if number > SPARSE_NUMBER_MAX => return None,
+            _ => value.extend(
+                (0..times)
+                    .step_by(4)
+                    .map(|done| 0x80 | (number - 1) << 2 | ((times - done).min(4) as u8 - 1)),
+            ),
         }
     }
-    Some(packed)
+    (value.len() <= SPARSE_BYTES_MAX).then_some(value)
 }
 
 /// MurmurHash64A (Appleby), with Redis' seed.
@@ -248,59 +365,99 @@ fn murmur64a(bytes: &[u8]) -> u64 {
     mix(mix(hash).wrapping_mul(M))
 }
 
-fn keep(writer: &mut Writer<'_>, key: &[u8], registers: &Registers) -> Answer {
+fn keep(writer: &mut Writer<'_>, key: &[u8], value: &[u8]) -> Answer {
     let deadline = writer.entry(key).and_then(Entry::deadline);
-    writer.put(key, &registers.value(), deadline)
+    writer.put(key, value, deadline)
 }
 
 fn pfadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let found = Registers::of(writer.entry(&args[1]))?;
-    let mut changes = found.is_none();
-    let mut registers = found.unwrap_or_else(Registers::new);
-    for element in &args[2..] {
-        changes |= registers.add(element);
+    let stored = writer.string(&args[1])?;
+    let empty = Encoded::Sparse(&[0x7f, 0xff]);
+    let encoded = stored.as_ref().map_or(Ok(empty), Encoded::of)?;
+    let mut raised = Vec::from_iter(args[2..].iter().map(|element| register_of(element)));
+    if raised.len() > FEW_ELEMENTS && matches!(encoded, Encoded::Sparse(_)) {
+        let all = Registers::of([writer.entry(&args[1])].into_iter())?;
+        raised.retain(|(register, number)| *number > all.numbers[*register]);
+    } else {
+        raised.retain(|(register, number)| *number > encoded.get(*register));
     }
-    if changes {
-        keep(writer, &args[1], &registers)?;
+    if raised.is_empty() && stored.is_some() {
+        return Ok(Value::Integer(0));
     }
-    Ok(Value::Integer(changes.into()))
+    raised.sort_unstable();
+    keep(writer, &args[1], &encoded.raised(&raised))?;
+    Ok(Value::Integer(1))
 }
 
 fn pfcount(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let mut all = Registers::new();
-    for key in &args[1..] {
-        if let Some(registers) = Registers::of(reader.entry(key))? {
-            all.merge(&registers);
+    let of_all = || Ok(Registers::of(args[1..].iter().map(|key| reader.entry(key)))?.estimate());
+    let Some(entry) =
+        reader.entry(&args[1]).filter(|entry| args.len() == 2 && !entry.is_collection())
+    else {
+        return of_all().map(Value::count);
+    };
+    let place = crate::hash(&args[1]) as usize % REMEMBERED;
+    COUNTS.with_borrow_mut(|counts| match &counts[place] {
+        Some((known, count)) if known.is(entry) => Ok(Value::count(*count)),
+        _ => {
+            let count = match Encoded::of(&entry.taken_for_text())? {
+                Encoded::Sparse(packed) => estimate(stretches(packed)),
+                Encoded::Dense(_) => of_all()?,
+            };
+            // A cold entry would keep its file.
+            counts[place] = entry.flat().map(|_| (entry.clone(), count));
+            Ok(Value::count(count))
         }
-    }
-    Ok(Value::count(all.estimate()))
+    })
 }
 
 fn pfmerge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let mut all = Registers::new();
-    for key in &args[1..] {
-        if let Some(registers) = Registers::of(writer.entry(key))? {
-            all.merge(&registers);
-        }
-    }
-    keep(writer, &args[1], &all)
+    let all = Registers::of(args[1..].iter().map(|key| writer.entry(key)))?;
+    keep(writer, &args[1], &all.value())
+}
+
+/// Like [`unpack`], for eight registers. Each gets a byte of the result.
+#[inline]
+fn unpack_eight([a, b, c, d, e, f]: [u8; 6]) -> u64 {
+    let all = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let halves = all & 0xff_ffff | all << 8 & 0x00ff_ffff_0000_0000;
+    let pairs = halves & 0x0000_0fff_0000_0fff | halves << 4 & 0x0fff_0000_0fff_0000;
+    pairs & 0x003f_003f_003f_003f | pairs << 2 & 0x3f00_3f00_3f00_3f00
+}
+
+/// The higher of each pair of bytes, which are all below 128.
+#[inline]
+fn higher(one: u64, other: u64) -> u64 {
+    const TOPS: u64 = 0x8080_8080_8080_8080;
+    let holds = ((one | TOPS) - other) & TOPS;
+    other ^ (one ^ other) & (holds - (holds >> 7))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn of(elements: std::ops::Range<u32>) -> Registers {
-        let mut registers = Registers::new();
-        elements.for_each(|element| _ = registers.add(element.to_string().as_bytes()));
-        registers
+    /// The value after these elements were added a hundred at a time, and its registers.
+    fn of(elements: std::ops::Range<u32>) -> (Vec<u8>, Registers) {
+        let mut registers = Registers::of(std::iter::empty()).unwrap();
+        let mut value = registers.value();
+        for some in Vec::from_iter(elements).chunks(100) {
+            let encoded = Encoded::of(&value).unwrap();
+            let raised = some.iter().map(|element| register_of(element.to_string().as_bytes()));
+            let mut raised =
+                Vec::from_iter(raised.filter(|(at, number)| *number > registers.numbers[*at]));
+            raised.sort_unstable();
+            raised.iter().for_each(|(at, number)| registers.numbers[*at] = *number);
+            value = encoded.raised(&raised);
+        }
+        (value, registers)
     }
 
     #[test]
     fn hyperloglog_estimates_are_within_four_standard_errors() {
-        assert_eq!(Registers::new().estimate(), 0);
+        assert_eq!(estimate(of(0..0).1.stretches()), 0);
         for count in [1, 10, 1000, 100_000, 1_000_000] {
-            let found = of(0..count).estimate() as f64;
+            let found = estimate(of(0..count).1.stretches()) as f64;
             // Four times the standard error, 0.81 %.
             let error = (found / f64::from(count) - 1.0).abs();
             assert!(error < 0.0325, "{found} for {count}");
@@ -310,23 +467,27 @@ mod tests {
     #[test]
     fn sparse_and_dense_encodings_hold_the_same_registers() {
         for count in [0, 1, 300, 2000, 50_000] {
-            let registers = of(0..count);
-            assert_eq!(unpack(&pack(&registers.numbers)), registers.numbers);
-            if let Some(packed) = shrink(&registers.numbers) {
-                assert_eq!(expand(&packed), Some(registers.numbers.clone()));
-            }
-            let value = registers.value();
-            let is_dense = value[4] == DENSE;
-            assert_eq!(value.len() == DENSE_BYTES, is_dense);
-            assert_eq!(is_dense, count > 1000, "{count}");
+            let (value, registers) = of(0..count);
+            assert_eq!(value, registers.value());
+            let eights = dense_value(&registers.numbers).split_off(HEAD_BYTES);
+            let eights = eights
+                .as_chunks()
+                .0
+                .iter()
+                .flat_map(|six| higher(unpack_eight(*six), u64::MAX / 255).to_le_bytes());
+            assert!(eights.eq(registers.numbers.iter().map(|number| *number.max(&1))));
+            let encoded = Encoded::of(&value).unwrap();
+            assert_eq!(Vec::from_iter((0..REGISTERS).map(|at| encoded.get(at))), registers.numbers);
+            assert_eq!(matches!(encoded, Encoded::Dense(_)), count > 1000, "{count}");
         }
     }
 
     #[test]
     fn corrupt_sparse_encoding_is_rejected() {
-        let packed = shrink(&of(0..300).numbers).unwrap();
-        assert_eq!(expand(&packed[1..]), None);
-        assert_eq!(expand(&[&packed[..], &[0]].concat()), None);
-        assert_eq!(expand(&[0x7f]), None);
+        let packed = of(0..300).0[HEAD_BYTES..].to_vec();
+        for damaged in [&packed[1..], &[&packed[..], &[0]].concat(), &[0x7f]] {
+            let refusal = Encoded::of(&value_of(SPARSE, damaged)).err();
+            assert_eq!(refusal, Some(Value::error(DAMAGED)));
+        }
     }
 }

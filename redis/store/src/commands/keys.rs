@@ -1,6 +1,7 @@
 //! Commands for keys of any type.
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     arguments::{integer, is},
@@ -8,6 +9,7 @@ use super::{
     context::{Answer, Reader, Writer},
     errors, glob,
 };
+use crate::Store;
 use crate::{
     ANSWER_BYTES_MAX, CURSOR_POSITION, Database, HASH_SLOT_COUNT, Value, canonical_i64,
     store::{Collection, ENTRY_BYTES, Entry, Fields, List, Order, Set},
@@ -176,14 +178,14 @@ fn flush(writer: &mut Writer<'_>, args: &[Bytes], all: bool) -> Answer {
 }
 
 /// Parses a database number.
-pub(super) fn database(args: &[Bytes], at: usize) -> Result<Database, Value> {
+pub(super) fn database(store: &Store, args: &[Bytes], at: usize) -> Result<Database, Value> {
     let number = integer(args, at)?;
     if i32::try_from(number).is_err() {
         return Err(Value::error(
             "ERR value is out of range, value must between -2147483648 and 2147483647",
         ));
     }
-    let number = u64::try_from(number).ok().and_then(Database::numbered);
+    let number = u64::try_from(number).ok().and_then(|number| store.users().database(number));
     number.ok_or_else(|| Value::error("ERR DB index is out of range"))
 }
 
@@ -198,7 +200,7 @@ fn copy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             replaces = true;
         } else if is(&args[at], "DB") && at + 1 < args.len() {
             at += 1;
-            to = database(args, at)?;
+            to = database(writer.store, args, at)?;
         } else {
             return Err(Value::error(errors::SYNTAX));
         }
@@ -217,7 +219,7 @@ fn copy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn move_key(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let to = database(args, 2)?;
+    let to = database(writer.store, args, 2)?;
     if to == writer.database() {
         return Err(same());
     }
@@ -231,13 +233,19 @@ fn move_key(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Integer(1))
 }
 
-/// Runs in time linear in the keys of both databases.
-fn swapdb(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    for (at, wrong) in [(1, "ERR invalid first DB index"), (2, "ERR invalid second DB index")] {
+/// Parses the two numbers of a swap.
+pub(super) fn swapped(store: &Store, args: &[Bytes]) -> Result<(Database, Database), Value> {
+    for (at, wrong) in [(0, "ERR invalid first DB index"), (1, "ERR invalid second DB index")] {
         integer(args, at).map_err(|_| Value::error(wrong))?;
     }
-    let (one, other) = (database(args, 1)?, database(args, 2)?);
-    if one == other {
+    Ok((database(store, args, 0)?, database(store, args, 1)?))
+}
+
+/// A group of a sharded store cannot change the numbering alone, so it exchanges the keys. Gateways avoid that: see `config`.
+fn swapdb(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
+    let (one, other) = swapped(writer.store, &args[1..])?;
+    let is_alone = writer.is_about_all() && writer.has_all_keys() && !writer.store.records_access();
+    if one == other || is_alone && writer.store.swap_numbers(one, other) {
         return Ok(Value::OK);
     }
     let [held, others] = [one, other].map(|database| writer.among(database).all());
@@ -290,10 +298,10 @@ const PACKED_LIST_BYTES: u64 = 8192;
 
 fn encoding(reader: &Reader<'_>, entry: &Entry) -> Answer {
     let Some(collection) = entry.collection() else {
-        return Ok(Value::bulk(match entry.taken_for_text().value() {
-            text if canonical_i64(text).is_some() => "int",
-            text if text.len() <= 44 => "embstr",
-            _ => "raw",
+        return Ok(Value::bulk(match entry.taken_for_text() {
+            text if text.len() > 44 => "raw",
+            text if canonical_i64(text.value()).is_some() => "int",
+            _ => "embstr",
         }));
     };
     let of = |fields: &Fields| match fields.order() {
@@ -309,6 +317,7 @@ fn encoding(reader: &Reader<'_>, entry: &Entry) -> Answer {
         Collection::SortedSet(set) if reader.is_small(set) => "listpack",
         Collection::SortedSet(_) => "skiplist",
         Collection::Stream(_) => "stream",
+        Collection::Rope(_) => "raw",
     }))
 }
 
@@ -319,12 +328,15 @@ fn memory_usage(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         _ => return Err(Value::error(errors::SYNTAX)),
     }
     let entry = reader.entry(&args[2]);
-    Ok(entry.map_or(Value::Null, |entry| Value::count(entry.weight() + ENTRY_BYTES)))
+    Ok(entry.map_or(Value::Null, |entry| match reader.store.level() >= FeatureLevel::LOW_COSTS {
+        true => Value::count(entry.memory_bytes()),
+        false => Value::count(entry.weight() + ENTRY_BYTES),
+    }))
 }
 
 fn refcount(_: &Reader<'_>, entry: &Entry) -> Answer {
     // Redis shares small integers.
-    let number = entry.text().and_then(|text| canonical_i64(text.value()));
+    let number = entry.text().and_then(|text| canonical_i64(text.short()?));
     let is_shared = number.is_some_and(|number| (0..10_000).contains(&number));
     Ok(Value::Integer(if is_shared { i32::MAX.into() } else { 1 }))
 }

@@ -47,7 +47,9 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         let stored = reader
             .string(&args[at])
             .map_err(|_| Value::error("ERR The specified keys must contain string values"));
-        stored.map(|stored| stored.map(Text::into_bytes).unwrap_or_default())
+        let stored = stored?;
+        super::strings::check_reply(stored.as_ref().map_or(0, Text::len))?;
+        Ok::<_, Value>(stored.map(Text::into_bytes).unwrap_or_default())
     };
     if reader.is_corrected() {
         // Check the keys before the options, as Redis does.

@@ -52,6 +52,7 @@ mod stream_groups;
 mod stream_info;
 mod stream_producers;
 pub(crate) mod streams;
+mod string_edits;
 mod strings;
 mod table;
 mod users;

@@ -27,7 +27,7 @@ pub(super) const NAMES: &[&str] = &[
     "zremrangebylex", "zremrangebyrank", "zremrangebyscore", "zrevrange", "zrevrangebylex",
     "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion", "zunionstore",
     "delex", "digest", "hgetdel", "hgetex", "hsetex", "increx", "msetex", "xackdel", "xcfgset", "xdelex",
-    "xidmprecord", "xnack",
+    "xidmprecord", "xnack", "evalsha", "evalsha_ro",
 ];
 
 /// The number of a command.

@@ -36,6 +36,10 @@ pub(super) fn put_collection(
         bytes.push(packed_hashes::WRITTEN);
         return packed_hashes::put_hash(bytes, hash, unix);
     }
+    if let Collection::Rope(rope) = collection {
+        bytes.push(0);
+        return put_text(bytes, &rope.to_vec());
+    }
     if let Collection::Stream(stream) = collection {
         bytes.push(layout.kind);
         return packed_streams::put_stream(bytes, stream, layout);
@@ -43,13 +47,13 @@ pub(super) fn put_collection(
     put_elements(bytes, collection);
 }
 
-/// Appends a collection other than a stream, without field deadlines.
+/// Appends a collection other than a stream or a rope, without field deadlines.
 pub(super) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
     bytes.push(match collection {
         Collection::List(_) => 1,
         Collection::Set(_) => 2,
         Collection::Hash(_) => 4,
-        Collection::SortedSet(_) | Collection::Stream(_) => 5,
+        _ => 5,
     });
     put_length(bytes, collection.items().len());
     match collection {
@@ -65,7 +69,7 @@ pub(super) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
             put_text(bytes, member);
             bytes.put_f64_le(score);
         }),
-        Collection::Stream(_) => {}
+        Collection::Stream(_) | Collection::Rope(_) => {}
     }
 }
 

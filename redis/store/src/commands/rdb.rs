@@ -54,6 +54,15 @@ pub fn put_length(bytes: &mut Vec<u8>, length: usize) {
 
 /// Consumes and decodes a string.
 pub fn take_text(value: &mut &[u8]) -> Result<Vec<u8>, &'static str> {
+    take_text_up_to(value, VALUE_BYTES_MAX)
+}
+
+/// Like [`take_text`], with another limit.
+pub(crate) fn take_text_up_to(
+    value: &mut &[u8],
+    bytes_max: usize,
+) -> Result<Vec<u8>, &'static str> {
+    let length = |bytes: &mut &[u8]| length_up_to(bytes, bytes_max);
     let head = *value.first().ok_or(BAD)?;
     if let Some((_, len)) = INTEGERS.iter().find(|(kind, _)| *kind == head) {
         let number = value.get(1..1 + len).ok_or(BAD)?;
@@ -88,8 +97,12 @@ pub fn take_number(bytes: &mut &[u8]) -> Result<u64, &'static str> {
 
 /// Reads a length. Fails if it exceeds the maximum value size.
 pub(super) fn length(bytes: &mut &[u8]) -> Result<usize, &'static str> {
+    length_up_to(bytes, VALUE_BYTES_MAX)
+}
+
+fn length_up_to(bytes: &mut &[u8], most: usize) -> Result<usize, &'static str> {
     let length = take_number(bytes)?;
-    match usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX) {
+    match usize::try_from(length).ok().filter(|length| *length <= most) {
         Some(length) => Ok(length),
         None => Err(errors::STRING_TOO_LONG),
     }

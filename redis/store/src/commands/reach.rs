@@ -8,6 +8,8 @@ use bytes::Bytes;
 use triomphe::Arc;
 
 use super::{answers::places, arguments::is, floats::float, streams};
+use super::{bits, strings};
+use crate::store::Rope;
 use crate::{
     RedisCall, canonical_i64,
     store::{Collection, Fields, Id, Items, List, Set, SortedSet, Stream, Wanted},
@@ -85,6 +87,7 @@ impl<'a> Reach<'a> {
             (_, Collection::List(List(items))) => reach.list(items),
             (_, Collection::SortedSet(set)) => reach.sorted_set(set),
             (_, Collection::Stream(stream)) => reach.stream(stream),
+            (_, Collection::Rope(rope)) => reach.rope(rope),
         }
         reach
     }
@@ -147,6 +150,28 @@ impl<'a> Reach<'a> {
         for field in self.args.iter().skip(first).step_by(1 + usize::from(has_values)) {
             self.want(items, fields.around(field));
         }
+    }
+
+    fn rope(&mut self, rope: &Rope) {
+        let range = |at| Some(strings::range(rope.len(), self.number(at)?, self.number(at + 1)?));
+        let from = |byte: Option<usize>, len: usize| byte.map(|at| at..at.saturating_add(len));
+        let ranges = match self.name {
+            "append" => vec![from(Some(rope.len()), 1)],
+            "getbit" | "setbit" => vec![from(self.count_at(2).map(|bit| bit / 8), 1)],
+            "setrange" => vec![from(self.count_at(2), self.args.get(3).map_or(0, Bytes::len))],
+            "getrange" | "substr" => vec![range(2)],
+            "bitfield" | "bitfield_ro" => bits::fields_bytes(self.args).map(Some).collect(),
+            "bitcount" if self.args.len() == 4 => vec![range(2)],
+            "bitcount" | "bitop" | "bitpos" | "digest" | "get" | "getdel" | "getex" | "getset"
+            | "mget" | "vget" => {
+                vec![Some(0..rope.len())]
+            }
+            _ => vec![],
+        };
+        ranges
+            .into_iter()
+            .flatten()
+            .for_each(|bytes| _ = self.want(rope.items(), Rope::places(bytes)));
     }
 
     fn list(&mut self, items: &Items) {

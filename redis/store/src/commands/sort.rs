@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Key, RedisCall, Store, Value,
-    store::{Address, Collection, Hash, Items, List, Loads, Set, Typed, View},
+    store::{Collection, Hash, Items, List, Loads, Set, Typed, View},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -156,7 +156,7 @@ fn follow<'e>(
     let value = find(&[before, element, &behind[..arrow.unwrap_or(behind.len())]].concat())?;
     match (arrow, value) {
         (Some(at), View::Collection(hash)) => Hash::of(hash)?.fields().get(&behind[at + 2..]),
-        (None, View::String(text)) => Some(text),
+        (None, View::String(text)) => Some(text.value()),
         _ => None,
     }
 }
@@ -197,7 +197,7 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     let (keys, loads) = (RefCell::new(vec![]), Loads::default());
     let find = |key: &[u8]| {
         keys.borrow_mut().push(Key::copy_from_slice(key));
-        store.entry(Address { database: call.database, key }).map(|entry| loads.view(entry))
+        store.entry(store.address(call.database, key)).map(|entry| loads.view(entry))
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
         // The keys that were looked up before an error count too.

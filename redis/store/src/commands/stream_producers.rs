@@ -95,7 +95,9 @@ fn record(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     check_names(producer, name)?;
     let (stream, now) = (known(writer, key)?, now(writer));
-    stream.entry(id).ok_or_else(|| Value::error("ERR No such message in stream"))?;
+    if !stream.has(id) {
+        return Err(Value::error("ERR No such message in stream"));
+    }
     match stream.id_of_message(producer, name, now) {
         Some(known) if known == id => {}
         Some(_) => {

@@ -1,5 +1,7 @@
 //! Strings: GET, SET and everything that changes a part of a value.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{
@@ -130,20 +132,32 @@ const fn read(
     StoreCommand::new(name, arity, "string", Run::Read(run))
 }
 
-fn value_or_null(text: Option<Text>) -> Value {
-    text.map_or(Value::Null, |text| Value::Bulk(text.into_bytes()))
+/// Fails if a part of a string is too long for a reply.
+pub(super) fn check_reply(len: usize) -> Result<(), Value> {
+    match len > ANSWER_BYTES_MAX {
+        true => Err(Value::error(format!(
+            "ERR the reply would exceed {ANSWER_BYTES_MAX} bytes: read the string in parts, with GETRANGE"
+        ))),
+        false => Ok(()),
+    }
+}
+
+pub(super) fn value_or_null(text: Option<Text>) -> Answer {
+    let Some(text) = text else { return Ok(Value::Null) };
+    check_reply(text.len())?;
+    Ok(Value::Bulk(text.into_bytes()))
 }
 
 fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    Ok(value_or_null(reader.string(&args[1])?))
+    value_or_null(reader.string(&args[1])?)
 }
 
 fn mget(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let mut bytes = 0;
     let mut value = |key: &Bytes| {
         let text = reader.string(key).ok().flatten();
-        bytes += 8 + text.as_ref().map_or(0, |text| text.value().len());
-        (bytes <= ANSWER_BYTES_MAX).then(|| value_or_null(text))
+        bytes += 8 + text.as_ref().map_or(0, Text::len);
+        (bytes <= ANSWER_BYTES_MAX).then(|| value_or_null(text).ok())?
     };
     let values: Option<Vec<Value>> = args[1..].iter().map(&mut value).collect();
     values.map(Value::Array).ok_or_else(|| {
@@ -154,45 +168,45 @@ fn mget(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn strlen(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    match reader.entry(&args[1]) {
-        Some(entry) if entry.kind() != crate::Kind::String => Err(Value::error(errors::WRONG_TYPE)),
-        entry => Ok(Value::count(entry.map_or(0, |it| it.weight() - it.key().len() as u64))),
-    }
+    Ok(Value::count(reader.string(&args[1])?.map_or(0, |text| text.len() as u64)))
 }
 
 fn getrange(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    part_of(|| Ok(reader.string(&args[1])?.map(Text::into_bytes)), args)
+    let (start, end) = (integer(args, 2)?, integer(args, 3)?);
+    let Some(text) = reader.string(&args[1])? else { return Ok(Value::bulk("")) };
+    let range = range(text.len(), start, end);
+    check_reply(range.len())?;
+    // A slice would keep the whole value in memory for as long as the reply is kept.
+    Ok(Value::Bulk(if range.len() < text.len() {
+        text.copy(range).into()
+    } else {
+        text.into_bytes()
+    }))
 }
 
 /// The part of a value that GETRANGE requests.
 pub fn part_of(value: impl FnOnce() -> Result<Option<Bytes>, Value>, args: &[Bytes]) -> Answer {
     let (start, end) = (integer(args, 2)?, integer(args, 3)?);
-    Ok(Value::Bulk(range(&value()?.unwrap_or_default(), start, end)))
+    let value = value()?.unwrap_or_default();
+    Ok(Value::Bulk(Bytes::copy_from_slice(&value[range(value.len(), start, end)])))
 }
 
 /// Returns the bytes from `start` through `end`. Negative indexes count from the end, and
 /// out-of-range indexes are clamped.
-fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
-    let len = value.len() as i64;
-    if start < 0 && end < 0 && start > end {
-        return Bytes::new();
+pub(super) fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+    let place = |at: i64| if at < 0 { at.saturating_add(len as i64).max(0) } else { at };
+    let (first, last) = (place(start), place(end).min(len as i64 - 1));
+    match start < 0 && end < 0 && start > end || first > last {
+        true => 0..0,
+        false => first as usize..last as usize + 1,
     }
-    let place = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
-    let (start, end) = (place(start), place(end).min(len - 1));
-    if start > end {
-        return Bytes::new();
-    }
-    // Both indexes are now within the value.
-    let part = &value[start as usize..=end as usize];
-    // A slice would keep the whole value in memory for as long as the reply is kept.
-    if part.len() < value.len() { Bytes::copy_from_slice(part) } else { value.clone() }
 }
 
 fn append(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let stored = writer.string(&args[1])?;
-    let head = stored.as_ref().map_or(&[][..], Text::value);
-    let len = head.len() + args[2].len();
-    writer.put_parts(&args[1], &[head, &args[2]], stored.as_ref().and_then(Text::deadline))?;
+    let start = stored.as_ref().map_or(0, Text::len);
+    let len = start + args[2].len();
+    writer.edit_string((&args[1], stored), len, |string| string.write(start, &args[2]))?;
     Ok(Value::count(len as u64))
 }
 
@@ -200,13 +214,13 @@ fn add(writer: &mut Writer<'_>, args: &[Bytes], delta: i64) -> Answer {
     let (number, deadline) = match writer.string(&args[1])? {
         None => (0, None),
         Some(entry) => {
-            let number = canonical_i64(entry.value());
+            let number = entry.short().and_then(canonical_i64);
             (number.ok_or_else(|| Value::error(errors::NOT_AN_INTEGER))?, entry.deadline())
         }
     };
     let sum = number.checked_add(delta);
     let sum = sum.ok_or_else(|| Value::error(errors::OVERFLOW))?;
-    writer.put(&args[1], sum.to_string().as_bytes(), deadline)?;
+    writer.put(&args[1], itoa::Buffer::new().format(sum).as_bytes(), deadline)?;
     Ok(Value::Integer(sum))
 }
 
@@ -217,24 +231,25 @@ fn decrby(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn incrbyfloat(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let stored = writer.string(&args[1])?;
-    let number = stored.as_ref().map_or(&b"0"[..], Text::value);
+    let number = stored.as_ref().map_or(&b"0"[..], |text| text.short().unwrap_or_default());
     let sum = decimal::add(number, &args[2])?;
     writer.put(&args[1], sum.as_bytes(), stored.as_ref().and_then(Text::deadline))?;
     Ok(Value::bulk(sum))
 }
 
 fn delifeq(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let holds = writer.string(&args[1])?.is_some_and(|entry| entry.value() == args[2]);
+    let holds = writer.string(&args[1])?.is_some_and(|entry| entry.is(&args[2]));
     Ok(Value::Integer((holds && writer.remove(&args[1]).is_some()).into()))
 }
 
 fn getdel(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    writer.string(&args[1])?;
-    Ok(value_or_null(writer.remove(&args[1]).and_then(|entry| entry.text())))
+    let former = value_or_null(writer.string(&args[1])?)?;
+    writer.remove(&args[1]);
+    Ok(former)
 }
 
 fn getset(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let former = value_or_null(writer.string(&args[1])?);
+    let former = value_or_null(writer.string(&args[1])?)?;
     writer.put(&args[1], &args[2], None)?;
     Ok(former)
 }
@@ -251,19 +266,13 @@ fn setrange(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let start = usize::try_from(integer(args, 2)?);
     let start = start.map_err(|_| Value::error("ERR offset is out of range"))?;
     let (stored, part) = (writer.string_to_change(&args[1])?, &args[3]);
-    let value = stored.as_ref().map_or(&[][..], Text::value);
+    let len = stored.as_ref().map_or(0, Text::len);
     if part.is_empty() {
-        return Ok(Value::count(value.len() as u64));
+        return Ok(Value::count(len as u64));
     }
     let end = start.saturating_add(part.len());
-    if end > VALUE_BYTES_MAX {
-        return Err(Value::error(errors::STRING_TOO_LONG));
-    }
-    let (before, after) = (&value[..start.min(value.len())], value.get(end..).unwrap_or(&[]));
-    let padding = vec![0; start - before.len()];
-    let deadline = stored.as_ref().and_then(Text::deadline);
-    writer.put_parts(&args[1], &[before, &padding, part, after], deadline)?;
-    Ok(Value::count(end.max(value.len()) as u64))
+    writer.edit_string((&args[1], stored), end, |string| string.write(start, part))?;
+    Ok(Value::count(end.max(len) as u64))
 }
 
 fn put_many(writer: &mut Writer<'_>, args: &[Bytes], command: &str) -> Result<(), Value> {
@@ -382,7 +391,7 @@ impl<'a> SetOptions<'a> {
             return Ok(false);
         }
         let Some(comparison) = self.comparison else { return Ok(true) };
-        comparison.holds(writer.string(key)?.as_ref().map(Text::value), self.operand)
+        comparison.holds(writer.string(key)?.as_ref(), self.operand)
     }
 
     fn put(&self, writer: &mut Writer<'_>, key: &[u8], value: &[u8]) -> Answer {
@@ -401,7 +410,7 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return writer.put(key, value, None);
     }
     let (key, options) = (&args[1], SetOptions::read(writer, args, 3, "set")?);
-    let old = options.wants_old.then(|| writer.string(key).map(value_or_null)).transpose()?;
+    let old = options.wants_old.then(|| writer.string(key).and_then(value_or_null)).transpose()?;
     let reply = match options.allow(writer, key)? {
         true => options.put(writer, key, &args[2])?,
         false => Value::Null,
@@ -443,11 +452,12 @@ fn getex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         (expiry_option, at) = expiry_option.read(args, at, ("getex", "PERSIST"))?;
     }
     let Some(text) = writer.string(&args[1])? else { return Ok(Value::Null) };
+    check_reply(text.len())?;
     if let Some(at) = expiry_option.until(writer, args)? {
-        live_until(writer, &args[1], Content::String(text.value()), at)?;
+        live_until(writer, &args[1], text.entry().content(), at)?;
     } else if matches!(expiry_option, ExpiryOption::Keyword) && text.deadline().is_some() {
         writer.name_changes("persist", "del");
-        writer.put(&args[1], text.value(), None)?;
+        writer.keep(&args[1], text.entry().content(), None)?;
     }
     Ok(Value::Bulk(text.into_bytes()))
 }
@@ -482,8 +492,8 @@ mod tests {
             (i64::MIN, i64::MAX, "xyzabc"),
             (i64::MAX, i64::MIN, ""),
         ] {
-            assert_eq!(range(&value, start, end), expected, "{start} {end}");
-            assert_eq!(range(&Bytes::new(), start, end), "", "{start} {end}");
+            assert_eq!(value.slice(range(value.len(), start, end)), expected, "{start} {end}");
+            assert_eq!(range(0, start, end), 0..0, "{start} {end}");
         }
     }
 }

@@ -12,11 +12,9 @@ use super::{
     context::{Answer, Reader, Writer},
     errors,
     expiry::ExpiryTime,
+    strings::value_or_null,
 };
-use crate::{
-    CollectionPart, HashSlot, Value, Version,
-    store::{Entry, Text},
-};
+use crate::{CollectionPart, HashSlot, Value, Version, store::Entry};
 
 /// Lua and JavaScript represent integers below this bound exactly.
 const EXACT_BELOW: Version = Version(1 << 53);
@@ -49,22 +47,21 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 ];
 
 fn versions(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let version = |key: &Bytes| reader.entry(key).map_or(0, |entry| entry.version().0);
+    let version =
+        |key: &Bytes| reader.entry(key).map_or(0, |entry| reader.store.shown_version(entry).0);
     Ok(Value::Array(args[1..].iter().map(|key| Value::count(version(key))).collect()))
 }
 
 fn vget(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let versioned = |text: Text| {
-        let version = Value::count(text.version().0);
-        Value::Array(vec![Value::Bulk(text.into_bytes()), version])
-    };
-    Ok(reader.string(&args[1])?.map_or(Value::NullArray, versioned))
+    let Some(text) = reader.string(&args[1])? else { return Ok(Value::NullArray) };
+    let version = Value::count(reader.store.shown_version(text.entry()).0);
+    Ok(Value::Array(vec![value_or_null(Some(text))?, version]))
 }
 
 fn vput(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let expected = u64::try_from(integer(args, 3)?);
     let expected = Version(expected.map_err(|_| Value::error(errors::NOT_AN_INTEGER))?);
-    match writer.entry(&args[1]).map(Entry::version) {
+    match writer.entry(&args[1]).map(|entry| writer.store.shown_version(entry)) {
         None if expected > Version(0) => return Err(Value::error(errors::NO_KEY)),
         Some(stored) if stored != expected && !is_planted(Bug::VersionNotCompared) => {
             return Err(errors::other_version(stored));
@@ -99,7 +96,7 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         } else if is(&args[at], "SINCE") && at + 1 < args.len() {
             since = writer.unix().since(integer(args, at + 1)?);
         } else if is(&args[at], "DB") && at + 1 < args.len() {
-            database = super::keys::database(args, at + 1)?;
+            database = super::keys::database(writer.store, args, at + 1)?;
         } else if is(&args[at], "PART") && at + 3 < args.len() {
             let number = |at| Ok::<_, Value>(integer(args, at)?.unsigned_abs());
             let form = u8::try_from(number(at + 1)?).map_err(|_| Value::error(errors::SYNTAX))?;
@@ -110,6 +107,9 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             return Err(Value::error(errors::SYNTAX));
         }
         at += 2;
+    }
+    if part.is_some_and(|part| part.is_of_string()) && !writer.has_ropes() {
+        return Err(Value::error(errors::STRING_TOO_LONG));
     }
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
 }

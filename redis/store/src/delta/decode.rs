@@ -7,8 +7,8 @@ use quorate_protocol::cold::{ColdImage, Hole};
 use triomphe::Arc;
 
 use super::{
-    COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, SPLICE_HEAD_BYTES,
-    STRING,
+    COLLECTION, DELETIONS, END, HAS_DATABASE, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES,
+    SPLICE_HEAD_BYTES, STRING,
 };
 use crate::{
     Address, Database, Deadline, Deletions, Entry, KEY_BYTES_MAX, Store, VALUE_BYTES_MAX, Version,
@@ -193,13 +193,17 @@ impl DeltaRestore {
         mut body: &[u8],
         hole: Option<Hole>,
     ) -> Option<()> {
-        let flags =
-            body.try_get_u8().ok().filter(|flags| flags & !(DATABASE | HAS_DEADLINE) == 0)?;
+        let flags = body
+            .try_get_u8()
+            .ok()
+            .filter(|flags| flags & !(DATABASE | HAS_DEADLINE | HAS_DATABASE) == 0)?;
+        let database =
+            if flags & HAS_DATABASE == 0 { flags & DATABASE } else { body.try_get_u8().ok()? };
         let version = take_version(&mut body)?;
         let deadline = (flags & HAS_DEADLINE != 0).then(|| body.try_get_u64_le().map(Deadline));
         let deadline = deadline.transpose().ok()?;
         let key = take_sized(&mut body).filter(|key| key.len() <= KEY_BYTES_MAX)?;
-        let address = Address::new(Database(flags & DATABASE), key);
+        let address = Address::new(Database(database), key);
         let (at, hash) = self
             .place
             .filter(|place| *place == (store.slot_in_file(key, &self.slots).index(), hash(key)))?;

@@ -6,8 +6,8 @@ use bytes::{BufMut, Bytes};
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
 use super::{
-    COLLECTION, DELETIONS, END, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES, SPLICE_HEAD_BYTES,
-    STRING,
+    COLLECTION, DELETIONS, END, HAS_DATABASE, PLACE, RECORD_BYTES, SPLICE, SPLICE_BYTES,
+    SPLICE_HEAD_BYTES, STRING,
 };
 use crate::{
     CHUNK_BYTES_MAX, Entry, Placer, Snapshot, Store, Unsaved, Version,
@@ -59,7 +59,11 @@ fn put_record(out: &mut Vec<u8>, kind: u8, body: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn put_head(out: &mut Vec<u8>, entry: &Entry) {
-    out.put_u8(entry.database().0 | entry.deadline().map_or(0, |_| HAS_DEADLINE));
+    let (database, flags) = (entry.database(), entry.deadline().map_or(0, |_| HAS_DEADLINE));
+    match database.is_of_first_sixteen() {
+        true => out.put_u8(flags | database.0),
+        false => out.put_slice(&[flags | HAS_DATABASE, database.0]),
+    }
     out.put_u64_le(entry.version().0);
     entry.deadline().into_iter().for_each(|deadline| out.put_u64_le(deadline.0));
     out.put_u32_le(entry.key().len() as u32);

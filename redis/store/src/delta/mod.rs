@@ -11,9 +11,10 @@
 //! 3 string     head | value
 //! 4 collection head | form u8 | is edited u8      it begins empty, or as the key was before this delta
 //! 5 splice     sequence u8 | index u32 | removed u32 | any number of: length u32 | item
-//! head         flags u8 | version u64 | [deadline u64] | key length u32 | key
+//! head         flags u8 | [database u8] | version u64 | [deadline u64] | key length u32 | key
 //! ```
-//! The flags, forms and items are those of a snapshot. A splice changes the preceding collection. Sequence 0 has its items,
+//! The flags, forms and items are those of a snapshot. Bit 5 of the flags says that the database follows, which is then 16 or
+//! higher. A splice changes the preceding collection. Sequence 0 has its items,
 //! and sequence 1 the deadlines of a hash's fields, as the items of a sorted set.
 
 mod decode;
@@ -30,6 +31,9 @@ const RECORD_BYTES: usize = 5;
 const SPLICE_HEAD_BYTES: u64 = RECORD_BYTES as u64 + 1 + 4 + 4;
 /// A splice ends after the item that exceeds this size.
 const SPLICE_BYTES: usize = 32 * 1024;
+
+/// A flag of a head.
+const HAS_DATABASE: u8 = 0x20;
 
 const END: u8 = 0;
 const DELETIONS: u8 = 1;

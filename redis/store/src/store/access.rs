@@ -41,6 +41,8 @@ pub struct Access {
     pub(super) borrowed_slots: BTreeMap<usize, Option<Arc<Slot>>>,
     /// The bytes of the large collections among those copies.
     pub(super) borrowed_warm_bytes: u64,
+    /// The highest version of each lender, if it has told that.
+    pub(super) lenders_highest: Vec<Option<crate::Version>>,
     /// `Some` if the attempt may make remote calls.
     pub(super) caller: Option<Caller>,
 }

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use super::{Access, Address, Copies, Entry, Need, Slot, Store, copies::EntryCopy, remote::Caller};
-use crate::{Database, HashSlot};
+use crate::HashSlot;
 
 /// The result of an attempt.
 #[non_exhaustive]
@@ -144,7 +144,9 @@ impl Store {
         {
             // STORE-4. Remove the key, because no command may see an incomplete collection. The
             // attempt will be undone anyway.
-            Database::all().for_each(|database| drop(self.remove(Address { database, key })));
+            for database in Vec::from_iter(self.databases.used()) {
+                self.remove(Address { database, key });
+            }
         }
     }
 
@@ -159,6 +161,10 @@ impl Store {
         access.caller = borrowed.allows_remote_calls.then(Caller::default);
         access.caller.iter_mut().for_each(|it| it.lookahead.foreign.clone_from(&borrowed.foreign));
         for copies in borrowed.copies {
+            // Copies that only give the time are not from a lender.
+            access.lenders_highest.extend(
+                copies.calls.clock().is_none_or(|it| it != **copies).then_some(copies.highest),
+            );
             access.caller.iter_mut().for_each(|caller| caller.add_tried(&copies.calls));
             for (slot, lost) in &copies.lost {
                 slots.entry(HashSlot::numbered(*slot).index()).or_default().raise_lost(*lost);
@@ -196,9 +202,15 @@ impl Store {
     }
 
     fn swap(&mut self, at: usize, slot: Option<Arc<Slot>>) -> Option<Arc<Slot>> {
-        slot.iter().for_each(|slot| self.totals.add(&slot.totals()));
         let former = std::mem::replace(&mut self.slots[at], slot);
-        former.iter().for_each(|slot| self.totals.subtract(&slot.totals()));
+        if let Some(slot) = &former {
+            self.totals.subtract(&slot.totals());
+            self.databases.subtract(at, slot);
+        }
+        if let Some(slot) = &self.slots[at] {
+            self.totals.add(&slot.totals());
+            self.databases.add(at, slot);
+        }
         former
     }
 

@@ -1,7 +1,7 @@
 //! Turns the commands of an attempt into [`RemoteCalls`].
 
 use super::{
-    Address, Need, RemoteCalls, Store,
+    Need, RemoteCalls, Store,
     remote::{Caller, KeyCalls, RemoteCall},
 };
 use crate::{Database, Key, RedisCall, Row, Value};
@@ -57,11 +57,11 @@ impl Store {
         key: &Key,
         needs_value: bool,
     ) -> Option<Value> {
-        let (address, caller) = (Address::new(call.database, key), self.caller()?);
-        let stub = caller.stubs.get(&(call.database, key.clone()));
+        let (address, caller) = (self.address(call.database, key), self.caller()?);
+        let stub = caller.stubs.get(&(address.database, key.clone()));
         let is_stub = stub.is_some_and(|stub| self.entry(address).is_some_and(|it| it.is(stub)));
         let is_remote = match caller.made.by_key.get(key) {
-            Some(made) => made.database == call.database,
+            Some(made) => made.database == address.database,
             None => is_stub && needs_value,
         };
         if !is_remote {
@@ -71,7 +71,7 @@ impl Store {
         let access = self.access.as_mut()?;
         access.note(key, Need::Small);
         let remote = RemoteCall { args: call.args.clone(), unix_us: call.unix_us };
-        let reply = access.caller.as_mut()?.call(call.database, key, remote);
+        let reply = access.caller.as_mut()?.call(address.database, key, remote);
         if reply.is_none() && is_stub {
             // STORE-4. The guess is the reply for an absent key.
             self.remove(address);

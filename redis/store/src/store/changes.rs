@@ -70,6 +70,7 @@ impl Store {
     /// Records an event for a key.
     pub(crate) fn note(&mut self, Address { database, key }: Address<'_>, name: &'static str) {
         let Some(ChangeTracker { changes, .. }) = &mut self.notes else { return };
+        let database = self.users.numbering().number(database);
         if changes.events.len() < EVENTS_MAX {
             changes.events.push(KeyEvent { database, key: Key::copy_from_slice(key), name });
         } else {

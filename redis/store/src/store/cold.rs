@@ -20,8 +20,8 @@ use quorate_protocol::{
 };
 
 use super::{
-    Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, fields::FEW, paging::Hand,
-    spilling::Spilling,
+    Collection, CollectionPart, ENTRY_BYTES, Entry, Items, Kind, Store, entry::Apart, fields::FEW,
+    paging::Hand, spilling::Spilling,
 };
 
 /// The size of the largest collection that is one block. Each command on it decodes all of it.
@@ -76,7 +76,7 @@ impl Stub {
     }
 
     pub(super) fn kind(self) -> Kind {
-        Kind::ALL[usize::from(self.form & 0x0f)]
+        Kind::of_form(self.form)
     }
 
     /// Decodes the block of a collection.
@@ -87,7 +87,8 @@ impl Stub {
 
 fn fits_one_block(collection: &Collection) -> bool {
     let items = collection.items();
-    items.len() <= FEW
+    collection.kind() != Kind::String
+        && items.len() <= FEW
         && items.bytes() <= COLLECTION_BYTES_MAX
         && collection.carried_len() == items.len()
 }
@@ -104,26 +105,31 @@ pub(super) fn is_one_block(collection: &Collection) -> bool {
 pub(super) fn is_large(collection: &Collection) -> bool {
     collection.items().bytes() >= PAGED_BYTES_MIN && !fits_one_block(collection)
         || collection.is_paged()
+        || collection.kind() == Kind::String
 }
 
 /// A file that holds cold values. Each of their entries has one word that points here.
 #[derive(Debug)]
-pub(crate) struct ColdFile(pub(super) Arc<dyn ColdImage>);
+pub(crate) struct ColdFile {
+    image: Arc<dyn ColdImage>,
+    pub(super) place: triomphe::Arc<Apart>,
+}
 
 impl ColdFile {
     pub(crate) fn new(file: Arc<dyn ColdImage>) -> triomphe::Arc<ColdFile> {
-        triomphe::Arc::new(ColdFile(file))
+        let place = triomphe::Arc::new(Apart::File(file.clone()));
+        triomphe::Arc::new(ColdFile { image: file, place })
     }
 
     /// Whether an entry's value is worth dropping once this file has it.
     pub(crate) fn takes(&self, entry: &Entry) -> bool {
-        let bytes = entry.weight() - entry.key().len() as u64;
-        bytes >= self.0.block_bytes_min().max(1).into() && entry.resident().is_none_or(is_one_block)
+        entry.value_bytes() >= self.image.block_bytes_min().max(1).into()
+            && entry.resident().is_none_or(is_one_block)
     }
 
     /// Like `stub`, and tells the file that a restart can skip the value.
     fn leave_out(&self, entry: &Entry, offset: u64) -> Option<Stub> {
-        self.stub(entry, offset).inspect(|stub| self.0.leave_out(stub.hole()))
+        self.stub(entry, offset).inspect(|stub| self.image.leave_out(stub.hole()))
     }
 
     /// Describes an entry's value, which begins at `offset` of this file.
@@ -132,15 +138,15 @@ impl ColdFile {
             return Some(Stub { form, items, block: Block::new(offset, block.bytes, block.crc) });
         }
         let block = |bytes: &[u8]| Block::new(offset, bytes.len() as u32, crc32fast::hash(bytes));
-        match entry.resident() {
+        match entry.flat() {
             _ if !self.takes(entry) => None,
-            Some(collection) => {
-                let (part, bytes, items) = collection.part(0, usize::MAX, 0);
+            None => {
+                let (part, bytes, items) = entry.part(0, usize::MAX, 0)?;
                 let stub = Stub { form: part.form, items: items as u8, block: block(&bytes) };
                 // A restore that is under way may have left items which form no valid collection yet.
                 stub.collection(&bytes).map(|_| stub)
             }
-            None => Some(Stub { form: 0, items: 1, block: block(entry.tail()) }),
+            Some(value) => Some(Stub { form: 0, items: 1, block: block(value) }),
         }
     }
 }
@@ -229,11 +235,8 @@ impl ColdTotals {
             let (items, warm) = (collection.items(), collection.warm_bytes());
             let directory = collection.trees().map(Items::directory_bytes).sum();
             // A sorted set's size includes an estimate of its index.
-            let all = if let Collection::SortedSet(set) = collection {
-                set.bytes()
-            } else {
-                items.bytes()
-            };
+            let all =
+                if collection.kind() == Kind::Hash { items.bytes() } else { collection.bytes() };
             return ColdTotals {
                 keys: (directory > 0).into(),
                 bytes: all.saturating_sub(warm),

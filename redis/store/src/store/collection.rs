@@ -1,4 +1,4 @@
-//! The value types other than strings.
+//! The values that consist of items: all types but strings, and ropes.
 
 use std::ops::Range;
 
@@ -7,6 +7,7 @@ use super::{
     fields::{Fields, Order},
     hash::Hash,
     items::Items,
+    rope::Rope,
     sorted_set::SortedSet,
     stream::Stream,
 };
@@ -25,7 +26,7 @@ impl Default for Set {
     }
 }
 
-/// A value other than a string. It is never empty.
+/// A value other than a flat string. It is never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Collection {
     Hash(Hash),
@@ -33,6 +34,7 @@ pub(crate) enum Collection {
     Set(Set),
     SortedSet(SortedSet),
     Stream(Stream),
+    Rope(Rope),
 }
 
 /// The Redis type of a value.
@@ -56,6 +58,11 @@ impl Kind {
     /// All types. A type's index is its number on disk and on the wire.
     pub(crate) const ALL: [Kind; 6] =
         [Kind::String, Kind::List, Kind::Set, Kind::SortedSet, Kind::Hash, Kind::Stream];
+
+    /// The type of a valid form; see [`Collection::form`].
+    pub(super) fn of_form(form: u8) -> Kind {
+        Kind::ALL[usize::from(form & 0x0f)]
+    }
 
     /// Returns the type's name in statistics.
     pub(crate) fn plural(self) -> &'static str {
@@ -94,9 +101,9 @@ pub(crate) trait Typed: Default + 'static {
 }
 
 macro_rules! typed {
-    ($type:ident, $none:expr) => {
+    ($type:ident, $kind:ident, $none:expr) => {
         impl Typed for $type {
-            const KIND: Kind = Kind::$type;
+            const KIND: Kind = Kind::$kind;
 
             fn none() -> &'static Self {
                 static NONE: $type = $none;
@@ -124,15 +131,24 @@ macro_rules! typed {
     };
 }
 
-typed!(Hash, Hash::new(Order::Arrival));
-typed!(List, List(Items::new()));
-typed!(Set, Set(Fields::new(Order::Integers)));
-typed!(SortedSet, SortedSet::new());
-typed!(Stream, Stream::new());
+typed!(Hash, Hash, Hash::new(Order::Arrival));
+typed!(List, List, List(Items::new()));
+typed!(Set, Set, Set(Fields::new(Order::Integers)));
+typed!(SortedSet, SortedSet, SortedSet::new());
+typed!(Stream, Stream, Stream::new());
+typed!(Rope, String, Rope::new());
 
 /// The field orders, indexed by the upper bits of a collection's form byte.
 const ORDERS: [Order; 3] = [Order::Arrival, Order::Integers, Order::Hashes];
 const ORDER_SHIFT: u32 = 4;
+/// The form of a rope. That of a flat string is 0.
+pub(crate) const ROPE_FORM: u8 = 1 << ORDER_SHIFT;
+
+impl Order {
+    pub(super) fn of_form(form: u8) -> Option<Order> {
+        ORDERS.get(usize::from(form >> ORDER_SHIFT)).copied()
+    }
+}
 
 impl Collection {
     pub(crate) fn kind(&self) -> Kind {
@@ -142,6 +158,7 @@ impl Collection {
             Collection::Set(_) => Kind::Set,
             Collection::SortedSet(_) => Kind::SortedSet,
             Collection::Stream(_) => Kind::Stream,
+            Collection::Rope(_) => Kind::String,
         }
     }
 
@@ -152,6 +169,7 @@ impl Collection {
             Collection::List(List(items)) => items,
             Collection::SortedSet(set) => set.items(),
             Collection::Stream(stream) => stream.items(),
+            Collection::Rope(rope) => rope.items(),
         }
     }
 
@@ -172,6 +190,8 @@ impl Collection {
         match self {
             Collection::SortedSet(set) => set.bytes(),
             Collection::Hash(hash) => hash.bytes(),
+            // Its gaps count, because a reply has them.
+            Collection::Rope(rope) => rope.len() as u64,
             other => other.items().bytes(),
         }
     }
@@ -182,19 +202,17 @@ impl Collection {
         let order = match self {
             Collection::Hash(hash) => hash.fields().order(),
             Collection::Set(Set(members)) => members.order(),
+            Collection::Rope(_) => return ROPE_FORM,
             _ => Order::Arrival,
         };
-        let place =
-            |is: &dyn Fn(usize) -> bool| (0..Kind::ALL.len()).find(|at| is(*at)).unwrap_or(0) as u8;
-        let kind = place(&|at| Kind::ALL.get(at) == Some(&self.kind()));
-        kind | place(&|at| ORDERS.get(at) == Some(&order)) << ORDER_SHIFT
+        self.kind() as u8 | (order as u8) << ORDER_SHIFT
     }
 
     /// Creates an empty collection. Returns `None` if `form` is invalid.
     pub(crate) fn of_form(form: u8) -> Option<Collection> {
-        let order = *ORDERS.get(usize::from(form >> ORDER_SHIFT))?;
+        let order = Order::of_form(form)?;
         let collection = match *Kind::ALL.get(usize::from(form & 0x0f))? {
-            Kind::String => return None,
+            Kind::String => Collection::Rope(Rope::new()),
             Kind::Hash if order == Order::Integers => return None,
             Kind::Hash => Collection::Hash(Hash::new(order)),
             Kind::List => Collection::List(List::default()),
@@ -218,6 +236,7 @@ impl Collection {
             }
             Collection::SortedSet(set) => set.push_item(item),
             Collection::Stream(stream) => stream.push_item(item),
+            Collection::Rope(rope) => rope.push_item(item),
         }
     }
 
@@ -229,7 +248,7 @@ impl Collection {
         match (self, number) {
             (Collection::Hash(hash), 0) => (self.items(), hash.fields().order() == Order::Hashes),
             (Collection::Set(Set(members)), 0) => (self.items(), members.order() == Order::Hashes),
-            (_, 0) => (self.items(), self.kind() != Kind::List),
+            (_, 0) => (self.items(), !matches!(self.kind(), Kind::List | Kind::String)),
             (Collection::Hash(hash), _) => (hash.scored_deadlines(), true),
             _ => (Items::none(), true),
         }
@@ -244,6 +263,7 @@ impl Collection {
             (Collection::List(List(list)), 0) => list.splice(range, items, false),
             (Collection::SortedSet(set), 0) => set.splice(range, items),
             (Collection::Stream(stream), 0) => stream.splice(range, items),
+            (Collection::Rope(rope), 0) => rope.splice(range, items),
             _ => false,
         }
     }
@@ -254,6 +274,7 @@ impl Collection {
             Collection::Hash(hash) => hash.complete(),
             Collection::SortedSet(set) => set.complete(),
             Collection::Stream(stream) => stream.complete(),
+            Collection::Rope(rope) => rope.complete(),
             _ => true,
         };
         is_whole && !self.is_empty()
@@ -289,6 +310,6 @@ mod tests {
             assert!(copy.complete());
             assert_eq!(copy, collection);
         }
-        assert_eq!((0..=u8::MAX).filter(|form| Collection::of_form(*form).is_some()).count(), 8);
+        assert_eq!((0..=u8::MAX).filter(|form| Collection::of_form(*form).is_some()).count(), 9);
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Frozen,
-    Kind, Loaded, Need, RemoteCalls, Store, hash,
+    Kind, Loaded, Need, ROPE_FORM, RemoteCalls, Store, hash,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
@@ -32,13 +32,19 @@ pub struct Copies {
     /// From a lender: the calls that it has tried. To a lender: the calls to commit. Requires feature level 5.
     #[serde(default)]
     pub(super) calls: RemoteCalls,
+    /// The highest version that the lender has given out, if it lends the shared state. Requires feature level 7.
+    #[serde(default)]
+    pub(super) highest: Option<Version>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Copies {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Copies { entries, lost, deleted, calls } = self;
+        let Copies { entries, lost, deleted, calls, highest } = self;
         match (deleted.is_empty(), calls.is_empty()) {
+            _ if highest.is_some() => {
+                (entries, lost, deleted, calls, highest).serialize(serializer)
+            }
             (true, true) => (entries, lost).serialize(serializer),
             (false, true) => (entries, lost, deleted).serialize(serializer),
             (_, false) => (entries, lost, deleted, calls).serialize(serializer),
@@ -166,6 +172,16 @@ impl Copies {
         !self.deleted.is_empty() || !self.calls.is_empty()
     }
 
+    /// Whether the copies include a rope or the highest version, which only groups at feature level 7 can read.
+    pub fn need_level_7(&self) -> bool {
+        let is_rope = |copy: &EntryCopy| match &copy.value {
+            ValueCopy::Omitted { form, .. } => *form == ROPE_FORM,
+            ValueCopy::Collection(parts) => parts.iter().any(|(part, _)| part.is_of_string()),
+            ValueCopy::Absent | ValueCopy::String(_) => false,
+        };
+        self.highest.is_some() || self.entries.iter().any(is_rope)
+    }
+
     /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
     /// because they are never reused. A key that was created and deleted in between raises its
     /// slot's highest deleted version.
@@ -250,17 +266,31 @@ impl<'a> Copier<'a> {
         self.add_as(self.store.slot_of(key).number(), key, only, need);
     }
 
-    /// Like [`Copier::add`], for a receiver that knows no families.
+    /// Like [`Copier::add`], for a receiver that knows no families, and sees databases and versions as clients do.
     pub fn add_by_name(&mut self, key: &[u8], database: Database, need: Need) {
-        self.add_as(HashSlot::of(key).number(), key, Some(database), need);
+        let (number, numbering) = (HashSlot::of(key).number(), self.store.numbering());
+        let (stored, first) = (numbering.stored(database), self.copies.entries.len());
+        self.add_as(number, key, Some(stored), need);
+        self.raise_lost(number, numbering.floor(stored));
+        for copy in &mut self.copies.entries[first..] {
+            copy.database = database;
+            if copy.version > Version(0) {
+                copy.version = copy.version.max(numbering.floor(stored));
+            }
+        }
+    }
+
+    /// Adds the store's highest version, which a `SWAPDB` needs.
+    pub fn add_highest_version(&mut self) {
+        self.copies.highest = self.store.highest;
     }
 
     /// `number` is the hash slot that the receiver takes the key to be in.
     fn add_as(&mut self, number: u16, key: &[u8], only: Option<Database>, need: Need) {
         let before = self.copies.entries.len();
         if let Some(slot) = &self.store.slots[self.store.slot_of(key).index()] {
-            let only = only.or((slot.totals().elsewhere == 0).then_some(Database::FIRST));
-            let databases = Database::all().filter(|one| only.is_none_or(|only| only == *one));
+            let databases = slot.databases().map(|(database, _)| database);
+            let databases = databases.filter(|one| only.is_none_or(|only| only == *one));
             self.raise_lost(number, slot.lost);
             for entry in databases.filter_map(|database| slot.get(Address { database, key })) {
                 self.add_entry(number, entry, need);
@@ -292,7 +322,7 @@ impl<'a> Copier<'a> {
                 slot.map(|slot| slot.deleted.of_hashes(&hashes)).unwrap_or_default();
             let entries = hashes.iter().flat_map(|hash| store.entries_at((number, *hash)));
             let expired = entries.filter(|entry| entry.has_expired(store.now()));
-            deletions.recent.extend(expired.map(Deletion::of));
+            deletions.recent.extend(expired.map(|entry| Deletion::of(entry, store.numbering())));
             self.copies.deleted.insert(number, deletions);
         }
     }
@@ -301,7 +331,12 @@ impl<'a> Copier<'a> {
     pub fn add_replies(&mut self, calls: &RemoteCalls, frozen: &Frozen) {
         if !calls.is_empty() {
             let room = self.bytes_max.saturating_sub(self.copies.weight());
-            self.copies.calls = frozen.try_calls(calls, room, self.bytes_max < OPERATION_BYTES_MAX);
+            self.copies.calls = frozen.try_calls(
+                self.store.scratch(),
+                calls,
+                room,
+                self.bytes_max < OPERATION_BYTES_MAX,
+            );
         }
     }
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeSet, VecDeque};
 use quorate_protocol::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
-use super::{Address, Entry, Slot, hash};
-use crate::{Database, Version};
+use super::{Entry, Slot, hash};
+use crate::{Database, Numbering, Version};
 
 /// The most deletions that one hash slot remembers. A script copies them, and EXEC searches them.
 const SLOT_DELETIONS_MAX: usize = 1024;
@@ -27,8 +27,12 @@ pub(crate) struct Deletion {
 }
 
 impl Deletion {
-    pub(super) fn of(entry: &Entry) -> Deletion {
-        Deletion { database: entry.database(), hash: hash(entry.key()), version: entry.version() }
+    pub(super) fn of(entry: &Entry, numbering: &Numbering) -> Deletion {
+        Deletion {
+            database: entry.database(),
+            hash: hash(entry.key()),
+            version: numbering.version(entry),
+        }
     }
 }
 
@@ -68,21 +72,25 @@ impl Deletions {
     /// Whether a key may have been deleted at a version above `lost`.
     pub(super) fn may_include(
         &self,
-        Address { database, key }: Address<'_>,
+        key: &[u8],
+        is_in: impl Fn(Database) -> bool,
         lost: Version,
     ) -> bool {
-        let name = (database, hash(key));
+        let hash = hash(key);
         self.forgotten > lost
-            || self.recent.iter().any(|one| one.version > lost && (one.database, one.hash) == name)
+            || self
+                .recent
+                .iter()
+                .any(|one| one.version > lost && one.hash == hash && is_in(one.database))
     }
 }
 
 impl Slot {
     /// Makes new keys start above the version of a removed entry.
-    pub(super) fn note_deleted(&mut self, entry: &Entry, level: FeatureLevel) {
-        match level >= FeatureLevel::ONE_STORE && entry.version() > self.deleted.forgotten {
-            true => self.remember(Deletion::of(entry)),
-            false => self.raise_lost(entry.version()),
+    pub(super) fn note_deleted(&mut self, deletion: Deletion, level: FeatureLevel) {
+        match level >= FeatureLevel::ONE_STORE && deletion.version > self.deleted.forgotten {
+            true => self.remember(deletion),
+            false => self.raise_lost(deletion.version),
         }
     }
 

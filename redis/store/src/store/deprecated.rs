@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_protocol::cold::Transit;
 
-use super::{ANSWER_BYTES_MAX, Address, Entry, Kind, Need, Store};
+use super::{ANSWER_BYTES_MAX, Entry, Kind, Need, Store};
 use crate::{RedisCall, canonical_i64, commands::reach};
 
 /// A command that fetches only shorter values needs no turn for that.
@@ -59,7 +59,7 @@ impl Store {
         };
         let each = call
             .keys()
-            .map(|key| self.stored(Address::new(call.database, key)).map_or(0, of_entry));
+            .map(|key| self.stored(self.address(call.database, key)).map_or(0, of_entry));
         let bytes = if reach::is_intersection(call) { each.min().unwrap_or(0) } else { each.sum() };
         bytes.min(ANSWER_BYTES_MAX as u64)
     }
@@ -73,7 +73,7 @@ impl Store {
             keys.extend(read.map(|(key, _)| (call.database, key)));
         }
         let entries =
-            keys.into_iter().filter_map(|(database, key)| self.stored(Address::new(database, key)));
+            keys.into_iter().filter_map(|(database, key)| self.stored(self.address(database, key)));
         entries.filter(|entry| self.copies_value(entry, Need::Small)).map(Entry::weight).sum()
     }
 
@@ -85,7 +85,7 @@ impl Store {
         }
         let stubs = call
             .value_keys()
-            .filter_map(|key| self.stored(Address::new(call.database, key))?.stub());
+            .filter_map(|key| self.stored(self.address(call.database, key))?.stub());
         let missing = stubs.filter(|(file, stub)| {
             stub.block.bytes >= LONG_VALUE_BYTES && !file.is_cached(stub.block)
         });

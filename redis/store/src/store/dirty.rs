@@ -139,13 +139,13 @@ impl Store {
         Arc::make_mut(hashes).insert(hash(key));
         let keys = self.slots[at].as_ref().map_or(0, |slot| slot.totals().keys);
         if hashes.len() as u64 > keys + SURPLUS_HASHES_MAX && !self.is_editing {
-            self.mark_slot(at);
+            self.unsaved.forget(at);
+            self.mark_slot_dirty(at);
         }
     }
 
     /// Marks all keys of hash slot `at` as changed.
-    pub(super) fn mark_slot(&mut self, at: usize) {
-        self.unsaved.forget(at);
+    pub(super) fn mark_slot_dirty(&mut self, at: usize) {
         if let Some(Some(dirty)) = self.dirty.get_mut(at) {
             *dirty = DirtySlot::All;
         }

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_protocol::log::Index;
 
 use super::{
-    Address, Deadline, DirtySlot, Earliest, EditList, Entry, Kind, Store, Unix, edit_list::Edit,
-    hash, remote::RemoteCall,
+    Address, Deadline, DirtySlot, Earliest, EditList, Entry, Store, Unix, edit_list::Edit, hash,
+    remote::RemoteCall,
 };
 use crate::{Key, RedisCall, Value, Version, commands};
 
@@ -15,6 +15,8 @@ use crate::{Key, RedisCall, Value, Version, commands};
 const COLLECTION_BYTES_MIN: u64 = 1024;
 /// The groups of commands that change a collection's items.
 const GROUPS: [&str; 6] = ["geo", "hash", "list", "set", "sorted-set", "stream"];
+/// The commands that change a rope's items.
+const ON_ROPES: [&str; 4] = ["append", "bitfield", "setbit", "setrange"];
 /// Commands that change only a key's deadline. They are not repeated, because each group has a clock of its own.
 const ON_DEADLINES: [&str; 5] = ["expire", "expireat", "persist", "pexpire", "pexpireat"];
 
@@ -22,7 +24,7 @@ const ON_DEADLINES: [&str; 5] = ["expire", "expireat", "persist", "pexpire", "pe
 fn items(entry: &Entry) -> Option<usize> {
     // Fields expire without a command, and at other moments in the two groups.
     let is_lasting = entry.resident().is_none_or(|collection| collection.due() == Earliest::NEVER);
-    (entry.kind() != Kind::String && is_lasting && entry.weight() >= COLLECTION_BYTES_MIN)
+    (entry.is_collection() && is_lasting && entry.weight() >= COLLECTION_BYTES_MIN)
         .then(|| entry.item_count())
 }
 
@@ -73,7 +75,7 @@ impl Store {
         key: &Key,
         write: impl FnOnce(&mut Store) -> Value,
     ) -> Value {
-        let address = Address::new(call.database, key);
+        let address = self.address(call.database, key);
         let Some(mut edit) = self.begin_edit(call, address) else { return write(self) };
         self.is_editing = true;
         let answer = write(self);
@@ -111,7 +113,10 @@ impl Store {
         let (command, place) = (call.command()?, self.place_of(address.key));
         let (dirty, entry) =
             (self.dirty.get(usize::from(place.0))?.as_ref()?, self.entry(address)?);
-        let is_repeated = GROUPS.contains(&command.group);
+        let is_repeated = match entry.is_rope() {
+            true => ON_ROPES.contains(&command.name),
+            false => GROUPS.contains(&command.group),
+        };
         let items = items(entry).filter(|_| is_repeated || ON_DEADLINES.contains(&command.name))?;
         let (version, deadline) = (entry.version(), entry.deadline());
         match dirty.edit_list(place.1) {

@@ -1,10 +1,11 @@
 //! A key and its value in a single allocation.
 //!
 //! ```text
-//! flags u8 | version u64 | [deadline u64] | key length u24 | key | value
+//! flags u8 | version u64 | [deadline u64] | database u8 | key length u16 | key | value
 //! ```
 //! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
-//! A [`Collection`] has a separate allocation. A cold value has a [`Stub`] in its place.
+//! A small [`Collection`] is [`Packed`] there. A larger one has a separate allocation, and so has a long string, so that a new
+//! deadline or name copies neither. A cold value has a [`Stub`] in its place.
 
 use std::{fmt, hint::black_box, iter::repeat_n};
 
@@ -15,14 +16,22 @@ use triomphe::{Arc, ArcUnion, ThinArc};
 use super::{
     CollectionPart, Deadline, Earliest, Loaded, Now, Text,
     cold::{ColdFile, Stub},
-    collection::{Collection, Kind},
+    collection::{Collection, Kind, ROPE_FORM},
+    packing::{self, Packed},
 };
 use crate::{Database, Version};
 
-/// Flags: the database, and whether there is a deadline.
-const DATABASE: u8 = 0x0f;
-const HAS_DEADLINE: u8 = 0x10;
-
+const HAS_DEADLINE: u8 = 1;
+const IS_PACKED: u8 = 2;
+/// The highest bit of the key's length.
+const HAS_LONGEST_KEY: u8 = 4;
+/// A longer string has its own allocation.
+const INLINE_BYTES_MAX: usize = 4096;
+/// The size of an entry without its key, value and deadline.
+const OVERHEAD_BYTES: u64 = 36;
+/// The average size of an entry's row in its hash slot, and the size of a collection without its items.
+const ROW_BYTES: u64 = 24;
+const COLLECTION_BYTES: u64 = 208;
 /// The size of a line in the processor's cache.
 pub(super) const LINE_BYTES: usize = 64;
 
@@ -48,7 +57,14 @@ impl<'a> Address<'a> {
 pub struct Entry(ThinArc<Option<Outside>, u8>);
 
 /// Where a value is that the entry does not hold itself.
-type Outside = ArcUnion<Collection, ColdFile>;
+type Outside = ArcUnion<Collection, Apart>;
+
+/// Such a place, for a value that is not a collection in memory.
+#[derive(Debug)]
+pub(super) enum Apart {
+    String(Box<[u8]>),
+    File(std::sync::Arc<dyn ColdImage>),
+}
 
 /// Compares the values, wherever they are.
 impl PartialEq for Entry {
@@ -66,46 +82,30 @@ impl Eq for Entry {}
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
     String(&'a [u8]),
-    /// A string, given in parts.
-    Parts(&'a [&'a [u8]]),
     /// A shared, copy-on-write collection.
     Collection(&'a Arc<Collection>),
-    /// The collection or the cold value of an entry. It stays where it is.
+    /// The value of an entry, other than a short string. It stays where it is.
     Shared(&'a Entry),
 }
 
 impl Content<'_> {
-    /// Calls `take` with the parts of the bytes that follow the key in an entry.
-    fn with_parts<T>(self, take: impl FnOnce(&[&[u8]]) -> T) -> T {
-        match self {
-            Content::String(value) => take(&[value]),
-            Content::Parts(parts) => take(parts),
-            Content::Collection(_) => take(&[]),
-            Content::Shared(entry) => take(&[entry.tail()]),
-        }
-    }
-
     pub(super) fn is_collection(self) -> bool {
         match self {
-            Content::String(_) | Content::Parts(_) => false,
+            Content::String(_) => false,
             Content::Collection(_) => true,
-            Content::Shared(entry) => entry.kind() != Kind::String,
+            Content::Shared(entry) => entry.is_collection(),
         }
     }
 
-    /// The number of those bytes.
+    /// The length of a new string, or else 0.
     pub(crate) fn len(self) -> usize {
-        self.with_parts(|parts| parts.iter().map(|part| part.len()).sum())
+        if let Content::String(value) = self { value.len() } else { 0 }
     }
 }
 
-/// Concatenates `parts` into `block`.
-fn fill<'a>(mut block: &mut [u8], parts: impl IntoIterator<Item = &'a &'a [u8]>) {
-    for part in parts {
-        let (here, later) = block.split_at_mut(part.len());
-        here.copy_from_slice(part);
-        block = later;
-    }
+/// Rounds a size up as allocators do: there are four sizes for each power of two.
+fn allocated(bytes: u64) -> u64 {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 
 impl Entry {
@@ -125,40 +125,56 @@ impl Entry {
         version: Version,
         deadline: Option<Deadline>,
     ) -> Entry {
-        let outside = match content {
-            Content::String(_) | Content::Parts(_) => None,
-            Content::Collection(collection) => Some(Outside::from_first(collection.clone())),
-            Content::Shared(entry) => entry.outside().cloned(),
+        let of = |flags, tail: &[u8], outside| {
+            Entry::of_parts(address, (flags, tail, outside), version, deadline)
         };
-        content.with_parts(|value| Entry::of_parts(address, value, outside, version, deadline))
+        match content {
+            Content::String(value) if value.len() <= INLINE_BYTES_MAX => of(0, value, None),
+            Content::String(value) => {
+                of(0, &[], Some(Outside::from_second(Arc::new(Apart::String(value.into())))))
+            }
+            Content::Collection(collection) => match packing::pack(collection) {
+                Some(packed) => of(IS_PACKED, &packed, None),
+                None => of(0, &[], Some(Outside::from_first(collection.clone()))),
+            },
+            Content::Shared(entry) => {
+                of(entry.bytes()[0] & IS_PACKED, entry.tail(), entry.outside().cloned())
+            }
+        }
     }
 
     /// Returns this entry with a stub in place of its value.
-    pub(super) fn with_stub(&self, file: &Arc<ColdFile>, stub: Stub) -> Entry {
-        let file = Some(Outside::from_second(file.clone()));
+    pub(super) fn with_stub(&self, file: &ColdFile, stub: Stub) -> Entry {
+        let file = Some(Outside::from_second(file.place.clone()));
         let (stub, len) = stub.to_bytes();
-        Entry::of_parts(self.address(), &[&stub[..len]], file, self.version(), self.deadline())
+        Entry::of_parts(self.address(), (0, &stub[..len], file), self.version(), self.deadline())
     }
 
     fn of_parts(
         Address { database, key }: Address<'_>,
-        value: &[&[u8]],
-        outside: Option<Outside>,
+        (flags, tail, outside): (u8, &[u8], Option<Outside>),
         version: Version,
         deadline: Option<Deadline>,
     ) -> Entry {
         let mut head = [0; 20];
-        head[0] = database.0 | if deadline.is_some() { HAS_DEADLINE } else { 0 };
+        head[0] = flags
+            | if deadline.is_some() { HAS_DEADLINE } else { 0 }
+            | if key.len() > u16::MAX.into() { HAS_LONGEST_KEY } else { 0 };
         head[1..9].copy_from_slice(&version.0.to_le_bytes());
         head[9..17].copy_from_slice(&deadline.map_or(0, |at| at.0).to_le_bytes());
         let at = if deadline.is_some() { 17 } else { 9 };
-        head[at..at + 3].copy_from_slice(&(key.len() as u32).to_le_bytes()[..3]);
+        head[at] = database.0;
+        head[at + 1..at + 3].copy_from_slice(&(key.len() as u16).to_le_bytes());
         let head = &head[..at + 3];
-        let length = head.len() + key.len() + value.iter().map(|part| part.len()).sum::<usize>();
+        let length = head.len() + key.len() + tail.len();
         let mut block = ThinArc::from_header_and_iter(outside, repeat_n(0, length));
         block.with_arc_mut(|block| {
-            let block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
-            fill(block, [head, key].iter().chain(value));
+            let mut block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
+            for part in [head, key, tail] {
+                let (here, later) = block.split_at_mut(part.len());
+                here.copy_from_slice(part);
+                block = later;
+            }
         });
         Entry(block)
     }
@@ -168,7 +184,7 @@ impl Entry {
     }
 
     /// Whether both are the same allocation.
-    pub(super) fn is(&self, other: &Entry) -> bool {
+    pub(crate) fn is(&self, other: &Entry) -> bool {
         std::ptr::eq(self.bytes(), other.bytes())
     }
 
@@ -197,11 +213,10 @@ impl Entry {
         version: Version,
         deadline: Option<Deadline>,
     ) -> bool {
-        let (_, from) = self.key_range();
-        let is_string =
-            self.outside().is_none() && matches!(content, Content::String(_) | Content::Parts(_));
+        let ((_, from), Content::String(value)) = (self.key_range(), content) else { return false };
+        let is_inline = self.outside().is_none() && self.packed().is_none();
         let is_alike = self.has_deadline() == deadline.is_some();
-        if !is_string || !is_alike || self.bytes().len() - from != content.len() {
+        if !is_inline || !is_alike || self.bytes().len() - from != value.len() {
             return false;
         }
         self.0.with_arc_mut(|block| {
@@ -211,13 +226,13 @@ impl Entry {
             if let Some(deadline) = deadline {
                 block[9..17].copy_from_slice(&deadline.0.to_le_bytes());
             }
-            content.with_parts(|value| fill(&mut block[from..], value));
+            block[from..].copy_from_slice(value);
             true
         })
     }
 
     /// Encodes a collection's items from index `from` until they reach `bytes_max`, and also returns the next index. Field
-    /// deadlines are relative to log time `since`. Returns `None` for a string.
+    /// deadlines are relative to log time `since`. Returns `None` for a string that is stored in one piece.
     pub fn part(
         &self,
         from: usize,
@@ -231,20 +246,39 @@ impl Entry {
         self.0.header.header.as_ref()
     }
 
-    /// Returns the collection, unless it has a stub. Read its items through [`Entry::collection`].
+    /// Returns the collection, unless it is packed or has a stub. Read its items through [`Entry::collection`].
     #[inline]
     pub(super) fn resident(&self) -> Option<&Collection> {
         Some(self.outside()?.as_first()?.get())
     }
 
+    #[inline]
+    fn packed(&self) -> Option<Packed<'_>> {
+        (self.bytes()[0] & IS_PACKED != 0).then(|| Packed(self.tail()))
+    }
+
     /// Returns where the value is, if it is cold.
     #[inline]
     pub(super) fn stub(&self) -> Option<(&std::sync::Arc<dyn ColdImage>, Stub)> {
-        Some((&self.outside()?.as_second()?.get().0, Stub::from_bytes(self.tail())))
+        let Apart::File(file) = self.outside()?.as_second()?.get() else { return None };
+        Some((file, Stub::from_bytes(self.tail())))
     }
 
-    /// Returns the collection, or `None` for a string. A cold one is read from its file.
+    /// Returns the string, if it is in memory in one piece.
+    #[inline]
+    pub(crate) fn flat(&self) -> Option<&[u8]> {
+        match self.outside().map(|outside| outside.as_second().map(|apart| apart.get())) {
+            None if self.packed().is_none() => Some(self.tail()),
+            Some(Some(Apart::String(value))) => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Returns the collection, or `None` for a flat string. A cold one is read from its file.
     pub(crate) fn collection(&self) -> Option<Arc<Collection>> {
+        if let Some(packed) = self.packed() {
+            return Some(Arc::new(packed.unpack()));
+        }
         if let Some(collection) = self.outside()?.as_first() {
             // The pages that the caller reads are freed with its copy.
             return Some(match collection.is_paged() {
@@ -275,25 +309,34 @@ impl Entry {
     /// The type of its value.
     #[inline]
     pub fn kind(&self) -> Kind {
-        match self.resident() {
-            Some(collection) => collection.kind(),
-            None => self.stub().map_or(Kind::String, |(_, stub)| stub.kind()),
-        }
+        Kind::of_form(self.form())
     }
 
-    /// The form of a collection, or 0 for a string.
+    /// The form of a collection, or 0 for a flat string.
+    #[inline]
     pub(super) fn form(&self) -> u8 {
-        match self.resident() {
-            Some(collection) => collection.form(),
-            None => self.stub().map_or(0, |(_, stub)| stub.form),
+        match (self.resident(), self.packed()) {
+            (Some(collection), _) => collection.form(),
+            (_, Some(packed)) => packed.form(),
+            _ => self.stub().map_or(0, |(_, stub)| stub.form),
         }
     }
 
-    /// The number of items of a collection; 1 for a string.
+    /// Whether the value consists of items.
+    pub(crate) fn is_collection(&self) -> bool {
+        self.form() != 0
+    }
+
+    pub(crate) fn is_rope(&self) -> bool {
+        self.form() == ROPE_FORM
+    }
+
+    /// The number of items of a collection; 1 for a string that is stored in one piece.
     pub fn item_count(&self) -> usize {
-        match self.resident() {
-            Some(collection) => collection.items().len(),
-            None => self.stub().map_or(1, |(_, stub)| stub.items.into()),
+        match (self.resident(), self.packed()) {
+            (Some(collection), _) => collection.items().len(),
+            (_, Some(packed)) => packed.len(),
+            _ => self.stub().map_or(1, |(_, stub)| stub.items.into()),
         }
     }
 
@@ -302,17 +345,14 @@ impl Entry {
         match content {
             Content::Collection(other) => self.collection().as_ref() == Some(other),
             Content::Shared(other) => self.holds(other.load().content()),
-            string => {
-                let is_same =
-                    |text: Text| string.with_parts(|parts| text.value() == parts.concat());
-                self.text().is_some_and(is_same)
-            }
+            Content::String(value) => self.text().is_some_and(|text| text.is(value)),
         }
     }
 
     /// The value, for another entry. A cold one is not read.
     pub(crate) fn content(&self) -> Content<'_> {
-        self.outside().map_or(Content::String(self.tail()), |_| Content::Shared(self))
+        let inline = self.flat().filter(|_| self.outside().is_none());
+        inline.map_or(Content::Shared(self), Content::String)
     }
 
     /// Modifies the collection and sets the version. Copies shared data first, and loads cold data.
@@ -322,9 +362,19 @@ impl Entry {
         change: impl FnOnce(&mut Collection) -> T,
     ) -> T {
         if ThinArc::strong_count(&self.0) > 1 || self.resident().is_none() {
-            *self = Entry::new(self.address(), self.load().content(), version, self.deadline());
+            let mut collection = self.collection().expect("STORE-5: it is a string");
+            let own = Arc::make_mut(&mut collection);
+            let answer = change(own);
+            own.unpin();
+            *self = Entry::new(
+                self.address(),
+                Content::Collection(&collection),
+                version,
+                self.deadline(),
+            );
+            return answer;
         }
-        self.0.with_arc_mut(|block| {
+        let answer = self.0.with_arc_mut(|block| {
             let block = Arc::get_mut(block).expect("the entry is not shared");
             block.slice_mut()[1..9].copy_from_slice(&version.0.to_le_bytes());
             let outside = block.header_mut();
@@ -335,7 +385,16 @@ impl Entry {
             own.unpin();
             *outside = Some(Outside::from_first(collection));
             answer
-        })
+        });
+        if let Some(packed) = self.resident().and_then(packing::pack) {
+            *self = Entry::of_parts(
+                self.address(),
+                (IS_PACKED, &packed, None),
+                version,
+                self.deadline(),
+            );
+        }
+        answer
     }
 
     fn number(&self, at: usize) -> u64 {
@@ -351,7 +410,8 @@ impl Entry {
     #[inline]
     fn key_range(&self) -> (usize, usize) {
         let at = if self.has_deadline() { 17 } else { 9 };
-        let length = [self.bytes()[at], self.bytes()[at + 1], self.bytes()[at + 2], 0];
+        let highest = u8::from(self.bytes()[0] & HAS_LONGEST_KEY != 0);
+        let length = [self.bytes()[at + 1], self.bytes()[at + 2], highest, 0];
         (at + 3, at + 3 + u32::from_le_bytes(length) as usize)
     }
 
@@ -362,9 +422,9 @@ impl Entry {
         Address { database: self.database(), key: &self.bytes()[from..to] }
     }
 
-    /// The database that it is in.
+    /// The database that it is stored in. After a `SWAPDB`, clients may know it by another number: see [`Numbering`](crate::Numbering).
     pub fn database(&self) -> Database {
-        Database(self.bytes()[0] & DATABASE)
+        Database(self.bytes()[if self.has_deadline() { 17 } else { 9 }])
     }
 
     /// Its key.
@@ -394,12 +454,12 @@ impl Entry {
         self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
 
-    /// The bytes behind the key: a string, a stub, or none.
-    pub(super) fn tail(&self) -> &[u8] {
+    /// The bytes behind the key: a short string, a packed collection, a stub, or none.
+    fn tail(&self) -> &[u8] {
         &self.bytes()[self.key_range().1..]
     }
 
-    /// Returns the string, or `None` for other types. A cold one is read from its file.
+    /// Returns the string, or `None` for other types. A cold one is read from its file when its bytes are needed.
     pub fn text(&self) -> Option<Text> {
         (self.kind() == Kind::String).then(|| self.taken_for_text())
     }
@@ -407,20 +467,37 @@ impl Entry {
     /// Like `text`, but treats other types as an empty string, as some commands do below
     /// [`CORRECTIONS`](super::CORRECTIONS).
     pub(crate) fn taken_for_text(&self) -> Text {
-        let block = self.stub().map(|(file, stub)| match stub.kind() {
-            Kind::String => file.read(stub.block),
-            _ => Bytes::new(),
-        });
-        Text { entry: self.clone(), block }
+        Text::of(self.clone())
     }
 
     /// Bytes of key and value.
     pub fn weight(&self) -> u64 {
-        if let Some((_, stub)) = self.stub() {
-            return self.key().len() as u64 + u64::from(stub.block.bytes);
+        self.key().len() as u64 + self.value_bytes()
+    }
+
+    /// The bytes of a string, or those of a collection's items.
+    pub(super) fn value_bytes(&self) -> u64 {
+        match (self.flat(), self.resident(), self.packed()) {
+            (Some(value), ..) => value.len() as u64,
+            (_, Some(collection), _) => collection.bytes(),
+            (.., Some(packed)) => packed.bytes(),
+            _ => self.stub().map_or(0, |(_, stub)| stub.block.bytes.into()),
         }
-        let bytes = (self.bytes().len() - if self.has_deadline() { 20 } else { 12 }) as u64;
-        bytes + self.resident().map_or(0, Collection::bytes)
+    }
+
+    /// Estimates the memory that it takes while its value is in memory. All replicas estimate the same.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let stored = self.resident().filter(|_| self.is_rope()).map(|rope| rope.items().bytes());
+        let (bytes, items) = (stored.unwrap_or_else(|| self.value_bytes()), self.item_count());
+        let (inline, outside) = match packing::estimate(self.form(), items, bytes) {
+            Some(packed) => (packed, 0),
+            // Leaves have spare room, and branches lead to them.
+            None if self.is_collection() => (0, COLLECTION_BYTES + bytes + bytes / 5),
+            None if bytes <= INLINE_BYTES_MAX as u64 => (bytes, 0),
+            None => (0, allocated(bytes)),
+        };
+        let head = OVERHEAD_BYTES + 8 * u64::from(self.has_deadline()) + self.key().len() as u64;
+        ROW_BYTES + allocated(head + inline) + outside
     }
 }
 
@@ -441,14 +518,12 @@ mod tests {
         let long = vec![7; 70_000];
         for (database, key, value, version, deadline) in [
             (0, &b""[..], &b""[..], 1, None),
-            (15, b"k", b"value", u64::MAX, Some(Deadline::in_log(0))),
+            (255, b"k", b"value", u64::MAX, Some(Deadline::in_log(0))),
             (3, &long[..65_536], &long, 5, Some(Deadline::by_calendar(u64::MAX))),
         ] {
             let address = Address { database: Database(database), key };
-            let (first, second) = value.split_at(value.len() / 2);
-            let content = Content::Parts(&[first, second]);
-            let entry = Entry::new(address, content, Version(version), deadline);
-            assert_eq!((entry.address(), entry.tail()), (address, value));
+            let entry = Entry::of_string(address, value, Version(version), deadline);
+            assert_eq!((entry.address(), entry.flat()), (address, Some(value)));
             assert_eq!((entry.version(), entry.deadline()), (Version(version), deadline));
             assert_eq!(entry.text().map(Text::into_bytes).as_deref(), Some(value));
             assert_eq!(entry.weight(), (key.len() + value.len()) as u64);

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Address, CORRECTIONS, Earliest, Hash, Now, Store, Typed};
-use crate::{Database, Key, RedisCall, Version};
+use super::{Address, CORRECTIONS, Deletion, Earliest, Hash, Now, Store, Typed};
+use crate::{Database, Key, RedisCall};
 
 impl Store {
     /// The time as of the last entry.
@@ -49,7 +49,7 @@ impl Store {
     pub fn expire_for(&mut self, call: &RedisCall) {
         self.unix = self.now_of(call, self.time_ms).unix;
         if self.due.earliest().has_passed(self.now()) {
-            self.remove_expired_of(call.database, call.keys());
+            self.remove_expired_of(self.numbering().stored(call.database), call.keys());
         }
     }
 
@@ -59,8 +59,9 @@ impl Store {
         if self.due.earliest().has_passed(self.now()) {
             let is_served = |key: &&Key| !self.suspended[self.slot_of(key).index()];
             let keys: Vec<&Key> = keys.filter(is_served).collect();
-            Database::all()
-                .for_each(|database| self.remove_expired_of(database, keys.iter().copied()));
+            for database in Vec::from_iter(self.databases.used()) {
+                self.remove_expired_of(database, keys.iter().copied());
+            }
         }
     }
 
@@ -69,7 +70,7 @@ impl Store {
     pub fn may_have_expired(&self, read: &RedisCall, time_ms: u64) -> bool {
         let now = self.now_of(read, time_ms);
         let seems_due = |key: &Key| {
-            let entry = self.entry(Address { database: read.database, key });
+            let entry = self.entry(self.address(read.database, key));
             entry.is_some_and(|entry| entry.due().has_passed(now))
         };
         // Keyless reads such as SCAN would list keys that expired while the nodes were down.
@@ -94,10 +95,12 @@ impl Store {
             && let Some((_, at)) = self.due.first(self.unix)
             && most > 0
         {
-            let (now, level) = (self.now(), self.level);
+            let (now, level, numbering) = (self.now(), self.level, self.numbering().clone());
             let removed = self.change(at, |slot| {
                 let removed = slot.take_expired(now, most);
-                removed.iter().for_each(|entry| slot.note_deleted(entry, level));
+                removed
+                    .iter()
+                    .for_each(|entry| slot.note_deleted(Deletion::of(entry, &numbering), level));
                 removed
             });
             for entry in &removed {
@@ -115,13 +118,17 @@ impl Store {
 
     /// Removes up to `most` expired fields from a hash. Returns the number removed.
     fn remove_expired_fields(&mut self, address: Address<'_>, most: usize) -> usize {
-        let now = self.now();
+        let (now, floor) = (self.now(), self.numbering().floor(address.database));
         let removed = self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
-            slot.change_collection(slot.place(address), Version::next, |collection| {
-                let hash = Hash::of_mut(collection);
-                let removed = hash.map_or(0, |hash| hash.remove_expired(now, most));
-                (removed, collection.is_empty())
-            })
+            slot.change_collection(
+                address,
+                |it| it.max(floor).next(),
+                |collection| {
+                    let hash = Hash::of_mut(collection);
+                    let removed = hash.map_or(0, |hash| hash.remove_expired(now, most));
+                    (removed, collection.is_empty())
+                },
+            )
         });
         let (removed, is_empty) = removed.unwrap_or_default();
         self.note(address, "hexpired");

@@ -51,7 +51,7 @@ impl Store {
             {
                 break;
             }
-            let entry = self.stored(Address::new(call.database, key));
+            let entry = self.stored(self.address(call.database, key));
             has_short |= entry.is_none_or(|entry| entry.item_count() <= FEW);
             let Some(entry) = entry else { continue };
             if entry.kind() == Kind::String {
@@ -76,7 +76,7 @@ impl Store {
 
     pub(super) fn fetched(&self, call: &RedisCall, need: Need) -> impl Iterator<Item = &Entry> {
         let keys = call.keys().take_while(move |_| need > Need::Version);
-        let entries = keys.filter_map(|key| self.stored(Address::new(call.database, key)));
+        let entries = keys.filter_map(|key| self.stored(self.address(call.database, key)));
         entries.filter(move |entry| self.copies_value(entry, need))
     }
 
@@ -172,15 +172,15 @@ impl Store {
     pub fn excerpt(&self, read: &RedisCall) -> Option<Store> {
         read.command().filter(|command| !command.name.starts_with("sort"))?;
         let Store { level, index, time_ms, unix, is_on_disk, .. } = *self;
-        let families = self.families.clone();
+        let (families, users) = (self.families.clone(), self.users.clone());
         let mut excerpt =
-            Store { level, index, time_ms, unix, is_on_disk, families, ..Store::new() };
+            Store { level, index, time_ms, unix, is_on_disk, families, users, ..Store::new() };
         excerpt.cold.pager = self.pager().cloned();
         for key in read.value_keys() {
             let at = self.slot_of(key).index();
             excerpt.slots[at].clone_from(&self.slots[at]);
             // Record the access.
-            let _ = self.entry(Address::new(read.database, key));
+            let _ = self.entry(self.address(read.database, key));
         }
         Some(excerpt)
     }

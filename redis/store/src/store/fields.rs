@@ -15,6 +15,7 @@ use super::{
     key_hash::hash,
 };
 use crate::canonical_i64;
+use smallvec::SmallVec;
 
 /// Maximum entries of a small collection (`hash-max-listpack-entries` and similar).
 pub(crate) const FEW: usize = 128;
@@ -49,12 +50,24 @@ pub(crate) struct Fields {
 }
 
 /// Returns the item prefix that uniquely identifies `field`.
-fn head(field: &[u8]) -> Vec<u8> {
-    let mut head = Vec::with_capacity(HEAD_BYTES + field.len());
-    head.extend_from_slice(&hash(field).to_be_bytes());
-    head.extend_from_slice(&(field.len() as u32).to_be_bytes());
+fn head(field: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut head = SmallVec::with_capacity(HEAD_BYTES + field.len());
+    head.extend_from_slice(&hash_and_length(field));
     head.extend_from_slice(field);
     head
+}
+
+fn hash_and_length(field: &[u8]) -> [u8; HEAD_BYTES] {
+    (u64::from(hash(field)) << 32 | field.len() as u64).to_be_bytes()
+}
+
+/// Appends such a prefix. `append` adds the field.
+pub(super) fn put_head(out: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>)) {
+    let start = out.len();
+    out.extend_from_slice(&[0; HEAD_BYTES]);
+    append(out);
+    let (head, field) = out[start..].split_at_mut(HEAD_BYTES);
+    head.copy_from_slice(&hash_and_length(field));
 }
 
 fn hash_of(item: &[u8]) -> u32 {
@@ -81,10 +94,15 @@ impl Fields {
         Fields { items: Items::new(), order }
     }
 
+    /// Takes the items of another map.
+    pub(super) fn of_items(items: Items, order: Order) -> Fields {
+        Fields { items, order }
+    }
+
     /// Builds a map in hash order.
     pub(crate) fn hashed<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Fields {
         let mut items: Vec<Vec<u8>> =
-            fields.map(|(field, value)| [&head(field), value].concat()).collect();
+            fields.map(|(field, value)| [&*head(field), value].concat()).collect();
         items.sort_unstable();
         let mut fields = Fields::new(Order::Hashes);
         items.iter().for_each(|item| fields.items.push(&[item]));

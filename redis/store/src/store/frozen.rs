@@ -82,11 +82,12 @@ impl Frozen {
     /// the memory of the replies, and the work for those that are left out.
     pub(super) fn try_calls(
         &self,
+        mut scratch: Store,
         wanted: &RemoteCalls,
         mut room: usize,
         is_tight: bool,
     ) -> RemoteCalls {
-        let (mut scratch, mut all, mut misses) = (Store::new(), BTreeMap::new(), 0);
+        let (mut all, mut misses) = (BTreeMap::new(), 0);
         for (key, calls) in &wanted.by_key {
             let mut tried = KeyCalls::new(calls.database);
             room = room.saturating_sub(key.len());
@@ -137,6 +138,13 @@ impl Frozen {
 }
 
 impl Store {
+    /// Returns an empty store in which calls on stored databases have the same effect as here.
+    pub(super) fn scratch(&self) -> Store {
+        let mut scratch = Store { families: self.families.clone(), ..Store::new() };
+        scratch.users_mut().settings.numbering = self.numbering().only_floors();
+        scratch
+    }
+
     /// Freezes the keys of these calls.
     pub fn freeze(&self, calls: &RemoteCalls) -> Frozen {
         let freeze = |(key, &KeyCalls { database, .. }): (&Key, &KeyCalls)| {
@@ -152,8 +160,7 @@ impl Store {
     pub(super) fn commit_calls(&mut self, committed: &RemoteCalls, frozen: &Frozen) {
         let mut scratch = None;
         for (key, calls) in &committed.by_key {
-            let scratch: &mut Store = scratch.get_or_insert_default();
-            scratch.set_families(self.families.clone());
+            let scratch: &mut Store = scratch.get_or_insert_with(|| self.scratch());
             scratch.note_changes(self.notes_changes());
             let (address, slot) = (Address::new(calls.database, key), self.slot_of(key));
             let original = frozen.keys.get(key).and_then(|frozen| frozen.entry.as_ref());

@@ -1,6 +1,6 @@
 //! The functions that clients have loaded (FUNCTION LOAD).
 //!
-//! They are in the log, so every replica has them. Each call compiles its library again, like a script, so its
+//! They are in the log, so every replica has them. Each call begins with its library as it was loaded, so its
 //! variables do not survive between calls.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -56,6 +56,10 @@ impl Hash {
         Hash { fields: Fields::new(order), deadlines: None }
     }
 
+    pub(super) fn of_fields(fields: Fields) -> Hash {
+        Hash { fields, deadlines: None }
+    }
+
     /// Returns all fields, including expired ones that are not removed yet.
     pub(crate) fn fields(&self) -> &Fields {
         &self.fields

@@ -184,6 +184,44 @@ impl Node {
         Some(Put { former, is_first: is_first && child == 0, upper })
     }
 
+    /// The size of the items, which must be in memory.
+    fn bytes(&self) -> u64 {
+        match self {
+            Node::Leaf(leaf) => leaf.bytes.len() as u64 + ITEM_BYTES * leaf.len() as u64,
+            Node::Page(_) => panic!("STORE-4: a sequence without paging has a page"),
+            Node::Branch(children) => children.iter().map(|child| child.node.bytes()).sum(),
+        }
+    }
+
+    /// Removes a range of items that are in memory, and returns their size. It copies only the nodes at its ends.
+    fn remove_range(&mut self, range: Range<usize>) -> u64 {
+        let children = match self {
+            Node::Branch(children) => children,
+            Node::Leaf(leaf) => {
+                return leaf.remove_range(range.clone()) + ITEM_BYTES * range.len() as u64;
+            }
+            Node::Page(_) => return self.bytes(),
+        };
+        let (mut first, mut bytes, (edge, _)) = (0, 0, child_at(children, range.start));
+        children.retain_mut(|child| {
+            let own = first..first + child.len();
+            let within =
+                range.start.max(own.start) - first..range.end.clamp(own.start, own.end) - first;
+            first = own.end;
+            if within.len() == own.len() {
+                bytes += child.node.bytes();
+                return false;
+            }
+            if !within.is_empty() {
+                bytes += Arc::make_mut(&mut child.node).remove_range(within);
+                child.refresh();
+            }
+            true
+        });
+        let _ = join(children, edge) || edge > 0 && join(children, edge - 1);
+        bytes
+    }
+
     /// Removes an item. Returns it and whether it was the first.
     fn remove(&mut self, place: Place<'_>) -> (Vec<u8>, bool) {
         let children = match self {
@@ -307,6 +345,25 @@ impl Child {
 impl Items {
     pub(crate) const fn new() -> Items {
         Items { root: Node::Leaf(Leaf::new()), len: 0, bytes: 0, paging: None }
+    }
+
+    /// Whether this many items, of this size with their overhead, fit one leaf.
+    pub(super) fn fit_a_leaf(len: usize, bytes: u64) -> bool {
+        len <= LEAF_ITEMS_MAX && bytes <= LEAF_BYTES_MAX as u64 + ITEM_BYTES * len as u64
+    }
+
+    /// Makes such items. Each call of `append` adds the bytes of one.
+    pub(super) fn of_one_leaf(
+        len: usize,
+        bytes: u64,
+        mut append: impl FnMut(&mut Vec<u8>),
+    ) -> Items {
+        let mut leaf = Leaf::with_capacity(len, (bytes - ITEM_BYTES * len as u64) as usize);
+        for _ in 0..len {
+            append(&mut leaf.bytes);
+            leaf.ends.push(leaf.bytes.len() as u32);
+        }
+        Items { root: Node::Leaf(leaf), len, bytes, paging: None }
     }
 
     /// Returns a shared empty sequence.
@@ -446,6 +503,11 @@ impl Items {
 
     /// Removes a range of items. Pages that lie within it stay unread.
     pub(crate) fn remove_range(&mut self, mut range: Range<usize>) {
+        if !self.is_paged() && range.len() > 1 {
+            self.bytes -= self.root.remove_range(range.clone());
+            self.len -= range.len();
+            return self.shorten();
+        }
         while !range.is_empty() {
             range.end -= self.remove_page(range.clone()).unwrap_or_else(|| {
                 self.remove(range.start);
@@ -613,6 +675,11 @@ mod tests {
                     let (one, two) = item.split_at(length / 3);
                     items.insert(at, &[one, two]);
                     model.insert(at, item);
+                } else if rng.random_range(0..100) == 0 {
+                    let from = rng.random_range(0..model.len());
+                    let range = from..rng.random_range(from..=model.len().min(from + 300));
+                    items.remove_range(range.clone());
+                    model.drain(range);
                 } else {
                     let at = rng.random_range(0..model.len());
                     assert_eq!(items.remove(at), model.remove(at));

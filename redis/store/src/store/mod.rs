@@ -12,6 +12,7 @@ mod changes;
 pub(crate) mod cold;
 mod collection;
 mod copies;
+mod databases;
 mod deadline;
 mod deletions;
 mod deprecated;
@@ -34,10 +35,12 @@ mod key_hash;
 mod limit;
 mod loaded;
 mod lookahead;
+mod packing;
 mod paging;
 mod part;
 mod put_back;
 mod remote;
+mod rope;
 mod slot;
 mod sorted_set;
 mod spilling;
@@ -50,7 +53,7 @@ mod watch;
 use std::{
     collections::BTreeMap,
     ops::{Range, RangeInclusive},
-    sync::{Arc, LazyLock},
+    sync::Arc,
 };
 
 use quorate_protocol::{
@@ -84,11 +87,11 @@ pub use self::{
     unsaved::Unsaved,
 };
 use self::{
-    changes::ChangeTracker, cold::ColdState, due::DeadlineTree, limit::AccessClock,
-    unsaved::UnsavedRegions,
+    changes::ChangeTracker, cold::ColdState, databases::Databases, due::DeadlineTree,
+    limit::AccessClock, unsaved::UnsavedRegions,
 };
 pub(crate) use self::{
-    collection::{Collection, List, Set, Typed},
+    collection::{Collection, List, ROPE_FORM, Set, Typed},
     deadline::{Earliest, Now},
     deletions::Deletion,
     entry::Content,
@@ -98,6 +101,7 @@ pub(crate) use self::{
     items::{Item, Items, Splice, Wanted},
     loaded::{Loaded, Loads, View},
     put_back::PutBackError,
+    rope::Rope,
     sorted_set::{Scores, SortedSet},
     stream::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
     unix::Unix,
@@ -129,12 +133,6 @@ pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);
 /// because nodes of that version may be in the group and all replicas must behave identically.
 pub const CORRECTIONS: FeatureLevel = FeatureLevel(2);
 
-/// The names in [`Store::figures`] for each database's key count and expiring key count.
-static DATABASES: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let names = |number| [format!("db{number}_keys"), format!("db{number}_expires")];
-    (0..Database::COUNT).flat_map(names).collect()
-});
-
 /// The deterministic key/value store.
 #[derive(Clone, Debug)]
 pub struct Store {
@@ -142,6 +140,9 @@ pub struct Store {
     families: Arc<Families>,
     /// Totals over all slots.
     totals: Totals,
+    databases: Databases,
+    /// See [`Store::highest_version`].
+    highest: Option<Version>,
     /// The earliest deadline of each slot that has one.
     due: DeadlineTree,
     /// The slots that are left out of `due`, because they hold a moving shard or borrowed keys.
@@ -187,6 +188,8 @@ pub struct Store {
     evicted: u64,
     /// Counts changes that may unblock a client, such as a new collection.
     filled: u64,
+    /// The steps of scripts that have not been reported yet.
+    pub(crate) script_steps: u64,
     /// Recorded changes; `None` if no client listens.
     notes: Option<ChangeTracker>,
 }
@@ -223,6 +226,8 @@ impl Store {
             slots: vec![None; usize::from(HASH_SLOT_COUNT)],
             families: Arc::default(),
             totals: Totals::default(),
+            databases: Databases::default(),
+            highest: None,
             due: DeadlineTree::default(),
             suspended: vec![false; usize::from(HASH_SLOT_COUNT)],
             dirty: vec![],
@@ -251,6 +256,7 @@ impl Store {
             expired: 0,
             evicted: 0,
             filled: 0,
+            script_steps: 0,
             notes: None,
         }
     }
@@ -308,6 +314,9 @@ impl Store {
     /// Sets the group's feature level.
     pub fn set_level(&mut self, level: FeatureLevel) {
         self.level = level;
+        if level >= FeatureLevel::LOW_COSTS && self.highest.is_none() {
+            self.find_highest_version();
+        }
     }
 
     /// The function libraries.
@@ -336,6 +345,9 @@ impl Store {
         functions: Arc<FunctionLibraries>,
         users: Arc<Users>,
     ) {
+        if users.numbering() != self.numbering() {
+            self.note_swap();
+        }
         (self.functions, self.users) = (functions, users);
     }
 
@@ -361,11 +373,7 @@ impl Store {
             ("users", self.users.fingerprint()),
             ("maxmemory_policy", self.limit.policy.place() as u64),
         ];
-        let databases = self.totals.databases();
-        let databases = DATABASES.iter().zip(databases.as_flattened());
-        let databases = databases.map(|(name, count)| (name.as_str(), *count));
-        let databases = databases.filter(|(_, count)| *count > 0);
-        kinds.chain(others).chain(databases).chain(self.cold_figures()).collect()
+        kinds.chain(others).chain(self.database_figures()).chain(self.cold_figures()).collect()
     }
 
     /// Returns the number of changes that may have unblocked a client.
@@ -417,9 +425,9 @@ impl Store {
 
     /// The string that is stored under a key of database 0.
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        let entry = self.entry(Address { database: Database::FIRST, key });
+        let entry = self.entry(self.address(Database::FIRST, key));
         let text = entry.and_then(Entry::text)?;
-        Some(Versioned { version: text.version(), value: text.into_bytes() })
+        Some(Versioned { version: self.shown_version(text.entry()), value: text.into_bytes() })
     }
 
     /// Loads the entries of these keys into the processor's cache. A lookup misses the cache three
@@ -447,21 +455,10 @@ impl Store {
         (!entry.has_expired(self.now())).then_some(entry)
     }
 
-    /// A key's version; 0 if it is absent.
-    pub fn version(&self, address: Address<'_>) -> Version {
-        self.entry(address).map_or(Version(0), Entry::version)
-    }
-
-    /// How many keys database 0 has in these hash slots.
-    pub(crate) fn count(&self, first: u16, last: u16) -> u64 {
-        let totals = match (first, last) {
-            (0, last) if last >= HASH_SLOT_COUNT - 1 => self.totals.clone(),
-            (first, last) if first > last => Totals::default(),
-            (first, last) => {
-                self.totals(usize::from(first)..usize::from(last.min(HASH_SLOT_COUNT - 1)) + 1)
-            }
-        };
-        totals.keys - totals.elsewhere
+    /// A key's version; 0 if it is absent. The database and the version are those that clients see.
+    pub fn version(&self, Address { database, key }: Address<'_>) -> Version {
+        self.entry(self.address(database, key))
+            .map_or(Version(0), |entry| self.shown_version(entry))
     }
 
     /// How many keys are present.
@@ -508,12 +505,11 @@ impl Store {
         }
         let at = self.slot_of(address.key).index();
         let found = self.slots[at].as_ref().and_then(|slot| {
-            let place = slot.place(address);
-            let entry = slot.entry_at(place)?;
-            let is_there = !entry.has_expired(self.now());
-            is_there.then(|| (place, entry.kind() == C::KIND))
+            let (place, entry) = slot.place(address)?;
+            let is_of_type = entry.kind() == C::KIND && entry.is_collection();
+            (!entry.has_expired(self.now())).then(|| (place, self.shown_version(entry), is_of_type))
         });
-        let Some((place, is_of_type)) = found else {
+        let Some((place, version, is_of_type)) = found else {
             let mut collection = C::default();
             let answer = change(&mut collection);
             let collection = collection.into_collection();
@@ -527,7 +523,7 @@ impl Store {
         }
         let pager = self.pager().cloned();
         let (answer, is_empty) = self.change_key(at, address.key, |slot| {
-            slot.change_collection(place, next, |collection| {
+            slot.change_at(place, next(version), |collection| {
                 let answer = C::of_mut(collection).map(change);
                 collection.fit(pager.as_ref());
                 (answer, collection.is_empty())
@@ -556,7 +552,10 @@ impl Store {
         }
         let slot = Arc::make_mut(self.slots[at].get_or_insert_default());
         let (totals, due) = (slot.totals(), slot.due());
+        self.databases.subtract(at, slot);
         let answer = change(slot);
+        self.databases.add(at, slot);
+        self.highest = self.highest.map(|highest| highest.max(slot.highest).max(slot.lost));
         self.totals.replace(&totals, &slot.totals());
         let next = slot.due();
         if next != due && !self.suspended[at] {
@@ -575,16 +574,16 @@ impl Store {
         content: Content<'_>,
         deadline: Option<Deadline>,
     ) -> Version {
-        let now = self.now();
+        let (now, floor) = (self.now(), self.numbering().floor(address.database));
         self.filled += u64::from(content.is_collection());
         let at = self.slot_of(address.key).index();
         if !is_planted(Bug::WriteNotHandedOver) {
             self.mark_key(at, address.key);
         }
         let version = self.change(at, |slot| {
-            let lost = slot.lost;
+            let lost = slot.lost.max(floor);
             slot.put(address, content, deadline, |former| match former {
-                Some(former) if !former.has_expired(now) => former.version().next(),
+                Some(former) if !former.has_expired(now) => former.version().max(floor).next(),
                 // An expired entry counts as deleted even before it is removed.
                 Some(former) => former.version().max(lost).next(),
                 None => lost.next(),
@@ -601,7 +600,7 @@ impl Store {
     /// Removes and returns a key's entry. Does not copy the slot if the key is absent.
     pub(crate) fn remove(&mut self, address: Address<'_>) -> Option<Entry> {
         let at = self.slot_of(address.key).index();
-        self.slots[at].as_ref()?.get(address)?;
+        let deletion = Deletion::of(self.slots[at].as_ref()?.get(address)?, self.numbering());
         let lasts = self.level >= LASTING_VERSIONS && !is_planted(Bug::LostVersionForgotten);
         let (now, level) = (self.now(), self.level);
         if !is_planted(Bug::DeletionNotHandedOver) {
@@ -610,11 +609,11 @@ impl Store {
         let removed = self.change(at, |slot| {
             let removed = slot.remove(address)?;
             if lasts {
-                slot.note_deleted(&removed, level);
+                slot.note_deleted(deletion, level);
             }
             Some(removed)
         });
-        if removed.as_ref().is_some_and(|entry| entry.kind() != Kind::String) {
+        if removed.as_ref().is_some_and(Entry::is_collection) {
             self.drop_originals(at, address.key);
         }
         let removed = removed.filter(|entry| !entry.has_expired(now));
@@ -660,15 +659,6 @@ impl Store {
         (totals.keys, totals.bytes)
     }
 
-    /// For each database, the keys in these hash slots, and how many of them have a deadline.
-    pub fn databases(&self, ranges: impl Iterator<Item = RangeInclusive<u16>>) -> Vec<[u64; 2]> {
-        let mut totals = Totals::default();
-        for slots in ranges {
-            totals.add(&self.totals(usize::from(*slots.start())..usize::from(*slots.end()) + 1));
-        }
-        totals.databases().to_vec()
-    }
-
     /// Iterates over these hash slots from a position, ordered by slot and hash. Entries with the
     /// same hash are adjacent.
     pub fn entries_from(
@@ -698,38 +688,14 @@ impl Store {
         entries.skip_while(move |entry| is_before(entry) && is_first(entry))
     }
 
-    /// Removes the keys of one or all databases in these hash slots. Data that is slow to free is
-    /// kept for `take_garbage`.
-    pub(crate) fn flush(&mut self, database: Option<Database>, slots: RangeInclusive<u16>) {
-        let slots = usize::from(*slots.start())..=usize::from(*slots.end());
-        let is_only = database == Some(Database::FIRST) && self.totals.elsewhere == 0;
-        if database.is_some() && !is_only {
-            let slots = self.slots[slots].iter().flatten().flat_map(|slot| slot.iter());
-            let held = slots.filter(|entry| Some(entry.address().database) == database);
-            let held: Vec<Entry> = held.cloned().collect();
-            self.name_changes("", "");
-            held.iter().for_each(|entry| drop(self.remove(entry.address())));
-            return;
-        }
-        for at in slots {
-            if let Some(slot) = self.slots[at].clone().filter(|slot| slot.totals().keys > 0) {
-                self.note_many();
-                self.mark_slot(at);
-                let flushed = slot.flushed(self.level);
-                self.change(at, |here| *here = flushed);
-                self.garbage.push(slot);
-            }
-        }
-    }
-
     /// Takes the removed data that is slow to free.
     pub fn take_garbage(&mut self) -> Vec<Arc<Slot>> {
         std::mem::take(&mut self.garbage)
     }
 
-    /// How many keys a database has.
-    pub(crate) fn len_of(&self, database: Database) -> u64 {
-        self.totals.databases()[usize::from(database.number())][0]
+    /// Returns the steps that scripts have taken since the last such report, once they are at least `steps_min`.
+    pub fn take_script_steps(&mut self, steps_min: u64) -> u64 {
+        if self.script_steps >= steps_min { std::mem::take(&mut self.script_steps) } else { 0 }
     }
 
     /// Removes these hash slots and returns them, because freeing them may be slow.
@@ -740,6 +706,7 @@ impl Store {
             self.unsaved.forget(at);
             self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());
+            self.databases.subtract(at, &slot);
             self.due.set(at, Earliest::NEVER);
             Some(slot)
         };

@@ -28,6 +28,7 @@ impl Collection {
             Collection::Set(Set(members)) => [Some(members.tree_mut()), None],
             Collection::SortedSet(set) => set.trees_mut(),
             Collection::Stream(stream) => [Some(stream.tree_mut()), None],
+            Collection::Rope(rope) => [Some(rope.tree_mut()), None],
         };
         trees.into_iter().flatten()
     }
@@ -142,8 +143,8 @@ impl Store {
         // A shared entry would be copied.
         drop(entry);
         let slot = Arc::make_mut(self.slots[at].as_mut()?);
-        let (before, place) = (slot.totals(), slot.place(Address::new(database, &key)));
-        let answer = slot.change_collection(place, |same| same, change);
+        let before = slot.totals();
+        let answer = slot.change_collection(Address::new(database, &key), |same| same, change);
         self.totals.replace(&before, &slot.totals());
         answer
     }

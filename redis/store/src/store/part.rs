@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    collection::{Collection, Kind},
+    collection::{Collection, Kind, ROPE_FORM},
     hash::is_deadline,
 };
 
@@ -22,6 +22,13 @@ pub struct CollectionPart {
     pub from: u64,
     /// Whether this is the last part.
     pub is_last: bool,
+}
+
+impl CollectionPart {
+    /// Whether it belongs to a long string. Such a part requires feature level 7.
+    pub fn is_of_string(&self) -> bool {
+        self.form == ROPE_FORM
+    }
 }
 
 impl Collection {

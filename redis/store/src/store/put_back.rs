@@ -27,8 +27,7 @@ impl Store {
         if !fits(address.key, content.len()) {
             return Err(PutBackError::TooLong);
         }
-        let slot = self.slots[self.slot_of(address.key).index()].as_ref();
-        let lost = slot.map(|slot| slot.lost).unwrap_or_default();
+        let lost = self.lost_for(address);
         match self.entry(address) {
             None if version == Version(0) => Err(PutBackError::Version { stored: version }),
             None => {
@@ -42,12 +41,12 @@ impl Store {
             // already deleted a key at `version` or above.
             Some(stored)
                 if stored.holds(content)
-                    && (stored.version() == version
-                        || (version..stored.version()).contains(&lost)) =>
+                    && (self.shown_version(stored) == version
+                        || (version..self.shown_version(stored)).contains(&lost)) =>
             {
-                Ok(stored.version())
+                Ok(self.shown_version(stored))
             }
-            Some(stored) => Err(PutBackError::Version { stored: stored.version() }),
+            Some(stored) => Err(PutBackError::Version { stored: self.shown_version(stored) }),
         }
     }
 
@@ -66,7 +65,7 @@ impl Store {
             let extend = |stored: &mut Collection| stored.extend(part, items, since);
             let extended =
                 self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
-                    slot.change_collection(slot.place(address), |same| same, extend)
+                    slot.change_collection(address, |same| same, extend)
                 });
             return extended == Some(true);
         }
@@ -86,8 +85,7 @@ impl Store {
         (version, deadline): (Version, Option<Deadline>),
         since: i64,
     ) -> Result<Version, PutBackError> {
-        let slot = self.slots[self.slot_of(address.key).index()].as_ref();
-        let lost = slot.map(|slot| slot.lost).unwrap_or_default();
+        let lost = self.lost_for(address);
         let refused = |stored: Version| Err(PutBackError::Version { stored });
         match self.entry(address).cloned() {
             // All fields have expired.
@@ -106,10 +104,10 @@ impl Store {
                 }
             }
             Some(stored) => {
-                let is_same =
-                    stored.version() == version || (version..stored.version()).contains(&lost);
+                let is_same = self.shown_version(&stored) == version
+                    || (version..self.shown_version(&stored)).contains(&lost);
                 let Some(collection) = stored.collection().filter(|_| is_same) else {
-                    return refused(stored.version());
+                    return refused(self.shown_version(&stored));
                 };
                 if (collection.items().len() as u64) < part.from && !are_deadlines(part, items) {
                     return Err(PutBackError::NoKey);
@@ -118,8 +116,8 @@ impl Store {
                     && collection.part(part.from as usize, items.len(), 0).1.starts_with(items);
                 let kept = (version, deadline);
                 match is_there || self.restore_part(address, part, items, kept, since) {
-                    true => Ok(stored.version()),
-                    false => refused(stored.version()),
+                    true => Ok(self.shown_version(&stored)),
+                    false => refused(self.shown_version(&stored)),
                 }
             }
         }

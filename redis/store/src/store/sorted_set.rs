@@ -25,7 +25,7 @@ use super::{
     key_hash::hash,
 };
 
-const SCORE_BYTES: usize = 8;
+pub(super) const SCORE_BYTES: usize = 8;
 /// Sorting a member takes this much memory besides its copies.
 const SORTED_BYTES: u64 = 96;
 /// The members of a range are removed in batches of this size.
@@ -80,6 +80,11 @@ fn run_len(items: &Items, pager: &Arc<dyn Pager>) -> usize {
 impl SortedSet {
     pub(crate) const fn new() -> SortedSet {
         SortedSet { items: Items::new(), scores: None }
+    }
+
+    /// Takes the items of a set that has no index.
+    pub(super) fn of_items(items: Items) -> SortedSet {
+        SortedSet { items, scores: None }
     }
 
     pub(crate) fn items(&self) -> &Items {

@@ -24,7 +24,7 @@ pub(super) struct Spilling {
 
 fn can_spill(entry: &Entry) -> bool {
     entry.stub().is_none()
-        && entry.weight() - entry.key().len() as u64 >= SPILLED_BYTES_MIN
+        && entry.value_bytes() >= SPILLED_BYTES_MIN
         && entry.resident().is_none_or(is_one_block)
 }
 
@@ -83,7 +83,7 @@ impl Store {
                 placed.push((entry.clone(), run.len() as u64));
                 match entry.part(0, usize::MAX, 0) {
                     Some((_, items, _)) => run.extend_from_slice(&items),
-                    None => run.extend_from_slice(entry.tail()),
+                    None => run.extend_from_slice(entry.flat().unwrap_or_default()),
                 }
             }
             let placer = self.placer(pager.spill(run.into()));

@@ -124,7 +124,7 @@ fn put_name(key: &mut Vec<u8>, name: &[u8]) {
 }
 
 fn take_name(rest: &mut &[u8]) -> Option<Vec<u8>> {
-    let mut name = vec![];
+    let mut name = Vec::with_capacity(rest.len().min(64));
     loop {
         match rest.try_get_u8().ok()? {
             0 => match rest.try_get_u8().ok()? {
@@ -147,8 +147,8 @@ fn take_known(rest: &mut &[u8]) -> Option<Option<u64>> {
 
 /// Builds an item's key prefix.
 fn key(tag: u8, names: &[&[u8]], id: Option<Id>) -> Vec<u8> {
-    // The tag, the terminated names, and an id.
-    let length = 1 + names.iter().map(|name| name.len() + 2).sum::<usize>() + 16;
+    // The tag, the terminated names, an id, and room for some escaped zeros.
+    let length = 1 + names.iter().map(|name| name.len() + 2).sum::<usize>() + 32;
     let mut key = Vec::with_capacity(length);
     key.push(tag);
     names.iter().for_each(|name| put_name(&mut key, name));

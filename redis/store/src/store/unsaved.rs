@@ -120,6 +120,12 @@ impl UnsavedRegions {
         self.of(slot).into_iter().for_each(|region| region.is_changed = true);
     }
 
+    /// Records that the keys with these hashes have left a hash slot.
+    pub(super) fn note_removed(&mut self, slot: usize, hashes: impl Iterator<Item = u32>) {
+        let Some(region) = self.of(slot) else { return };
+        self.memory_bytes += hashes.map(|hash| region.note((slot as u16, hash), None)).sum::<u64>();
+    }
+
     /// Gives up on the region of a hash slot. The next checkpoint rewrites it.
     pub(super) fn forget(&mut self, slot: usize) {
         self.regions.get_mut(region_of(slot)).into_iter().for_each(|region| *region = None);

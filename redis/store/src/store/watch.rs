@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use quorate_protocol::FeatureLevel;
 
-use super::{Address, Deletion, Deletions, Entry, Slot, Store};
+use super::{Address, Deletion, Deletions, Entry, Slot, Store, hash};
 use crate::{HashSlot, Version, Watched};
 
 /// When a group exceeds this many deletions, each hash slot forgets its older half.
@@ -13,14 +13,23 @@ const GROUP_DELETIONS_MAX: u64 = 64 * 1024;
 impl Store {
     /// Whether a condition of a transaction holds.
     pub fn is_unchanged(&self, Watched { database, key, version }: &Watched) -> bool {
-        let address = Address { database: *database, key };
+        let address = self.address(*database, key);
         let since = version.as_absent_since().filter(|_| self.level >= FeatureLevel::ONE_STORE);
-        let Some(lost) = since else { return self.version(address) == *version };
+        let Some(lost) = since else {
+            return self.version(Address::new(*database, key)) == *version;
+        };
         let Some(slot) = &self.slots[self.slot_of(key).index()] else { return true };
+        let was_swapped = |database| self.numbering().floor(database) > lost;
+        if was_swapped(address.database) {
+            // The key may have come with any database that was swapped since, and gone with it too.
+            return !slot.with_hash(hash(key)).any(|entry| was_swapped(entry.database()))
+                && !slot.deleted.may_include(key, was_swapped, lost);
+        }
         // An expired entry counts as deleted even before it is removed.
         let is_new = |entry: &Entry| !entry.has_expired(self.now()) || entry.version() > lost;
         !slot.get(address).is_some_and(is_new)
-            && (slot.lost <= lost || !slot.deleted.may_include(address, lost))
+            && (slot.lost <= lost
+                || !slot.deleted.may_include(key, |it| it == address.database, lost))
     }
 
     /// Adds a deletion from a snapshot.

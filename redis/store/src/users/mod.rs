@@ -19,6 +19,10 @@ pub use self::{
     selector::Denied,
 };
 use crate::Value;
+use crate::{
+    Database, Numbering,
+    settings::{NUMBERS, Settings},
+};
 
 /// The user of a connection that has not logged in.
 pub const DEFAULT: &[u8] = b"default";
@@ -307,21 +311,19 @@ pub fn joined(rules: &[Bytes]) -> Result<Vec<Bytes>, Bytes> {
 
 /// The parameter of CONFIG that says whether the store answers CLUSTER.
 pub const CLUSTER_COMMANDS: &str = "cluster-commands";
-/// The line that stands for `cluster-commands no`. Requires feature level 5.
-const WITHOUT_CLUSTER: &[u8] = b"cluster-commands no";
 
-/// All users, and the one rule that applies to all of them.
+/// All users, and the settings that apply to all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Bytes", try_from = "Bytes")]
 pub struct Users {
     by_name: BTreeMap<Bytes, Arc<User>>,
-    hides_cluster: bool,
+    pub(crate) settings: Settings,
 }
 
 impl Default for Users {
     fn default() -> Users {
         let by_name = [(Bytes::from_static(DEFAULT), Arc::new(User::unlimited()))].into();
-        Users { by_name, hides_cluster: false }
+        Users { by_name, settings: Settings::default() }
     }
 }
 
@@ -413,18 +415,47 @@ impl Users {
             .map(|(name, user)| [b"user ", &**name, b" ", &*user.text()].concat().into())
     }
 
-    /// Returns all that [`Users::from_lines`] needs.
+    /// Returns all that [`Users::from_lines`] needs, except the numbering, which only the store uses.
     pub(crate) fn all_lines(&self) -> impl Iterator<Item = Bytes> {
-        self.lines().chain(self.hides_cluster.then_some(WITHOUT_CLUSTER.into()))
+        self.lines().chain(self.settings.lines().map(Bytes::from))
     }
 
     /// Whether CLUSTER is refused, as by a standalone Redis.
     pub fn hides_cluster(&self) -> bool {
-        self.hides_cluster
+        self.settings.hides_cluster
     }
 
-    pub(crate) fn hide_cluster(&mut self, hides: bool) {
-        self.hides_cluster = hides;
+    /// Whether a parameter of CONFIG is among the settings that the users come with.
+    pub fn has_setting(name: &[u8]) -> bool {
+        let mut names = NUMBERS.iter().map(|it| it.name).chain([CLUSTER_COMMANDS]);
+        names.any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    }
+
+    /// The settings that are numbers: their names, values and defaults.
+    pub fn numbers(&self) -> impl Iterator<Item = (&'static str, u64, u64)> {
+        NUMBERS.iter().zip(self.settings.numbers).map(|(it, value)| (it.name, value, it.default))
+    }
+
+    /// The database with this number, if the store has that many.
+    pub fn database(&self, number: u64) -> Option<Database> {
+        let [count, ..] = self.settings.numbers;
+        Database::among_all(number).filter(|_| number < count)
+    }
+
+    pub(crate) fn numbering(&self) -> &Numbering {
+        &self.settings.numbering
+    }
+
+    /// A copy for a backup, whose keys have the databases that clients see.
+    #[must_use]
+    pub fn without_numbering(&self) -> Users {
+        let settings = Settings { numbering: Numbering::default(), ..self.settings };
+        Users { by_name: self.by_name.clone(), settings }
+    }
+
+    /// Whether only a group at feature level 7 can read the settings.
+    pub fn need_level_7(&self) -> bool {
+        self.settings != Settings { hides_cluster: self.hides_cluster(), ..Settings::default() }
     }
 
     /// Parses `ACL LIST` lines. The `default` user exists even if no line names it.
@@ -434,8 +465,7 @@ impl Users {
     pub fn from_lines(lines: impl IntoIterator<Item = Bytes>) -> Result<Users, LineError> {
         let mut users = Users::default();
         for line in lines.into_iter().filter(|line| !line.is_empty()) {
-            if line == WITHOUT_CLUSTER {
-                users.hides_cluster = true;
+            if users.settings.read(&line).is_some() {
                 continue;
             }
             let rest = line.strip_prefix(b"user ").ok_or(LineError::NoUser)?;
@@ -449,17 +479,19 @@ impl Users {
 
     /// Returns a checksum of all users, or 0 for the default state.
     pub fn fingerprint(&self) -> u64 {
-        if self.is_none() {
+        let users = self.without_numbering();
+        if users.is_none() {
             return 0;
         }
-        let text = Bytes::from(self.clone());
+        let text = Bytes::from(users);
         1 << 32 | u64::from(crc32fast::hash(&text))
     }
 }
 
 impl From<Users> for Bytes {
     fn from(users: Users) -> Bytes {
-        users.all_lines().flat_map(|line| [line, Bytes::from_static(b"\n")]).flatten().collect()
+        let lines = users.all_lines().chain(users.settings.numbering_line().map(Bytes::from));
+        lines.flat_map(|line| [line, Bytes::from_static(b"\n")]).flatten().collect()
     }
 }
 

@@ -6,9 +6,11 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes};
-use quorate_lua::{Args, Failure, Machine, Program, Stop, Value as Lua, Values};
+use quorate_lua::{Args, Failure, Image, Machine, Stop, Value as Lua, Values};
 
-use super::{Job, ScriptNames, counted_keys, script_of};
+use quorate_protocol::FeatureLevel;
+
+use super::{Job, Script, ScriptNames, cache::Cache, counted_keys, script_of};
 use crate::{
     Value,
     commands::{
@@ -241,10 +243,10 @@ fn split_metadata(text: &[u8]) -> Result<(String, &[u8]), Value> {
 }
 
 /// Compiles a library. Returns its name and program.
-pub(super) fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
+pub(super) fn compiled(text: &Bytes) -> Result<(String, Script), Value> {
     let (name, code) = split_metadata(text)?;
     match script_of(text, code, NAME) {
-        Ok(script) => Ok((name, script.program)),
+        Ok(script) => Ok((name, script)),
         Err(error) => Err(Value::error(format!("ERR Error compiling function: {error}"))),
     }
 }
@@ -253,11 +255,12 @@ pub(super) fn compiled(text: &Bytes) -> Result<(String, Program), Value> {
 fn registered(
     writer: &mut Writer<'_>,
     library: &str,
-    program: &Program,
+    program: &Script,
 ) -> Result<Vec<Function>, Value> {
     let registry = Registry::default();
-    let job = Job { only_reads: true, may_grow: false, registry: Some(&registry) };
-    let result = job.run(writer, |machine, _| match machine.run(program) {
+    let job =
+        Job { only_reads: true, registry: Some(&registry), is_loading: true, ..Job::default() };
+    let result = job.run(writer, |machine, _| match machine.run(&program.program) {
         Err(Failure::Thrown(thrown)) => {
             let text = ScriptNames::text(machine, &thrown);
             Ok(Value::error(format!("ERR Error registering functions: {text}")))
@@ -404,8 +407,10 @@ fn list(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             (Value::bulk("flags"), Value::Set(flags.collect())),
         ])
     };
+    let mut by_library: BTreeMap<&str, Vec<&Function>> = BTreeMap::new();
+    functions.functions().for_each(|it| by_library.entry(&it.library).or_default().push(it));
     let libraries = functions.texts().filter(|(name, _)| fits(name)).map(|(name, text)| {
-        let own = functions.functions().filter(|function| function.library == name);
+        let own = by_library.get(name).into_iter().flatten().copied();
         let mut library = vec![
             (Value::bulk("library_name"), Value::bulk(name.to_owned())),
             (Value::bulk("engine"), Value::bulk("LUA")),
@@ -479,23 +484,62 @@ fn call(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     if !may_grow && !is_read {
         return Err(Value::error(errors::OUT_OF_MEMORY));
     }
-    let (_, program) = compiled(&text)?;
-    let registry = Registry::default();
-    let job = Job { only_reads: is_read, may_grow, registry: Some(&registry) };
-    let shown = ScriptNames { chunk: NAME, name: &function.name };
-    job.run(writer, |machine, has_resp3| {
-        let called = machine.run(&program).and_then(|_| {
-            registry.is_closed.set(true);
-            let own = registry.functions.borrow().get(&function.name.to_lowercase()).cloned();
-            let callback = own.map_or(Lua::Nil, |(_, callback)| callback);
-            let lists = [keys, values].map(|texts| {
-                let texts: Result<Vec<Lua>, Stop> =
-                    texts.iter().map(|text| machine.text(text.clone())).collect();
-                machine.list(texts?).map(Lua::Table)
+    let loaded =
+        (writer.store.level() >= FeatureLevel::LOW_COSTS).then(|| loaded(writer, &text)).flatten();
+    let script = loaded.is_none().then(|| compiled(&text)).transpose()?;
+    let (registry, mut image) =
+        loaded.map(|(registry, image)| (registry, Some(image))).unwrap_or_default();
+    let kept = image.is_some().then_some(&mut image);
+    let job = Job {
+        only_reads: is_read,
+        may_grow,
+        registry: Some(&registry),
+        is_loading: false,
+        image: kept,
+    };
+    let shown = ScriptNames { chunk: NAME, name: function.name.as_bytes() };
+    let answer = job.run(writer, |machine, has_resp3| {
+        let called =
+            script.map_or(Ok(vec![]), |(_, script)| machine.run(&script.program)).and_then(|_| {
+                registry.is_closed.set(true);
+                let own = registry
+                    .functions
+                    .borrow()
+                    .get(&function.name.to_lowercase())
+                    .map(|it| it.1.clone());
+                let lists = [keys, values].map(|texts| {
+                    let texts: Result<Vec<Lua>, Stop> =
+                        texts.iter().map(|text| machine.text(text.clone())).collect();
+                    machine.list(texts?).map(Lua::Table)
+                });
+                let lists: Vec<Lua> = lists.into_iter().collect::<Result<_, _>>()?;
+                Ok(machine.call(&own.unwrap_or_default(), lists)?)
             });
-            let lists: Vec<Lua> = lists.into_iter().collect::<Result<_, _>>()?;
-            Ok(machine.call(&callback, lists)?)
-        });
         shown.answer(machine, called, has_resp3)
+    });
+    if let Some(image) = image {
+        LOADED.with_borrow_mut(|loaded| loaded.put(&text, (registry, image)));
+    }
+    answer
+}
+
+thread_local! {
+    /// The libraries as they are after loading. Each call begins with that state, so the cache never affects a result.
+    static LOADED: RefCell<Cache<(Registry, Image)>> = const { RefCell::new(Cache::new()) };
+}
+
+/// Takes a library from the cache, or loads it. Returns `None` if each call has to load it.
+fn loaded(writer: &mut Writer<'_>, text: &Bytes) -> Option<(Registry, Image)> {
+    LOADED.with_borrow_mut(|loaded| loaded.take(text)).or_else(|| {
+        let (prepared, registry, mut image) =
+            (compiled(text).ok()?.1.prepared(), Registry::default(), None);
+        let job = Job {
+            registry: Some(&registry),
+            is_loading: true,
+            image: Some(&mut image),
+            ..Job::default()
+        };
+        job.run(writer, |machine, _| machine.run_prepared(&prepared).map(|_| Value::OK)).ok()?;
+        Some((registry, image?))
     })
 }

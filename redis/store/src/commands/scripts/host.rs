@@ -72,6 +72,11 @@ fn channels<'a>(command: &str, args: &'a [Bytes]) -> &'a [Bytes] {
     }
 }
 
+/// Finds a command of the store. Those that only a log has do not count.
+fn own_command(name: &[u8]) -> Option<&'static commands::StoreCommand> {
+    commands::find(name).filter(|command| !command.name.starts_with("evalsha"))
+}
+
 /// Returns the traits of a command that the store does not implement.
 fn elsewhere(name: &str) -> Option<CommandTraits<'_>> {
     let row = ELSEWHERE.iter().find(|(.., names)| names.contains(&name));
@@ -138,6 +143,8 @@ pub(super) struct Redis<'a, 'w> {
     /// The messages that the script has published.
     pub(super) published: Vec<Publication>,
     published_bytes: usize,
+    /// `Some` from feature level 7 on: the size beyond which the script must not grow the store.
+    store_bytes_max: Option<u64>,
 }
 
 impl<'a, 'w> Redis<'a, 'w> {
@@ -147,7 +154,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         has_resp3: &'a Cell<bool>,
         registry: Option<&'a Registry>,
     ) -> Redis<'a, 'w> {
-        let database = writer.database;
+        let database = writer.database();
         // A deleted user has no permissions.
         let user = || writer.store.users().get(writer.user).cloned().unwrap_or_default();
         let user = (!writer.user.is_empty()).then(user);
@@ -161,7 +168,13 @@ impl<'a, 'w> Redis<'a, 'w> {
             user,
             published: vec![],
             published_bytes: 0,
+            store_bytes_max: None,
         }
+    }
+
+    /// Lets the script add at most this much to the store, and charges its commands in full; see [`Machine::meter`].
+    pub(super) fn meter(&mut self, bytes: u64) {
+        self.store_bytes_max = Some(self.writer.store.limited_bytes().saturating_add(bytes));
     }
 
     /// Returns a random seed that clients cannot predict, and that is the same on every replica.
@@ -174,7 +187,7 @@ impl<'a, 'w> Redis<'a, 'w> {
 
     fn run(&mut self, args: Vec<Bytes>) -> Value {
         let level = self.writer.store.level();
-        let command = commands::find(&args[0]).filter(|command| command.is_known_at(level));
+        let command = own_command(&args[0]).filter(|command| command.is_known_at(level));
         let Some(command) = command.map(|command| command.part(&args)) else {
             return self.run_by_itself(&args);
         };
@@ -215,7 +228,13 @@ impl<'a, 'w> Redis<'a, 'w> {
             );
         }
         let (database, unix_us) = (self.database, self.writer.unix_us);
-        let call = RedisCall { args, database, unix_us, ..RedisCall::default() };
+        let call = RedisCall {
+            row: crate::Row::of(&args),
+            args,
+            database,
+            unix_us,
+            ..RedisCall::default()
+        };
         commands::apply_at_once(self.writer.store, &call)
     }
 
@@ -223,7 +242,7 @@ impl<'a, 'w> Redis<'a, 'w> {
     /// implement.
     fn may_run(&self, args: &[Bytes]) -> Result<bool, Value> {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
-        let command = commands::find(&args[0]).map(|command| command.part(args));
+        let command = own_command(&args[0]).map(|command| command.part(args));
         let traits = command.map_or_else(|| elsewhere(&name), |command| Some(command.traits()));
         let traits = traits
             .ok_or_else(|| Value::error("ERR Invalid command passed to redis.acl_check_cmd()"))?;
@@ -305,7 +324,7 @@ impl<'a, 'w> Redis<'a, 'w> {
             }
             ("ping", [_]) => Value::simple("PONG"),
             ("ping" | "echo", [_, text]) => Value::Bulk(text.clone()),
-            ("select", [_, _]) => match commands::keys::database(args, 1) {
+            ("select", [_, _]) => match commands::keys::database(self.writer.store, args, 1) {
                 Ok(database) => {
                     self.database = database;
                     Value::OK
@@ -332,11 +351,15 @@ impl<'a, 'w> Redis<'a, 'w> {
             Ok(args) => {
                 // Charge the minimum cost of the store's work.
                 let weight = args.iter().map(Bytes::len).sum::<usize>();
-                machine.work(50 + weight / 16)?;
+                machine
+                    .work(if self.store_bytes_max.is_some() { 150 } else { 50 } + weight / 16)?;
                 self.run(args)
             }
             Err(error) => error,
         };
+        if self.store_bytes_max.is_some_and(|most| self.writer.store.limited_bytes() > most) {
+            return Err(Stop::TooMuchMemory);
+        }
         machine.work(answer.weight() / 16)?;
         let is_error = matches!(answer, Value::Error(_));
         let value = replies::to_lua(machine, answer, self.has_resp3.get())?;
@@ -356,6 +379,10 @@ fn only_text(args: &Args) -> Option<Bytes> {
 }
 
 impl Host for Redis<'_, '_> {
+    fn on_progress(&mut self) {
+        quorate_protocol::pulse::beat();
+    }
+
     fn call(
         &mut self,
         machine: &mut Machine<'_>,
@@ -414,7 +441,7 @@ impl Host for Redis<'_, '_> {
             }
             "acl_check_cmd" => {
                 let name = args.text(1)?;
-                Lua::Boolean(commands::find(&name).is_some())
+                Lua::Boolean(own_command(&name).is_some())
             }
             // All replicas run the script, whatever replication mode it requests.
             "replicate_commands" => Lua::Boolean(true),

@@ -1,9 +1,10 @@
 //! Lua scripts, which run when their log entry is applied.
 //!
-//! A script therefore runs in isolation. Each call carries the source, so replicas need no prior
-//! copy. The crate `quorate-lua` guarantees the same result on all replicas. A script that throws
+//! A script therefore runs in isolation. Each call carries the source by the time it gets
+//! here. The crate `quorate-lua` guarantees the same result on all replicas. A script that throws
 //! an error keeps its earlier writes, as in Redis. A script that exceeds its limits is rolled back.
 
+mod cache;
 mod former_rights;
 pub(super) mod functions;
 mod host;
@@ -12,17 +13,16 @@ mod replies;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
     rc::Rc,
 };
 
 use bytes::Bytes;
-use quorate_lua::{
-    CompileError, Failure, Libraries, Limits, Machine, Program, Thrown, Value as Lua, Values,
-};
+use quorate_lua::{Failure, Image, Libraries, Limits, Machine, Thrown, Value as Lua, Values};
+use quorate_protocol::FeatureLevel;
 use sha1::{Digest, Sha1};
 
-use self::{functions::Registry, host::Redis};
+pub use self::cache::Script;
+use self::{cache::script_of, functions::Registry, host::Redis};
 use super::{
     Keys,
     arguments::integer,
@@ -32,17 +32,11 @@ use super::{
 };
 use crate::{ANSWER_BYTES_MAX, Value};
 
-/// A script's resource limits. They allow about half a second, because a script blocks other
-/// commands on every replica.
+/// The limits of a script below feature level 7, and of a library while it loads. They allow about half a second.
 pub const SCRIPT_LIMITS: Limits = Limits { steps: 20_000_000, memory: 128 * 1024 * 1024 };
 
 /// Maximum script size. Compilation blocks all clients of a node.
 const TEXT_BYTES_MAX: usize = 1024 * 1024;
-
-/// Capacity of each thread's script cache, in bytes of source.
-const PROGRAMS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Fixed overhead charged per cached script.
-const PROGRAM_BYTES: usize = 1024;
 
 /// The chunk name of a script in error messages.
 const NAME: &str = "user_script";
@@ -57,6 +51,15 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .flags("noscript stale skip_monitor no_mandatory_keys movablekeys")
         .since("7.0.0")
         .says("script numkeys [key...] [arg...]", "Runs a read-only script"),
+    // Only a log has these. Its replicas put the text in place of the digest.
+    script("evalsha", |_, _| Err(Value::error(errors::NO_SCRIPT)))
+        .uses(&["RW access update"])
+        .flags("noscript")
+        .level(FeatureLevel::LOW_COSTS.0),
+    script("evalsha_ro", |_, _| Err(Value::error(errors::NO_SCRIPT)))
+        .uses(&["RO access"])
+        .flags("noscript")
+        .level(FeatureLevel::LOW_COSTS.0),
 ];
 
 const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer) -> StoreCommand {
@@ -70,27 +73,12 @@ const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer
 thread_local! {
     /// The Lua libraries, by the arguments of [`host::libraries`].
     static LIBRARIES: RefCell<[[Option<Rc<Libraries>>; 2]; 2]> = RefCell::default();
-    /// Cache of compiled scripts. It never affects a script's behaviour.
-    static PROGRAMS: RefCell<Programs> = RefCell::default();
-}
-
-/// A compiled script and its name.
-#[derive(Clone)]
-struct CompiledScript {
-    program: Program,
-    name: Rc<str>,
-}
-
-#[derive(Default)]
-struct Programs {
-    by_text: BTreeMap<Bytes, CompiledScript>,
-    /// Total size charged for the cached scripts.
-    bytes: usize,
 }
 
 /// The name of a script: the SHA-1 sum of its text, in hexadecimal digits.
 fn name_of(text: &[u8]) -> String {
-    Sha1::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits = Sha1::digest(text).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
 }
 
 /// The flags in a script's shebang line.
@@ -141,7 +129,12 @@ fn split_header(text: &[u8]) -> Result<(Header, &[u8]), Value> {
 
 /// Compiles a script and returns its SHA-1 digest. The error is a reply for the client.
 pub fn check(text: &Bytes) -> Result<Rc<str>, Value> {
-    compiled(text).map(|(_, script)| script.name)
+    shared(text).map(|script| String::from_utf8_lossy(&script.digest).into())
+}
+
+/// Like [`check`], and also returns the copy of the text that all threads share.
+pub fn shared(text: &Bytes) -> Result<Script, Value> {
+    compiled(text).map(|(_, script)| script)
 }
 
 /// Whether a script declares that it does not write.
@@ -149,7 +142,7 @@ pub fn only_reads(text: &[u8]) -> bool {
     split_header(text).is_ok_and(|(header, _)| header.only_reads)
 }
 
-fn compiled(text: &Bytes) -> Result<(Header, CompiledScript), Value> {
+fn compiled(text: &Bytes) -> Result<(Header, Script), Value> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(Value::error("ERR a script may have 1048576 bytes: send data as arguments"));
     }
@@ -158,24 +151,6 @@ fn compiled(text: &Bytes) -> Result<(Header, CompiledScript), Value> {
         Value::error(format!("ERR Error compiling script (new function): {error}"))
     })?;
     Ok((header, script))
-}
-
-/// Returns the cached program for `text`, or compiles `code`.
-fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<CompiledScript, CompileError> {
-    PROGRAMS.with_borrow_mut(|programs| {
-        if let Some(script) = programs.by_text.get(text) {
-            return Ok(script.clone());
-        }
-        let program = Program::from_source(code, chunk)?;
-        let script = CompiledScript { program, name: name_of(text).into() };
-        if programs.bytes > PROGRAMS_BYTES_MAX {
-            *programs = Programs::default();
-        }
-        programs.bytes += PROGRAM_BYTES + text.len();
-        // Copy the text, because a slice would keep its whole batch alive.
-        programs.by_text.insert(Bytes::copy_from_slice(text), script.clone());
-        Ok(script)
-    })
 }
 
 /// Splits the arguments after `numkeys` into keys and other arguments.
@@ -193,7 +168,7 @@ fn counted_keys(
 
 fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     let (keys, values) = counted_keys(args, |error| error)?;
-    let (header, CompiledScript { program, name }) = compiled(&args[1])?;
+    let (header, script) = compiled(&args[1])?;
     if header.is_there && only_reads && !header.only_reads {
         return Err(Value::error(errors::READ_ONLY_SCRIPT));
     }
@@ -201,18 +176,28 @@ fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     if header.is_there && !may_grow && !header.only_reads {
         return Err(Value::error(errors::OUT_OF_MEMORY));
     }
-    let job = Job { only_reads: only_reads || header.only_reads, may_grow, registry: None };
+    let job = Job { only_reads: only_reads || header.only_reads, may_grow, ..Job::default() };
+    let prepared = (writer.store.level() >= FeatureLevel::LOW_COSTS).then(|| script.prepared());
     job.run(writer, |machine, has_resp3| {
-        let result = run(machine, &program, keys, values);
-        ScriptNames { chunk: NAME, name: &name }.answer(machine, result, has_resp3)
+        let filled = machine.fill(0, keys).and_then(|()| machine.fill(1, values));
+        let result = filled.map_err(Failure::from).and_then(|()| match &prepared {
+            Some(prepared) => machine.run_prepared(prepared),
+            None => machine.run(&script.program),
+        });
+        ScriptNames { chunk: NAME, name: &script.digest }.answer(machine, result, has_resp3)
     })
 }
 
 /// A script's permissions, and its function registry if it has one.
+#[derive(Default)]
 struct Job<'a> {
     only_reads: bool,
     may_grow: bool,
     registry: Option<&'a Registry>,
+    /// Whether it loads a library. Its limits are then fixed, because replicas do that at different times.
+    is_loading: bool,
+    /// What the machine begins with, and where it leaves that for the next call.
+    image: Option<&'a mut Option<Image>>,
 }
 
 impl Job<'_> {
@@ -222,7 +207,11 @@ impl Job<'_> {
         writer: &mut Writer<'_>,
         work: impl FnOnce(&mut Machine<'_>, &Cell<bool>) -> Result<Value, Failure>,
     ) -> Answer {
-        let Job { only_reads, may_grow, registry } = self;
+        let Job { only_reads, may_grow, registry, is_loading, mut image } = self;
+        let is_metered = writer.store.level() >= FeatureLevel::LOW_COSTS && !is_loading;
+        let [_, steps, memory] = writer.store.users().settings.numbers;
+        let limits =
+            if is_metered { Limits { steps, memory: memory as usize } } else { SCRIPT_LIMITS };
         writer.store.keep_undo();
         let has_resp3 = Cell::new(false);
         let (may_register, is_redis_8) = (registry.is_some(), writer.is_redis_8());
@@ -231,50 +220,53 @@ impl Job<'_> {
             known.get_or_insert_with(|| host::libraries(may_register, is_redis_8).into()).clone()
         });
         let mut redis = Redis::new(writer, (only_reads, may_grow), &has_resp3, registry);
-        let seed = redis.chance();
-        let mut machine = Machine::new(&libraries, SCRIPT_LIMITS, &mut redis);
+        if is_metered {
+            redis.meter(memory);
+        }
+        let seed = if is_loading && image.is_some() { 0 } else { redis.chance() };
+        let mut machine = match image.as_mut().and_then(|image| image.take()) {
+            Some(image) => Machine::from_image(image, limits, &mut redis),
+            None => Machine::new(&libraries, limits, &mut redis),
+        };
         machine.seed(seed);
+        if is_metered {
+            machine.meter();
+        }
         let result = work(&mut machine, &has_resp3);
-        drop(machine);
+        let steps = limits.steps - machine.steps_left();
+        match image {
+            Some(image) => *image = machine.into_image(),
+            None => drop(machine),
+        }
         let published = redis.published;
         let result = match result {
             Ok(answer) if !published.is_empty() => Ok(Value::Telling(Box::new(answer), published)),
             result => result,
         };
-        let result = match result {
-            Ok(answer) if answer.weight() > ANSWER_BYTES_MAX => Err(Failure::TooMuchMemory),
-            result => result,
+        let is_too_long = result.as_ref().is_ok_and(|answer| answer.weight() > ANSWER_BYTES_MAX);
+        writer.store.end_undo(result.is_err() || is_too_long);
+        writer.store.script_steps += steps;
+        let (excess, setting) = match result {
+            Ok(answer) if !is_too_long => return Ok(answer),
+            Ok(_) if is_metered => (format!("replied more than {ANSWER_BYTES_MAX} bytes"), ""),
+            Err(Failure::TooManySteps) => {
+                (format!("did more than {} steps", limits.steps), ", or raise script-max-steps")
+            }
+            _ => {
+                (format!("held more than {} bytes", limits.memory), ", or raise script-max-memory")
+            }
         };
-        writer.store.end_undo(result.is_err());
-        result.map_err(|failure| {
-            let Limits { steps, memory } = SCRIPT_LIMITS;
-            Value::error(match failure {
-                Failure::TooManySteps => format!(
-                    "ERR the script did more than {steps} steps, and was undone: let it do less at once"
-                ),
-                _ => format!(
-                    "ERR the script held more than {memory} bytes, and was undone: let it do less at once"
-                ),
-            })
-        })
+        let setting = if is_metered { setting } else { "" };
+        Err(Value::error(format!(
+            "ERR the script {excess}, and was undone: let it do less at once{setting}"
+        )))
     }
-}
-
-fn run(
-    machine: &mut Machine<'_>,
-    program: &Program,
-    keys: &[Bytes],
-    values: &[Bytes],
-) -> Result<Values, Failure> {
-    machine.fill(0, keys)?;
-    machine.fill(1, values)?;
-    machine.run(program)
 }
 
 /// The chunk name and script name for error messages.
 struct ScriptNames<'a> {
     chunk: &'a str,
-    name: &'a str,
+    name: &'a [u8],
 }
 
 impl ScriptNames<'_> {
@@ -300,7 +292,10 @@ impl ScriptNames<'_> {
         let text = ScriptNames::text(machine, &thrown);
         let line = thrown.line.map(|line| format!(", on @{}:{line}.", self.chunk));
         let line = line.unwrap_or_default();
-        Value::error(format!("{text} script: {}{line}", self.name).replace(['\r', '\n'], " "))
+        Value::error(
+            format!("{text} script: {}{line}", String::from_utf8_lossy(self.name))
+                .replace(['\r', '\n'], " "),
+        )
     }
 
     /// Returns the error text without the script name.

@@ -51,7 +51,7 @@ pub fn try_loading(text: &Bytes, server: Server) -> Result<(), Unloadable> {
     libraries.keep_only(names);
     let (libraries, mut host) = (Rc::new(libraries), Ignoring);
     let mut machine = Machine::new(&libraries, SCRIPT_LIMITS, &mut host);
-    match machine.run(&program) {
+    match machine.run(&program.program) {
         Ok(_) => Ok(()),
         Err(Failure::Thrown(thrown)) => {
             Err(unloadable(library, ScriptNames::text(&mut machine, &thrown)))

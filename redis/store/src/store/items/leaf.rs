@@ -1,6 +1,6 @@
 //! A leaf of the item tree: adjacent items packed into one buffer.
 
-use std::{cmp::Ordering, mem};
+use std::{cmp::Ordering, mem, ops::Range};
 
 use smallvec::SmallVec;
 
@@ -91,6 +91,12 @@ impl Leaf {
         Leaf { ends: SmallVec::new_const(), bytes: Vec::new() }
     }
 
+    /// Creates a leaf with room for these items, and for one more like them.
+    pub(super) fn with_capacity(items: usize, bytes: usize) -> Leaf {
+        let bytes = Vec::with_capacity(room(bytes + bytes / items.max(1)));
+        Leaf { ends: SmallVec::with_capacity(room(4 * (items + 1)) / 4), bytes }
+    }
+
     /// Creates a leaf with one item and capacity for more of the same length.
     fn with_room(item: &[&[u8]], length: usize) -> Leaf {
         let items = (LEAF_BYTES_MAX / length.max(1)).clamp(1, LEAF_ITEMS_MAX);
@@ -176,11 +182,18 @@ impl Leaf {
     }
 
     fn remove(&mut self, at: usize) -> Vec<u8> {
-        let start = self.start(at);
-        let removed = self.bytes.drain(start..self.ends[at] as usize).collect::<Vec<u8>>();
-        self.ends.remove(at);
-        self.ends[at..].iter_mut().for_each(|end| *end -= removed.len() as u32);
+        let removed = self.get(at).to_vec();
+        self.remove_range(at..at + 1);
         removed
+    }
+
+    /// Removes some items, and returns their bytes.
+    pub(super) fn remove_range(&mut self, range: Range<usize>) -> u64 {
+        let bytes = self.start(range.start)..self.start(range.end);
+        self.bytes.drain(bytes.clone());
+        self.ends.drain(range.clone());
+        self.ends[range.start..].iter_mut().for_each(|end| *end -= bytes.len() as u32);
+        bytes.len() as u64
     }
 
     /// Replaces an item in place and returns its old length. Returns `None` if the leaf would

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use super::{Earliest, Leaf, NEVER, Now};
+use super::{
+    Earliest, Now,
+    table::{Leaf, NEVER},
+};
 
 /// Tests use small branches, to have many.
 const BRANCH_MAX: usize = if cfg!(test) { 4 } else { 128 };
@@ -52,16 +55,6 @@ impl Leaves {
     pub(super) fn get(&self, at: usize) -> Option<&Leaf> {
         let (branch, place) = self.find(at);
         Some(&self.0.get(branch)?.leaves.get(place)?.leaf)
-    }
-
-    /// The leaves from this one on.
-    pub(super) fn since(&self, at: usize) -> impl Iterator<Item = &Leaf> {
-        let (branch, place) = self.find(at);
-        self.0[branch..]
-            .iter()
-            .flat_map(|branch| &*branch.leaves)
-            .skip(place)
-            .map(|next| &*next.leaf)
     }
 
     /// See [`slice::partition_point`].

@@ -27,7 +27,7 @@ pub(super) struct Name(Vec<u8>);
 
 impl Name {
     pub(super) fn of(topic: Topic) -> Name {
-        Name(vec![topic as u8])
+        Name(Vec::with_capacity(64)).and(&[topic as u8])
     }
 
     /// Adds a part of fixed length.

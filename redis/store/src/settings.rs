@@ -1,0 +1,80 @@
+//! The settings of the whole store, other than its memory limit. They travel with the users, as lines of text.
+
+use crate::{Database, Numbering, users::CLUSTER_COMMANDS};
+
+/// The name of the line that has the [`Numbering`].
+const SWAPPED: &str = "swapped";
+
+/// A setting that is a number. Another value than its default requires feature level 7.
+pub(crate) struct Number {
+    pub(crate) name: &'static str,
+    pub(crate) default: u64,
+    pub(crate) least: u64,
+    pub(crate) most: u64,
+}
+
+/// The number of databases, the steps of a script, and its memory. A step takes Redis at least half a nanosecond.
+pub(crate) const NUMBERS: [Number; 3] = [
+    Number {
+        name: "databases",
+        default: Database::COUNT as u64,
+        least: Database::COUNT as u64,
+        most: 256,
+    },
+    Number {
+        name: "script-max-steps",
+        default: 10_000_000_000,
+        least: 1_000_000,
+        most: i64::MAX as u64,
+    },
+    Number { name: "script-max-memory", default: 256 << 20, least: 1 << 20, most: 1 << 40 },
+];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// Requires feature level 5.
+    pub(crate) hides_cluster: bool,
+    /// In the order of [`NUMBERS`].
+    pub(crate) numbers: [u64; NUMBERS.len()],
+    pub(crate) numbering: Numbering,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Settings {
+            hides_cluster: false,
+            numbers: NUMBERS.map(|it| it.default),
+            numbering: Numbering::default(),
+        }
+    }
+}
+
+impl Settings {
+    /// A line for each setting that has been changed.
+    pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
+        let changed = NUMBERS.iter().zip(self.numbers).filter(|(it, value)| *value != it.default);
+        let numbers = changed.map(|(it, value)| format!("{} {value}", it.name));
+        self.hides_cluster.then(|| format!("{CLUSTER_COMMANDS} no")).into_iter().chain(numbers)
+    }
+
+    /// The line of the numbering, if there has been a swap.
+    pub(crate) fn numbering_line(&self) -> Option<String> {
+        Some(self.numbering.to_text())
+            .filter(|text| !text.is_empty())
+            .map(|text| format!("{SWAPPED} {text}"))
+    }
+
+    /// Takes a line. Returns `None` if it is not a valid one of these.
+    pub(crate) fn read(&mut self, line: &[u8]) -> Option<()> {
+        match std::str::from_utf8(line).ok()?.split_once(' ')? {
+            (CLUSTER_COMMANDS, "no") => self.hides_cluster = true,
+            (SWAPPED, text) => self.numbering = Numbering::from_text(text)?,
+            (name, text) => {
+                let at = NUMBERS.iter().position(|it| it.name == name)?;
+                let is_valid = |value: &u64| (NUMBERS[at].least..=NUMBERS[at].most).contains(value);
+                self.numbers[at] = text.parse().ok().filter(is_valid)?;
+            }
+        }
+        Some(())
+    }
+}
