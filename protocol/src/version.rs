@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 /// | 16 | d25a698 | the stamps of hybrid clocks between cluster actors; stamps in batches; `Report` and `Decision` between archivers |
 /// | 17 | 64d3c8d | spools |
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
-/// | 19 | LEVEL7 | no message; its nodes support feature level 7 |
+/// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -75,7 +75,7 @@ impl fmt::Display for Protocol {
 /// | 4 | 44caa65 | a store is sharded, its groups change, and its shards move while it serves |
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
-/// | 7 | LEVEL7 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
+/// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
