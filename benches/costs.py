@@ -87,8 +87,10 @@ class Server:
         for _ in range(600):
             with contextlib.suppress(ConnectionError):
                 self.socket = stack.enter_context(connect(self.address))
-                # Quorate knows this command once it has its feature level.
-                if self.ask("HELLO 3", "DIGEST absent").endswith(b"_\r\n"):
+                # Quorate knows this command once it has its feature level, and Redis takes it once it has loaded.
+                self.socket.sendall(encode(b"DIGEST", b"absent"))
+                if self.socket.recv(1000) == b"$-1\r\n":
+                    self.ask("HELLO 3")
                     return
             time.sleep(0.05)
         sys.exit(f"{binary} does not start")

@@ -199,3 +199,36 @@ fn function_finds_its_library_as_it_was_loaded() {
     let ops = ops.map(|args| log.call_of(args.iter().copied())).into();
     assert_eq!(atomic(&mut log, ops)[1..], [Value::Integer(2), Value::Integer(2)]);
 }
+
+#[test]
+fn commands_that_visit_a_large_key_use_up_the_steps_of_a_script() {
+    let mut saved = Saved::new(FeatureLevel::NEWEST, 0);
+    let members = String::from_iter((0..20_000).map(|n| format!(" {n}")));
+    for line in [
+        format!("sadd s{members}"),
+        format!("rpush l{members}"),
+        format!("mset{members}"),
+        "setbit b 40000000 1".into(),
+    ] {
+        saved.run(&line);
+    }
+    saved.run("config set script-max-steps 1000000");
+    for call in [
+        "'bitcount','b'",
+        "'sintercard',2,'s','s'",
+        "'sunionstore','d','s'",
+        "'lrem','l',0,'x'",
+        "'keys','x'",
+    ] {
+        let mut repeat = |times: u32| {
+            let call = saved.log.call_of([
+                "eval",
+                &format!("for i = 1, {times} do redis.call({call}) end return 1"),
+                "0",
+            ]);
+            atomic(&mut saved.log, vec![call]).remove(0)
+        };
+        assert_eq!(repeat(1), Value::Integer(1), "{call}");
+        assert!(error_of(&repeat(10)).contains("script-max-steps"), "{call}");
+    }
+}

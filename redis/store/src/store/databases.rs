@@ -140,6 +140,11 @@ impl Store {
         true
     }
 
+    /// The keys of the database that clients know by this number.
+    pub(crate) fn key_count(&self, number: Database) -> u64 {
+        self.databases.counts(self.numbering().stored(number))[0]
+    }
+
     /// Any key may have changed, and blocked clients may find data.
     pub(super) fn note_swap(&mut self) {
         self.note_many();

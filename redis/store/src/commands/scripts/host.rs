@@ -128,6 +128,8 @@ pub(super) fn libraries(may_register: bool, is_redis_8: bool) -> Libraries {
 /// Executes a script's calls to the store.
 pub(super) struct Redis<'a, 'w> {
     writer: &'a mut Writer<'w>,
+    /// The work of the last command, until it is charged.
+    work: usize,
     /// The database that the script has selected.
     database: Database,
     only_reads: bool,
@@ -161,6 +163,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         Redis {
             writer,
             database,
+            work: 0,
             only_reads,
             may_grow,
             has_resp3,
@@ -235,7 +238,11 @@ impl<'a, 'w> Redis<'a, 'w> {
             unix_us,
             ..RedisCall::default()
         };
-        commands::apply_at_once(self.writer.store, &call)
+        let reply = commands::apply_at_once(self.writer.store, &call);
+        if self.store_bytes_max.is_some() {
+            self.work = super::work::of(self.writer.store, command, &call, &reply);
+        }
+        reply
     }
 
     /// Whether the script's user may call a command, including one that the store does not
@@ -360,7 +367,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         if self.store_bytes_max.is_some_and(|most| self.writer.store.limited_bytes() > most) {
             return Err(Stop::TooMuchMemory);
         }
-        machine.work(answer.weight() / 16)?;
+        machine.work(answer.weight() / 16 + std::mem::take(&mut self.work))?;
         let is_error = matches!(answer, Value::Error(_));
         let value = replies::to_lua(machine, answer, self.has_resp3.get())?;
         match is_error && throws {

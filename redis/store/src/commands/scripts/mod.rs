@@ -10,6 +10,7 @@ pub(super) mod functions;
 mod host;
 pub mod portability;
 mod replies;
+mod work;
 
 use std::{
     cell::{Cell, RefCell},
