@@ -200,6 +200,8 @@ struct Undo {
     /// The original contents of the hash slots that have changed.
     slots: BTreeMap<usize, Option<Arc<Slot>>>,
     events: usize,
+    /// They include the numbers of the databases, which a script may swap.
+    users: Arc<Users>,
     /// The place of each edit that was added to an edit list.
     edits: Vec<(u16, u32)>,
 }

@@ -7,24 +7,29 @@ use super::{Store, Undo};
 impl Store {
     /// Runs commands, and rolls back all their effects if `run` returns `None`.
     pub fn all_or_nothing<R>(&mut self, run: impl FnOnce(&mut Store) -> Option<R>) -> Option<R> {
-        let before = (self.unix, self.limit, self.functions.clone(), self.users.clone());
+        let before = (self.unix, self.limit, self.functions.clone());
         self.keep_undo();
         let result = run(self);
         self.end_undo(result.is_none());
         if result.is_none() {
-            (self.unix, self.limit, self.functions, self.users) = before;
+            (self.unix, self.limit, self.functions) = before;
         }
         result
     }
 
     /// Starts recording changes for rollback.
     pub(crate) fn keep_undo(&mut self) {
-        self.undo.push(Undo { slots: BTreeMap::new(), events: self.events(), edits: vec![] });
+        self.undo.push(Undo {
+            slots: BTreeMap::new(),
+            events: self.events(),
+            users: self.users.clone(),
+            edits: vec![],
+        });
     }
 
     /// Stops the last recording, and rolls its changes back if `is_undone` is set.
     pub(crate) fn end_undo(&mut self, is_undone: bool) {
-        let Some(Undo { slots, events, edits }) = self.undo.pop() else { return };
+        let Some(Undo { slots, events, users, edits }) = self.undo.pop() else { return };
         let former = if is_undone { slots.clone() } else { BTreeMap::new() };
         match self.undo.last_mut() {
             Some(outer) if outer.slots.is_empty() => outer.slots = slots,
@@ -34,6 +39,7 @@ impl Store {
             None => {}
         }
         if is_undone {
+            self.users = users;
             self.truncate_events(events);
             edits.into_iter().for_each(|place| self.undo_edit(place));
         } else if let Some(outer) = self.undo.last_mut() {
