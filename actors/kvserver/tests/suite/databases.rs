@@ -73,3 +73,27 @@ fn swap_writes_no_key_to_a_checkpoint() {
     saved.run("swapdb 5 0");
     assert_eq!(saved.run("dbsize"), Value::Integer(2000));
 }
+
+#[test]
+fn key_keeps_its_name_and_deadline_when_its_version_outgrows_32_bits() {
+    let (mut saved, long) = (Saved::new(FeatureLevel::NEWEST, 0), "k".repeat(300));
+    for key in ["k", &long] {
+        for line in [
+            "vrestore # 1 4294967293",
+            "expire # 100",
+            "incr #",
+            "incr #",
+            "incr #",
+            "copy # # db 3",
+        ] {
+            assert!(!matches!(saved.run(&line.replace('#', key)), Value::Error(_)), "{line}");
+        }
+        assert!(saved.log.version(key) > 1 << 32);
+        assert_eq!(
+            [saved.run(&format!("get {key}")), saved.run(&format!("ttl {key}"))],
+            [Value::bulk("4"), Value::Integer(100)]
+        );
+    }
+    saved.save();
+    saved.restored(100);
+}

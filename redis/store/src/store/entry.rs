@@ -1,9 +1,9 @@
 //! A key and its value in a single allocation.
 //!
 //! ```text
-//! flags u8 | version u64 | [deadline u64] | database u8 | key length u16 | key | value
+//! flags u8 | version u32 or u64 | [deadline u64] | [database u8] | key length u8 or u32 | key | value
 //! ```
-//! A lookup touches only that allocation. The overhead is 36 bytes, including the reference count.
+//! A lookup touches only that allocation. The overhead is usually 30 bytes, including the reference count.
 //! A small [`Collection`] is [`Packed`] there. A larger one has a separate allocation, and so has a long string, so that a new
 //! deadline or name copies neither. A cold value has a [`Stub`] in its place.
 
@@ -23,12 +23,13 @@ use crate::{Database, Version};
 
 const HAS_DEADLINE: u8 = 1;
 const IS_PACKED: u8 = 2;
-/// The highest bit of the key's length.
-const HAS_LONGEST_KEY: u8 = 4;
+const HAS_LONG_KEY: u8 = 4;
+const HAS_LONG_VERSION: u8 = 8;
+const HAS_DATABASE: u8 = 16;
 /// A longer string has its own allocation.
 const INLINE_BYTES_MAX: usize = 4096;
 /// The size of an entry without its key, value and deadline.
-const OVERHEAD_BYTES: u64 = 36;
+const OVERHEAD_BYTES: u64 = 30;
 /// The average size of an entry's row in its hash slot, and the size of a collection without its items.
 const ROW_BYTES: u64 = 24;
 const COLLECTION_BYTES: u64 = 208;
@@ -156,16 +157,20 @@ impl Entry {
         version: Version,
         deadline: Option<Deadline>,
     ) -> Entry {
-        let mut head = [0; 20];
-        head[0] = flags
-            | if deadline.is_some() { HAS_DEADLINE } else { 0 }
-            | if key.len() > u16::MAX.into() { HAS_LONGEST_KEY } else { 0 };
-        head[1..9].copy_from_slice(&version.0.to_le_bytes());
-        head[9..17].copy_from_slice(&deadline.map_or(0, |at| at.0).to_le_bytes());
-        let at = if deadline.is_some() { 17 } else { 9 };
-        head[at] = database.0;
-        head[at + 1..at + 3].copy_from_slice(&(key.len() as u16).to_le_bytes());
-        let head = &head[..at + 3];
+        let (mut head, mut used) = ([0; 32], 1);
+        head[0] = flags;
+        // A field takes its short length, unless it sets its flag.
+        for (number, flag, is_set, [short, long]) in [
+            (version.0, HAS_LONG_VERSION, version.0 > u32::MAX.into(), [4, 8]),
+            (deadline.map_or(0, |at| at.0), HAS_DEADLINE, deadline.is_some(), [0, 8]),
+            (database.0.into(), HAS_DATABASE, database.0 > 0, [0, 1]),
+            (key.len() as u64, HAS_LONG_KEY, key.len() > u8::MAX.into(), [1, 4]),
+        ] {
+            head[used..used + 8].copy_from_slice(&number.to_le_bytes());
+            head[0] |= if is_set { flag } else { 0 };
+            used += if is_set { long } else { short };
+        }
+        let head = &head[..used];
         let length = head.len() + key.len() + tail.len();
         let mut block = ThinArc::from_header_and_iter(outside, repeat_n(0, length));
         block.with_arc_mut(|block| {
@@ -215,16 +220,19 @@ impl Entry {
     ) -> bool {
         let ((_, from), Content::String(value)) = (self.key_range(), content) else { return false };
         let is_inline = self.outside().is_none() && self.packed().is_none();
-        let is_alike = self.has_deadline() == deadline.is_some();
+        let (is_alike, at) = (
+            self.has_deadline() == deadline.is_some() && self.can_take(version),
+            self.deadline_at(),
+        );
         if !is_inline || !is_alike || self.bytes().len() - from != value.len() {
             return false;
         }
         self.0.with_arc_mut(|block| {
             let Some(block) = Arc::get_mut(block) else { return false };
             let block = block.slice_mut();
-            block[1..9].copy_from_slice(&version.0.to_le_bytes());
+            put_version(block, version);
             if let Some(deadline) = deadline {
-                block[9..17].copy_from_slice(&deadline.0.to_le_bytes());
+                block[at..at + 8].copy_from_slice(&deadline.0.to_le_bytes());
             }
             block[from..].copy_from_slice(value);
             true
@@ -361,7 +369,10 @@ impl Entry {
         version: Version,
         change: impl FnOnce(&mut Collection) -> T,
     ) -> T {
-        if ThinArc::strong_count(&self.0) > 1 || self.resident().is_none() {
+        if ThinArc::strong_count(&self.0) > 1
+            || self.resident().is_none()
+            || !self.can_take(version)
+        {
             let mut collection = self.collection().expect("STORE-5: it is a string");
             let own = Arc::make_mut(&mut collection);
             let answer = change(own);
@@ -376,7 +387,7 @@ impl Entry {
         }
         let answer = self.0.with_arc_mut(|block| {
             let block = Arc::get_mut(block).expect("the entry is not shared");
-            block.slice_mut()[1..9].copy_from_slice(&version.0.to_le_bytes());
+            put_version(block.slice_mut(), version);
             let outside = block.header_mut();
             let taken = outside.take().and_then(|taken| Some(taken.as_first()?.clone_arc()));
             let mut collection = taken.expect("STORE-5: it is a string");
@@ -397,9 +408,29 @@ impl Entry {
         answer
     }
 
-    fn number(&self, at: usize) -> u64 {
-        let bytes = self.bytes()[at..at + 8].try_into().expect("eight bytes");
-        u64::from_le_bytes(bytes)
+    #[inline]
+    fn field<const N: usize>(&self, at: usize) -> [u8; N] {
+        *self.bytes()[at..].first_chunk().expect("an entry has the fields that its flags name")
+    }
+
+    #[inline]
+    fn has(&self, flag: u8) -> bool {
+        self.bytes()[0] & flag != 0
+    }
+
+    /// Whether a version fits the place of its own.
+    fn can_take(&self, version: Version) -> bool {
+        self.has(HAS_LONG_VERSION) || version.0 <= u32::MAX.into()
+    }
+
+    #[inline]
+    fn deadline_at(&self) -> usize {
+        5 + 4 * usize::from(self.has(HAS_LONG_VERSION))
+    }
+
+    #[inline]
+    fn database_at(&self) -> usize {
+        self.deadline_at() + 8 * usize::from(self.has_deadline())
     }
 
     fn has_deadline(&self) -> bool {
@@ -409,10 +440,11 @@ impl Entry {
     /// Where the key begins, and where it ends.
     #[inline]
     fn key_range(&self) -> (usize, usize) {
-        let at = if self.has_deadline() { 17 } else { 9 };
-        let highest = u8::from(self.bytes()[0] & HAS_LONGEST_KEY != 0);
-        let length = [self.bytes()[at + 1], self.bytes()[at + 2], highest, 0];
-        (at + 3, at + 3 + u32::from_le_bytes(length) as usize)
+        let at = self.database_at() + usize::from(self.has(HAS_DATABASE));
+        match self.has(HAS_LONG_KEY) {
+            true => (at + 4, at + 4 + u32::from_le_bytes(self.field(at)) as usize),
+            false => (at + 1, at + 1 + usize::from(self.bytes()[at])),
+        }
     }
 
     #[inline]
@@ -424,7 +456,7 @@ impl Entry {
 
     /// The database that it is stored in. After a `SWAPDB`, clients may know it by another number: see [`Numbering`](crate::Numbering).
     pub fn database(&self) -> Database {
-        Database(self.bytes()[if self.has_deadline() { 17 } else { 9 }])
+        Database(if self.has(HAS_DATABASE) { self.bytes()[self.database_at()] } else { 0 })
     }
 
     /// Its key.
@@ -434,12 +466,15 @@ impl Entry {
 
     /// Its version.
     pub fn version(&self) -> Version {
-        Version(self.number(1))
+        match self.has(HAS_LONG_VERSION) {
+            true => Version(u64::from_le_bytes(self.field(1))),
+            false => Version(u32::from_le_bytes(self.field(1)).into()),
+        }
     }
 
     /// When it expires.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.has_deadline().then(|| Deadline(self.number(9)))
+        self.has_deadline().then(|| Deadline(u64::from_le_bytes(self.field(self.deadline_at()))))
     }
 
     /// Returns the earliest deadline of the key and its hash fields.
@@ -498,6 +533,14 @@ impl Entry {
         };
         let head = OVERHEAD_BYTES + 8 * u64::from(self.has_deadline()) + self.key().len() as u64;
         ROW_BYTES + allocated(head + inline) + outside
+    }
+}
+
+/// Overwrites the version in an entry's bytes; see [`Entry::can_take`].
+fn put_version(bytes: &mut [u8], Version(version): Version) {
+    match bytes[0] & HAS_LONG_VERSION {
+        0 => bytes[1..5].copy_from_slice(&(version as u32).to_le_bytes()),
+        _ => bytes[1..9].copy_from_slice(&version.to_le_bytes()),
     }
 }
 
