@@ -185,10 +185,10 @@ class Server:
         self.send(request, keeps=False)
         if self.send(request).startswith(b"-") != case.line.startswith("!"):
             sys.exit(f"{case.line}: unexpected reply {self.send(request)[:200]!r}")
-        self.settle()
         runs: list[float] = []
         count, logged, sent = 4, self.log_bytes(), 0
         while len(runs) < 3:
+            self.settle()
             before = self.cpu_us()
             self.send(request * count, keeps=False)
             spent, sent = self.cpu_us() - before, sent + count

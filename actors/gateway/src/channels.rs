@@ -130,8 +130,8 @@ impl Channels {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subscriptions {
     names: BTreeSet<Subject>,
-    /// The number of shard channels among them.
-    of_shards: usize,
+    /// Their number by kind.
+    counts: [usize; 3],
     /// Changes that the gateway has not taken yet.
     changes: Vec<(Subject, bool)>,
 }
@@ -145,8 +145,12 @@ impl Subscriptions {
     /// The subscription count for this kind. Channels and patterns count together, shard channels
     /// separately.
     pub(crate) fn count(&self, kind: Kind) -> i64 {
-        (if kind == Kind::Shard { self.of_shards } else { self.names.len() - self.of_shards })
-            as i64
+        let of_shards = self.len(Kind::Shard);
+        (if kind == Kind::Shard { of_shards } else { self.names.len() - of_shards }) as i64
+    }
+
+    pub(crate) fn len(&self, kind: Kind) -> usize {
+        self.counts[kind as usize]
     }
 
     /// Whether `user` is permitted all of these subscriptions.
@@ -168,9 +172,8 @@ impl Subscriptions {
             false => self.names.remove(&subject),
         };
         if has_changed {
-            if subject.0 == Kind::Shard {
-                self.of_shards = if listens { self.of_shards + 1 } else { self.of_shards - 1 };
-            }
+            let count = &mut self.counts[subject.0 as usize];
+            *count = if listens { *count + 1 } else { *count - 1 };
             self.changes.push((subject, listens));
         }
     }
@@ -178,7 +181,7 @@ impl Subscriptions {
     /// Removes all subscriptions.
     pub(crate) fn clear(&mut self) {
         let names = std::mem::take(&mut self.names);
-        self.of_shards = 0;
+        self.counts = [0; 3];
         self.changes.extend(names.into_iter().map(|subject| (subject, false)));
     }
 

@@ -238,7 +238,7 @@ impl Session {
     pub(crate) fn describe(&self, node: &NodeInfo) -> String {
         let seconds = |since_us| node.now_us.saturating_sub(since_us) / 1_000_000;
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let listens = |kind| self.subscriptions.of(kind).len();
+        let listens = |kind| self.subscriptions.len(kind);
         format!(
             "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
              multi={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \

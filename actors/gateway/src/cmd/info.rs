@@ -174,7 +174,7 @@ fn persistence(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
 
 fn stats(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
     let counters = &node.counters;
-    let subjects = |kind| node.channels.active(kind).count().to_string();
+    let subjects = |kind| node.channels.len(kind).to_string();
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     vec![
         ("total_connections_received", counters.connections.to_string()),

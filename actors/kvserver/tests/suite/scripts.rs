@@ -175,18 +175,29 @@ fn limits_of_scripts_are_settings_that_outlast_a_checkpoint() {
     // It takes more steps than the former limit, and leaves more garbage than the limit of memory.
     let long = "for i = 1, 3e7 do end for i = 1, 400 do local s = i .. ('x'):rep(1e6) end return 1";
     assert_eq!(eval(&mut saved, long), Value::Integer(1));
-    for line in ["config set script-max-steps 5000000", "config set script-max-memory 2000000"] {
+    for line in [
+        "set kept 1",
+        "config set script-max-steps 5000000",
+        "config set script-max-memory 2000000",
+    ] {
         assert_eq!(saved.run(line), Value::OK);
     }
     saved.save();
     saved.log.machine = saved.restored(100);
     for (ending, words) in [
         ("while true do end", "script-max-steps"),
+        (
+            "local a, b = ('x'):rep(5e5), ('x'):rep(5e5) for i = 1, 1e4 do local _ = a == b end",
+            "script-max-steps",
+        ),
         ("local t = {} for i = 1, 1e9 do t[i] = {} end", "script-max-memory"),
     ] {
-        let answer = eval(&mut saved, &format!("redis.call('set', 'k', 1) {ending}"));
+        let answer = eval(
+            &mut saved,
+            &format!("redis.call('swapdb', 0, 1) redis.call('set', 'k', 1) {ending}"),
+        );
         assert!(error_of(&answer).contains(words), "{answer:?}");
-        assert_eq!(saved.run("exists k"), Value::Integer(0));
+        assert_eq!([saved.run("exists k"), saved.run("exists kept")], [0, 1].map(Value::Integer));
     }
 }
 

@@ -85,7 +85,8 @@ fn find(machine: &mut Machine<'_>, args: Args, wants_places: bool) -> Result<Val
     let is_plain =
         args.get(4).is_true() || !pattern.iter().any(|byte| b"^$*+?.([%-".contains(byte));
     if wants_places && is_plain {
-        machine.work((text.len() - from + pattern.len()) / 4)?;
+        let bytes = text.len() - from + pattern.len();
+        machine.work(if machine.is_metered() { bytes / 64 } else { bytes / 4 })?;
         return Ok(match memmem::find(&text[from..], &pattern) {
             Some(at) => {
                 [from + at + 1, from + at + pattern.len()].map(|at| Value::Number(at as f64)).into()

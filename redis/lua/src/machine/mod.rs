@@ -175,10 +175,14 @@ impl<'h> Machine<'h> {
         self.report_below = self.steps_left / 1024 * 1023;
     }
 
+    pub(crate) fn is_metered(&self) -> bool {
+        self.step_scale > 1
+    }
+
     /// Charges steps if the machine is metered.
     #[inline]
     pub(crate) fn charge(&mut self, steps: u64) -> Result<(), Stop> {
-        let steps = if self.step_scale > 1 { steps } else { 0 };
+        let steps = if self.is_metered() { steps } else { 0 };
         let has_enough = self.steps_left >= steps;
         self.steps_left = self.steps_left.saturating_sub(steps);
         if has_enough { Ok(()) } else { Err(Stop::TooManySteps) }

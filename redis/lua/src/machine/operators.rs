@@ -23,6 +23,7 @@ impl Machine<'_> {
         key: &Value,
         operand: u16,
     ) -> Result<Value, Stop> {
+        self.charge_for_reading(key, key)?;
         let mut table = table.clone();
         for _ in 0..HANDLERS_MAX {
             if let Value::Table(id) = &table {
@@ -50,6 +51,7 @@ impl Machine<'_> {
         value: Value,
         operand: u16,
     ) -> Result<(), Stop> {
+        self.charge_for_reading(&key, &key)?;
         let mut table = table.clone();
         for _ in 0..HANDLERS_MAX {
             if let Value::Table(id) = &table
@@ -154,6 +156,7 @@ impl Machine<'_> {
     }
 
     pub(super) fn are_equal(&mut self, one: &Value, other: &Value) -> Result<bool, Stop> {
+        self.charge_for_reading(one, other)?;
         if one == other {
             return Ok(true);
         }
@@ -163,6 +166,17 @@ impl Machine<'_> {
         match self.common(one, other, Event::Equal) {
             Value::Nil => Ok(false),
             handler => Ok(self.ask(&handler, vec![one.clone(), other.clone()])?.is_true()),
+        }
+    }
+
+    /// Charges for a comparison of two long strings.
+    #[inline]
+    fn charge_for_reading(&mut self, one: &Value, other: &Value) -> Result<(), Stop> {
+        match (one, other) {
+            (Value::String(one), Value::String(other)) if one.len() >= 256 => {
+                self.charge(one.len().min(other.len()) as u64 / 256)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -181,6 +195,7 @@ impl Machine<'_> {
     }
 
     pub(crate) fn is_less(&mut self, one: &Value, other: &Value) -> Result<bool, Stop> {
+        self.charge_for_reading(one, other)?;
         if let Some(order) = Machine::order(one, other) {
             return Ok(order == Some(Ordering::Less));
         }
@@ -191,6 +206,7 @@ impl Machine<'_> {
     }
 
     pub(super) fn is_less_or_equal(&mut self, one: &Value, other: &Value) -> Result<bool, Stop> {
+        self.charge_for_reading(one, other)?;
         if let Some(order) = Machine::order(one, other) {
             return Ok(matches!(order, Some(Ordering::Less | Ordering::Equal)));
         }

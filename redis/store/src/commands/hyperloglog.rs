@@ -20,6 +20,7 @@ use super::{
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
 };
+use crate::store::Text;
 
 use crate::{Value, store::Entry};
 
@@ -92,8 +93,16 @@ enum Encoded<'a> {
 }
 
 impl<'a> Encoded<'a> {
-    fn of(text: &'a impl AsRef<[u8]>) -> Result<Encoded<'a>, Value> {
-        let value = text.as_ref();
+    fn of(text: &'a Text) -> Result<Encoded<'a>, Value> {
+        // No opcode has more than two bytes, so the head of a longer string tells what is wrong with it.
+        if text.len() > HEAD_BYTES + 2 * REGISTERS {
+            let is_sparse = text.copy(0..MAGIC.len() + 1).strip_prefix(MAGIC) == Some(&[SPARSE]);
+            return Err(Value::error(if is_sparse { DAMAGED } else { NOT_ONE }));
+        }
+        Encoded::read(text.value())
+    }
+
+    fn read(value: &'a [u8]) -> Result<Encoded<'a>, Value> {
         match value.strip_prefix(MAGIC).filter(|_| value.len() >= HEAD_BYTES) {
             Some([DENSE, ..]) if value.len() == DENSE_BYTES => {
                 Ok(Encoded::Dense(&value[HEAD_BYTES..]))
@@ -177,11 +186,9 @@ impl Registers {
             match string(entry)?.as_ref().map(Encoded::of).transpose()? {
                 Some(Encoded::Dense(packed)) => {
                     all.is_dense = true;
-                    for (own, bytes) in
-                        zip(all.numbers.as_chunks_mut::<8>().0, packed.as_chunks().0)
-                    {
-                        *own = higher(u64::from_le_bytes(*own), unpack_eight(*bytes)).to_le_bytes();
-                    }
+                    let other = unpack_all(packed);
+                    zip(&mut all.numbers, other.as_flattened())
+                        .for_each(|(own, other)| *own = (*own).max(*other));
                 }
                 Some(Encoded::Sparse(packed)) => {
                     let mut end = 0;
@@ -213,14 +220,15 @@ impl Registers {
         if !self.is_dense {
             return estimate(self.stretches());
         }
-        // Neighbours are often equal, and would wait for each other at one counter.
-        let mut counts = [[0_u16; 256]; 4];
-        for four in self.numbers.as_chunks::<4>().0 {
-            zip(&mut counts, four).for_each(|(counts, number)| counts[usize::from(*number)] += 1);
-        }
-        estimate((0..64).map(|number| {
-            (number, counts.iter().map(|it| usize::from(it[usize::from(number)])).sum())
-        }))
+        // Few numbers occur, and vector instructions count one sooner than a loop counts all.
+        let count = |number: u8| {
+            let of = |block: &[u8; 128]| {
+                block.iter().fold(0_u8, |sum, it| sum.wrapping_add(u8::from(*it == number)))
+            };
+            self.numbers.as_chunks().0.iter().map(|block| usize::from(of(block))).sum()
+        };
+        let highest = self.numbers.iter().copied().fold(0, u8::max);
+        estimate((0..=highest).map(|number| (number, count(number))))
     }
 
     /// Encodes the registers as a string value.
@@ -290,8 +298,7 @@ fn tau(mut x: f64) -> f64 {
 /// The dense encoding packs four registers into three bytes.
 #[inline]
 fn unpack([one, two, three]: [u8; 3]) -> [u8; 4] {
-    let all = u32::from_le_bytes([one, two, three, 0]);
-    (all & 0x3f | all << 2 & 0x3f00 | all << 4 & 0x3f_0000 | all << 6 & 0x3f00_0000).to_le_bytes()
+    spread(u32::from_le_bytes([one, two, three, 0]))
 }
 
 #[inline]
@@ -416,21 +423,26 @@ fn pfmerge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     keep(writer, &args[1], &all.value())
 }
 
-/// Like [`unpack`], for eight registers. Each gets a byte of the result.
-#[inline]
-fn unpack_eight([a, b, c, d, e, f]: [u8; 6]) -> u64 {
-    let all = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
-    let halves = all & 0xff_ffff | all << 8 & 0x00ff_ffff_0000_0000;
-    let pairs = halves & 0x0000_0fff_0000_0fff | halves << 4 & 0x0fff_0000_0fff_0000;
-    pairs & 0x003f_003f_003f_003f | pairs << 2 & 0x3f00_3f00_3f00_3f00
+/// Like [`unpack`], for all registers. It takes two passes, so that the compiler gives the second to vector instructions.
+fn unpack_all(packed: &[u8]) -> [[u8; 4]; REGISTERS / 4] {
+    let mut all = [[0; 4]; REGISTERS / 4];
+    for (words, bytes) in zip(all.as_chunks_mut::<4>().0, packed.as_chunks::<12>().0) {
+        let [a, b, c, d, e, f, g, h, i, j, k, l] = *bytes;
+        *words = [
+            [a, b, c, d],
+            [d, e, f, g],
+            [g, h, i, j],
+            (u32::from_le_bytes([i, j, k, l]) >> 8).to_le_bytes(),
+        ];
+    }
+    all.iter_mut().for_each(|word| *word = spread(u32::from_le_bytes(*word)));
+    all
 }
 
-/// The higher of each pair of bytes, which are all below 128.
+/// Gives each of the four lowest registers a byte.
 #[inline]
-fn higher(one: u64, other: u64) -> u64 {
-    const TOPS: u64 = 0x8080_8080_8080_8080;
-    let holds = ((one | TOPS) - other) & TOPS;
-    other ^ (one ^ other) & (holds - (holds >> 7))
+fn spread(all: u32) -> [u8; 4] {
+    (all & 0x3f | all << 2 & 0x3f00 | all << 4 & 0x3f_0000 | all << 6 & 0x3f00_0000).to_le_bytes()
 }
 
 #[cfg(test)]
@@ -442,7 +454,7 @@ mod tests {
         let mut registers = Registers::of(std::iter::empty()).unwrap();
         let mut value = registers.value();
         for some in Vec::from_iter(elements).chunks(100) {
-            let encoded = Encoded::of(&value).unwrap();
+            let encoded = Encoded::read(&value).unwrap();
             let raised = some.iter().map(|element| register_of(element.to_string().as_bytes()));
             let mut raised =
                 Vec::from_iter(raised.filter(|(at, number)| *number > registers.numbers[*at]));
@@ -469,14 +481,15 @@ mod tests {
         for count in [0, 1, 300, 2000, 50_000] {
             let (value, registers) = of(0..count);
             assert_eq!(value, registers.value());
-            let eights = dense_value(&registers.numbers).split_off(HEAD_BYTES);
-            let eights = eights
-                .as_chunks()
-                .0
-                .iter()
-                .flat_map(|six| higher(unpack_eight(*six), u64::MAX / 255).to_le_bytes());
-            assert!(eights.eq(registers.numbers.iter().map(|number| *number.max(&1))));
-            let encoded = Encoded::of(&value).unwrap();
+            let dense = Registers {
+                numbers: unpack_all(&dense_value(&registers.numbers)[HEAD_BYTES..]).concat(),
+                is_dense: true,
+            };
+            assert_eq!(
+                (&dense.numbers, dense.estimate()),
+                (&registers.numbers, registers.estimate())
+            );
+            let encoded = Encoded::read(&value).unwrap();
             assert_eq!(Vec::from_iter((0..REGISTERS).map(|at| encoded.get(at))), registers.numbers);
             assert_eq!(matches!(encoded, Encoded::Dense(_)), count > 1000, "{count}");
         }
@@ -486,7 +499,7 @@ mod tests {
     fn corrupt_sparse_encoding_is_rejected() {
         let packed = of(0..300).0[HEAD_BYTES..].to_vec();
         for damaged in [&packed[1..], &[&packed[..], &[0]].concat(), &[0x7f]] {
-            let refusal = Encoded::of(&value_of(SPARSE, damaged)).err();
+            let refusal = Encoded::read(&value_of(SPARSE, damaged)).err();
             assert_eq!(refusal, Some(Value::error(DAMAGED)));
         }
     }

@@ -1,6 +1,9 @@
 //! SORT for lists, sets and sorted sets, with lookups in other keys.
 
-use std::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    ops::Range,
+};
 
 use bytes::Bytes;
 
@@ -73,7 +76,18 @@ impl Sort<'_> {
         find: &dyn Fn(&[u8]) -> Option<View<'e>>,
         float: ReadFloat,
     ) -> Result<Vec<Option<&'e [u8]>>, Value> {
-        let (mut elements, is_set) = elements(find(key))?;
+        // A list or a sorted set that keeps its order needs only the elements within the limit.
+        let window = |len: usize| {
+            let from = self.skipped.min(len);
+            let to = from.saturating_add(self.count.unwrap_or(len)).min(len);
+            match (self.is_unsorted, self.is_descending) {
+                (true, false) => from..to,
+                (true, true) => len - to..len - from,
+                (false, _) => 0..len,
+            }
+        };
+        let (mut elements, is_set) = elements(find(key), window)?;
+        let skipped = if self.is_unsorted && !is_set { 0 } else { self.skipped };
         // A set is unordered, but a stored result needs a defined order.
         let by = self.by.filter(|_| !self.is_unsorted);
         if self.is_unsorted && !is_set {
@@ -106,7 +120,7 @@ impl Sort<'_> {
             }
             elements = weighted.into_iter().map(|(_, element)| element).collect();
         }
-        let wanted = elements.into_iter().skip(self.skipped).take(self.count.unwrap_or(usize::MAX));
+        let wanted = elements.into_iter().skip(skipped).take(self.count.unwrap_or(usize::MAX));
         if self.get.is_empty() {
             return Ok(wanted.map(Some).collect());
         }
@@ -115,16 +129,21 @@ impl Sort<'_> {
     }
 }
 
-/// Returns a collection's elements, and whether they are unordered.
-fn elements(value: Option<View<'_>>) -> Result<(Vec<&[u8]>, bool), Value> {
+/// Returns a collection's elements, and whether they are unordered. Of ordered ones, it returns only a window.
+fn elements(
+    value: Option<View<'_>>,
+    window: impl Fn(usize) -> Range<usize>,
+) -> Result<(Vec<&[u8]>, bool), Value> {
     let Some(value) = value else { return Ok((vec![], false)) };
     match value {
-        View::Collection(Collection::List(List(items))) => Ok((items.iter().collect(), false)),
+        View::Collection(Collection::List(List(items))) => {
+            Ok((items.range(window(items.len())).collect(), false))
+        }
         View::Collection(Collection::Set(Set(fields))) => {
             Ok((fields.iter().map(|(member, _)| member).collect(), true))
         }
         View::Collection(Collection::SortedSet(set)) => {
-            Ok((set.iter().map(|(member, _)| member).collect(), false))
+            Ok((set.range(window(set.len())).map(|(member, _)| member).collect(), false))
         }
         _ => Err(Value::error(errors::WRONG_TYPE)),
     }

@@ -142,7 +142,7 @@ fn groups(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let groups = stream.groups().map(|(name, group)| {
         map([
             ("name", Value::bulk(name.clone())),
-            ("consumers", Value::count(stream.consumers(&name).count() as u64)),
+            ("consumers", Value::count(stream.consumer_count(&name) as u64)),
             ("pending", Value::count(stream.pending_count(&name, None) as u64)),
             ("last-delivered-id", shown_id(group.last)),
             ("entries-read", group.read.map_or(Value::Null, Value::count)),

@@ -449,6 +449,10 @@ impl Stream {
         self.set(&key(CONSUMER, &[group, name], None), &[&consumer.seen.to_be_bytes(), &active]);
     }
 
+    pub(crate) fn consumer_count(&self, group: &[u8]) -> usize {
+        self.row(key(CONSUMER, &[group], None)).len()
+    }
+
     /// The consumers of a group with their names.
     pub(crate) fn consumers<'a>(
         &'a self,
