@@ -51,10 +51,10 @@ class Case:
         return own / (TIMES * redis + MORE_US * len(self.commands(is_redis=False)))
 
     def growth(self, shape: str) -> float:
-        """How many times as much its cost grows as Redis'."""
+        """How many times as much its cost grows as Redis'. A lead on the small shape does not count against it."""
         (own, _), (redis, _) = self.costs[shape]
         (own_small, _), (redis_small, _) = self.costs["small"]
-        return own / own_small / max(redis / redis_small, 1)
+        return own / max(own_small, redis_small) / max(redis / redis_small, 1)
 
     def badness(self) -> float:
         """Above 1, it is too dear."""
@@ -71,7 +71,7 @@ class Server:
 
     def __init__(self, stack: contextlib.ExitStack, binary: str, folder: str = "", nodes: int = 1, options: Sequence[str] = ()) -> None:
         folder = folder or stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-"))
-        self.is_redis = Path(binary).name == "redis-server"
+        self.is_redis, self.folder = Path(binary).name == "redis-server", folder
         if self.is_redis:
             self.address = free_address()
             options = ["--bind", "127.0.0.1", "--port", self.address.split(":")[1], "--dir", folder, "--save", "", "--appendonly", "yes"]

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from costs import Server
-from pipelines import encode, shards
+from pipelines import encode
 
 redis: Any = importlib.import_module("redis")
 WORKER = Path(__file__).parent / "queues" / "worker.mjs"
@@ -170,8 +170,7 @@ def bitmap(args: argparse.Namespace) -> None:
 
         def moves() -> None:
             for change in ("leave 1", "join 1", "leave 2", "join 2"):
-                shards(args.quorate, server.address, *change.split())
-                shards(args.quorate, server.address, "status", "--wait")
+                run("shards", *change.split(), "--node", server.address, "--dir", f"{server.folder}/store")
 
         setter.step("calm", lambda: time.sleep(2))
         setter.step("snapshot", snapshot)
