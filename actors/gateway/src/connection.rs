@@ -16,6 +16,7 @@ mod pending;
 mod reply_queue;
 mod side_effects;
 mod submission;
+mod watching;
 
 use std::collections::VecDeque;
 
@@ -58,6 +59,8 @@ pub struct Connection {
     /// Requests that have left the decoder before their turn. The first `shares_users` of them need no query for the users.
     ahead: VecDeque<Result<Vec<Bytes>, ProtocolError>>,
     shares_users: usize,
+    /// How many of them lead up to the `EXEC` of a `WATCH` that has not asked the store.
+    until_exec: Option<usize>,
     replies: ReplyQueue,
     /// A request that has been decoded, but must wait for others (GATEWAY-2) or for admission (GATEWAY-10).
     held: Option<(Work, Pending)>,
@@ -96,6 +99,7 @@ impl Connection {
             decoder: Decoder::new(),
             ahead: VecDeque::new(),
             shares_users: 0,
+            until_exec: None,
             replies: ReplyQueue::new(),
             held: None,
             held_reads: vec![],
@@ -198,12 +202,14 @@ impl Connection {
                 }
                 submissions.push(Submission { seq, work });
             }
+            self.pass_exec();
             if self.ending || !self.has_room() || node.pauses(true) || node.access.awaits_users() {
                 break;
             }
             let request = self.again.take().map(Ok).or_else(|| {
                 self.session.asked_users.take_if(|_| self.shares_users == 0);
                 self.shares_users = self.shares_users.saturating_sub(1);
+                self.approach_exec();
                 self.decoder.bound_stranger(self.session.needs_login(node));
                 self.ahead.pop_front().or_else(|| self.decoder.decode().transpose())
             });
@@ -467,7 +473,8 @@ impl Connection {
     pub fn input_bytes(&self) -> usize {
         let held = self.held.as_ref().map_or(0, |(_, pending)| pending.bytes);
         let queued = self.session.transaction.as_ref().map_or(0, Transaction::bytes);
-        self.decoder.buffered() + held + queued + self.replies.operation_bytes()
+        let ahead: usize = self.ahead.iter().flatten().map(|args| chains::bytes_of(args)).sum();
+        self.decoder.buffered() + ahead + held + queued + self.replies.operation_bytes()
     }
 
     /// Whether further requests wait until the output is drained.
@@ -500,6 +507,8 @@ impl Connection {
         self.give_up_waiting();
         self.ending = true;
         self.held = None;
+        self.pass_exec();
+        self.replies.flush();
     }
 
     /// Whether every request that has arrived has its reply, and no transaction is open.
@@ -604,6 +613,9 @@ impl Connection {
                     footprint,
                     bytes,
                 )
+            }
+            Action::Watch(_) if self.joins_exec() => {
+                return self.answer_now(begun.command, &Value::OK, silent);
             }
             Action::Watch(call) => {
                 let token = self.replies.next_seq().0;

@@ -15,11 +15,15 @@ use crate::{
 };
 
 /// The most requests that share a round. No further one joins them beyond these bytes.
-const REQUESTS_MAX: usize = 256;
-const BYTES_MAX: usize = 64 * 1024;
+pub(super) const REQUESTS_MAX: usize = 256;
+pub(super) const BYTES_MAX: usize = 64 * 1024;
 
 /// The names and the arguments of a chain's commands.
 pub(super) type Links = Vec<(&'static str, Vec<Bytes>)>;
+
+pub(super) fn bytes_of(args: &[Bytes]) -> usize {
+    args.iter().map(Bytes::len).sum()
+}
 
 fn is_acl(args: &[Bytes]) -> bool {
     args[0].eq_ignore_ascii_case(b"acl")
@@ -44,7 +48,7 @@ impl Connection {
             && bytes < BYTES_MAX
         {
             let Some(next) = self.take_if(is_acl) else { return };
-            bytes += next.iter().map(Bytes::len).sum::<usize>();
+            bytes += bytes_of(&next);
             self.ahead.push_back(Ok(next));
             self.shares_users += 1;
         }

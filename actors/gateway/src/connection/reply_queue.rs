@@ -52,6 +52,8 @@ enum Answer {
     Encoded(Bytes),
     /// A push message queued between replies.
     Pushed(Bytes),
+    /// Later replies wait for the outcome of a later request, which may not be known yet.
+    Withheld(Option<Seq>),
 }
 
 /// A connection's requests in flight and its unread replies.
@@ -248,7 +250,21 @@ impl ReplyQueue {
         let place = usize::try_from(seq.0.checked_sub(self.first.0)?).ok()?;
         match self.answers.get(place)? {
             Answer::Pending(pending) => Some(pending),
-            Answer::Outcome(..) | Answer::Encoded(_) | Answer::Pushed(_) => None,
+            _ => None,
+        }
+    }
+
+    /// Holds back all further replies.
+    pub(super) fn withhold(&mut self) {
+        self.answers.push_back(Answer::Withheld(None));
+    }
+
+    /// Lets those replies go once the last request has its outcome.
+    pub(super) fn release_after_last(&mut self) {
+        let last = self.last_open();
+        let mut answers = self.answers.iter_mut();
+        if let Some(answer) = answers.rfind(|answer| matches!(answer, Answer::Withheld(_))) {
+            *answer = Answer::Withheld(last);
         }
     }
 
@@ -308,9 +324,11 @@ impl ReplyQueue {
     /// Moves completed replies from the front of the queue to the output, up to the output limit.
     pub(super) fn flush(&mut self) {
         while self.may_encode() {
-            let is_answer = !matches!(self.answers.front(), Some(Answer::Pushed(_)));
+            let is_answer =
+                !matches!(self.answers.front(), Some(Answer::Pushed(_) | Answer::Withheld(_)));
             match self.answers.front() {
-                None | Some(Answer::Pending(_)) => break,
+                Some(Answer::Withheld(Some(seq))) if self.pending(*seq).is_none() => {}
+                None | Some(Answer::Pending(_) | Answer::Withheld(_)) => break,
                 Some(Answer::Outcome(value, protocol, bytes)) => {
                     self.outcome_bytes -= bytes;
                     resp::encode(value, *protocol, &mut self.output);

@@ -319,3 +319,39 @@ fn pipeline_limits_in_flight_requests_with_long_replies() {
     assert_eq!(windows(1 << 20), [32, 16, 16, 16]);
     assert_eq!(windows(100), [32, 48]);
 }
+
+#[test]
+fn transactions_that_arrive_with_their_watch_share_a_round() {
+    let (mut c, lines) = (connection(), ["WATCH a", "WATCH b", "MULTI", "INCR a", "EXEC"]);
+    let submissions = send(&mut c, &[&["PING"], &lines[..], &lines].concat());
+    assert_eq!(submissions.len(), 2);
+    assert_eq!(
+        text(&mut c),
+        "+PONG\\r\\n",
+        "a write after the reply to WATCH would have to fail EXEC"
+    );
+    for Submission { seq, .. } in submissions {
+        c.complete(seq, Outcome::Done(Reply::Each(vec![Reply::Redis(Value::Integer(1))])));
+        assert_eq!(output(&mut c), b"+OK\r\n+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n");
+    }
+    assert_eq!(c.tally().commands, 11);
+}
+
+#[test]
+fn watch_asks_the_store_unless_its_whole_transaction_follows() {
+    for rest in
+        [&["MULTI", "INCR a"][..], &["GET a", "MULTI", "EXEC"], &["MULTI", "DISCARD", "EXEC"]]
+    {
+        let submissions = send(&mut connection(), &[&["WATCH a"], rest].concat());
+        let is_query = |it: &Submission| matches!(&it.work, Work::Operate(op) if op.is_read());
+        assert!(matches!(&submissions[..], [one] if is_query(one)), "{rest:?}");
+    }
+}
+
+#[test]
+fn watch_outlasts_a_refused_multi() {
+    let mut c = connection();
+    let lines = ["WATCH a", "MULTI now", "EXEC", "MULTI", "INCR a", "EXEC"];
+    assert_eq!(send(&mut c, &lines).len(), 0);
+    assert!(output(&mut c).ends_with(b"+QUEUED\r\n*-1\r\n"));
+}
