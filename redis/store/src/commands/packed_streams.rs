@@ -350,6 +350,10 @@ pub(super) fn take_stream(
     if kind >= PRODUCERS {
         take_producers(value, &mut stream)?;
     }
+    if level >= FeatureLevel::LOW_COSTS {
+        let groups = Vec::from_iter(stream.groups().map(|(name, _)| name));
+        groups.iter().for_each(|group| stream.index_if_grown(group, usize::MAX));
+    }
     Ok(stream)
 }
 

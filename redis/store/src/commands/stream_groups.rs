@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::many,
@@ -223,8 +224,15 @@ fn change_pending<T>(
     (group, ids): (&[u8], &[Id]),
     change: impl FnOnce(&mut Stream) -> T,
 ) -> Result<T, Value> {
+    let indexes_early = writer.store.level() >= FeatureLevel::LOW_COSTS;
     match writer.is_redis_8() {
-        true => writer.change_unwatched(key, |stream| stream.reindexing(group, ids, change)),
+        true => writer.change_unwatched(key, |stream| {
+            let answer = stream.reindexing(group, ids, change);
+            if indexes_early {
+                stream.index_if_grown(group, ids.len());
+            }
+            answer
+        }),
         false => writer.change_unwatched(key, change),
     }
 }

@@ -6,7 +6,7 @@
 //! ```text
 //! note     Idle | group | 0 if released, or 1 | given u64          id
 //! ```
-//! Only groups that use XNACK or CLAIM pay for this index. It is built on demand, and maintained while it is not empty.
+//! A group gets this index once it has many pending entries, or uses XNACK or CLAIM. It is maintained while it is not empty.
 
 use super::{
     Id, Pending, Stream,
@@ -15,6 +15,9 @@ use super::{
 
 /// The consumer of the released entries.
 const NOBODY: &[u8] = b"\xff\xffnobody";
+
+/// The index of this many pending entries is built in no time, so a queue that keeps up need not pay for one.
+const UNINDEXED_MAX: usize = 128;
 
 impl Pending {
     /// Whether XNACK has released it.
@@ -64,6 +67,13 @@ impl Stream {
             self.drop_index(group);
             let all: Vec<(Id, Pending)> = self.pending_from(group, Id::MIN).collect();
             all.iter().for_each(|(id, it)| self.add_note(&index(group).and(&it.rank()), *id));
+        }
+    }
+
+    /// Builds the group's index if its last `added` pending entries have made them many. Requires feature level 7.
+    pub(crate) fn index_if_grown(&mut self, group: &[u8], added: usize) {
+        if (1..=added).contains(&self.pending_count(group, None).saturating_sub(UNINDEXED_MAX)) {
+            self.index(group);
         }
     }
 
