@@ -70,7 +70,7 @@ pub use store::{
     ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
     Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
     EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
-    LIBRARIES_BYTES_MAX, MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot, Slots,
-    Store, Text, Totals, Unsaved, hash,
+    LIBRARIES_BYTES_MAX, Listed, MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot,
+    Slots, Store, Stretches, Text, Totals, Unsaved, hash,
 };
 pub use value::{Publication, Value};

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::families::Families;
-use quorate_redis::RemoteCalls;
+use quorate_redis::{RemoteCalls, Stretches};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall};
@@ -58,7 +58,7 @@ pub(super) enum Span {
     Slots(u16, u16),
     /// All keys of the store.
     Store,
-    /// All keys of the store. The lenders also send the key names.
+    /// All keys of the store. The lenders also send key names: all, or the claim's stretches.
     Listed,
 }
 
@@ -99,14 +99,38 @@ pub(super) struct Claim {
     /// Beyond this size, the lender tells only the size of its copies. One above 0 requires feature level 6.
     #[serde(default)]
     pub(super) grant_bytes_max: u64,
+    /// What the lenders list instead of all keys. Requires feature level 7.
+    #[serde(default)]
+    pub(super) stretches: Option<Stretches>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Claim {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Claim { keys, span, unix_us, has_shared_state, calls, epoch, pinned, grant_bytes_max } =
-            self;
+        let Claim {
+            keys,
+            span,
+            unix_us,
+            has_shared_state,
+            calls,
+            epoch,
+            pinned,
+            grant_bytes_max,
+            stretches,
+        } = self;
         match (has_shared_state, calls.is_empty()) {
+            _ if stretches.is_some() => (
+                keys,
+                span,
+                unix_us,
+                has_shared_state,
+                calls,
+                epoch,
+                pinned,
+                grant_bytes_max,
+                stretches,
+            )
+                .serialize(serializer),
             _ if *grant_bytes_max > 0 => {
                 (keys, span, unix_us, has_shared_state, calls, epoch, pinned, grant_bytes_max)
                     .serialize(serializer)
@@ -177,7 +201,15 @@ impl Claim {
         }
     }
 
+    /// Adds what an attempt's commands on all keys have lacked.
+    pub(super) fn add_stretches(&mut self, lacking: &Stretches) {
+        self.stretches.get_or_insert_default().extend(lacking);
+        self.has_shared_state |= lacking.swaps();
+    }
+
     pub(super) fn weight(&self) -> usize {
-        self.keys.keys().map(|key| key.len() + 16).sum::<usize>() + self.calls.weight()
+        self.keys.keys().map(|key| key.len() + 16).sum::<usize>()
+            + self.calls.weight()
+            + self.stretches.as_ref().map_or(0, Stretches::weight)
     }
 }

@@ -382,7 +382,7 @@ impl Coordinator {
         if !matches!(operation.phase, Phase::Borrowing) {
             return None;
         }
-        let Some(mut plan) = operation.plan(turn.table, turn.sharing.is_enabled) else {
+        let Some(mut plan) = operation.plan(turn.table, turn.sharing) else {
             self.give_back_if(operation, |_| true, turn);
             operation.redirect(vec![], turn.table);
             return Coordinator::pause(number, operation, turn);
@@ -482,10 +482,11 @@ impl Coordinator {
     /// Returns each lender's keys with their changes.
     fn commit(&mut self, operation: &mut Operation, result: &Execution, turn: &mut Turn<'_>) {
         let Execution::Done { reply, changes, moves_deadlines, shared } = result else { return };
-        let mut changes = operation.split(changes, turn.table);
+        let mut parts = operation.split(changes, turn.table);
         let job = Some(&operation.job).filter(|job| job.runs_everywhere());
         for (group, loan) in std::mem::take(&mut operation.loans) {
-            let changes = changes.remove(&Some(group)).unwrap_or_default();
+            let mut part = parts.remove(&Some(group)).unwrap_or_default();
+            part.add_flushes(changes, || operation.slots_at(group, turn.table));
             let job = job.filter(|_| group != operation.executor).and_then(|job| {
                 match turn.store.level() >= FeatureLevel::ONE_STORE {
                     true => job.within(operation.slots_at(group, turn.table)),
@@ -494,7 +495,7 @@ impl Coordinator {
             });
             let shared = shared.clone().filter(|_| group != operation.executor);
             let moves_deadlines = *moves_deadlines;
-            self.give_back(&loan, Effect { changes, moves_deadlines, job, shared }, turn);
+            self.give_back(&loan, Effect { changes: part, moves_deadlines, job, shared }, turn);
         }
         let scope = operation.caller.scope;
         // The shard is gone only if all groups have left the store.

@@ -10,7 +10,7 @@ use quorate_protocol::{
     FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::{Borrowed, Copier, Frozen};
+use quorate_redis::{Borrowed, Copier, Frozen, Listed};
 use quorate_rsm::internal::REPLY_BYTES_MAX;
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
@@ -342,20 +342,30 @@ fn grant(claim: &Claim, (since, frozen): (u64, &Frozen), turn: &Turn<'_>) -> Gra
     let slots = || shards.iter().map(|shard| shard.slots(table.shards()));
     let mut copier = Copier::new(store, since);
     let is_listed = claim.span == Span::Listed;
-    let fits =
-        !is_listed || slots().map(|slots| store.load(slots).0).sum::<u64>() <= LISTED_KEYS_MAX;
+    // Short values cost little more than their names, and save a script that reads them a second round.
+    let are_short = turn.sharing.is_enabled && store.bytes() <= store.len() * SHORT_PAIR_BYTES;
+    let unnamed = if are_short { Need::Small } else { Need::Version };
     if !is_listed {
         copier.limit(turn.sharing.storage.loan_bytes_max());
+    }
+    if !is_listed || claim.stretches.is_some() {
         store.prefetch(claim.keys.keys());
         let served = claim.keys.iter().filter(|(key, _)| table.serves_key(key));
         served.for_each(|(key, need)| copier.add(key, None, *need));
-    } else if fits {
-        // Short values cost little more than their names, and save a script that reads them a second round.
-        let are_short = turn.sharing.is_enabled && store.bytes() <= store.len() * SHORT_PAIR_BYTES;
-        let unnamed = if are_short { Need::Small } else { Need::Version };
-        let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(unnamed);
-        slots().for_each(|slots| copier.add_all(slots, need));
     }
+    let fits = match &claim.stretches {
+        _ if !is_listed => true,
+        Some(stretches) => {
+            let shards = Vec::from_iter(slots().map(|slots| slots.into_inner()));
+            copier.add_stretches(stretches, &shards, (unnamed, LISTED_KEYS_MAX))
+        }
+        None if slots().map(|slots| store.load(slots).0).sum::<u64>() > LISTED_KEYS_MAX => false,
+        None => {
+            let need = |key: &[u8]| claim.keys.get(key).copied().unwrap_or(unnamed);
+            slots().for_each(|slots| copier.add_all(slots, need));
+            true
+        }
+    };
     if turn.sharing.is_enabled {
         copier.add_deletions(claim.keys.keys().filter(|key| table.serves_key(key)));
     }
@@ -418,18 +428,26 @@ fn execute(
     };
     let may_call = turn.sharing.is_enabled && claim.span == Span::None && !order.is_listed;
     let bytes_max = turn.sharing.storage.loan_bytes_max();
+    let listed = match (order.is_listed, &claim.stretches) {
+        (false, _) => Listed::Named,
+        (true, None) => Listed::All,
+        (true, Some(_)) if claim.has_shared_state => Listed::StretchesAndSharedState,
+        (true, Some(_)) => Listed::Stretches,
+    };
     let borrowed = Borrowed::new(&order.copies, foreign_if(order.is_listed), bytes_max as u64)
         .with_remote_calls(may_call)
         .with_lookahead(foreign_if(attempt > PLAIN_ATTEMPTS))
+        .with_listing(listed)
         .with_deletions(turn.sharing.is_enabled);
     let is_complete = |Attempt { access, .. }: &Attempt| {
         let is_in_reach = |key| match table.serves_key(key) {
             true => {
                 !locks.holds(&table.families, key, Some(ticket)) || is_planted(Bug::KeyLentTwice)
             }
-            false => order.is_listed || is_planted(Bug::CommitWithoutLender),
+            false => listed == Listed::All || is_planted(Bug::CommitWithoutLender),
         };
-        let has_all = order.is_listed || !access.is_about_all;
+        let has_all =
+            (order.is_listed || !access.is_about_all) && access.lacking_stretches().is_none();
         has_all && !access.lacks_values() && access.not_borrowed().all(is_in_reach)
     };
     let shared_bytes = before.as_ref().map_or(0, |before| before.weight() + op.weight());
@@ -457,7 +475,8 @@ fn execute(
             if is_first {
                 calls.release_clock();
             }
-            let needs = Needs { keys: access.keys, is_about_all, calls };
+            let stretches = access.lacking_stretches().cloned();
+            let needs = Needs { keys: access.keys, is_about_all, calls, stretches };
             match is_too_large || needs.weight() > OPERATION_BYTES_MAX {
                 true => Execution::TooLarge,
                 false => Execution::Incomplete(needs),

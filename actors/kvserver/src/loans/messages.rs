@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use quorate_protocol::{FeatureLevel, GroupId, NodeId, cold::MissingBlock};
-use quorate_redis::RemoteCalls;
+use quorate_redis::{RemoteCalls, Stretches};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -129,17 +129,34 @@ pub(super) enum Execution {
 }
 
 /// What an attempt has accessed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Needs {
     pub(super) keys: BTreeMap<Key, Need>,
     pub(super) is_about_all: bool,
-    #[serde(default, skip_serializing_if = "RemoteCalls::is_empty")]
+    #[serde(default)]
     pub(super) calls: RemoteCalls,
+    /// Requires feature level 7.
+    #[serde(default)]
+    pub(super) stretches: Option<Stretches>,
+}
+
+/// Fields are encoded by position, so only the last ones can be left out.
+impl Serialize for Needs {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Needs { keys, is_about_all, calls, stretches } = self;
+        match (calls.is_empty(), stretches) {
+            (_, Some(_)) => (keys, is_about_all, calls, stretches).serialize(serializer),
+            (false, None) => (keys, is_about_all, calls).serialize(serializer),
+            (true, None) => (keys, is_about_all).serialize(serializer),
+        }
+    }
 }
 
 impl Needs {
     pub(super) fn weight(&self) -> usize {
-        self.keys.keys().map(|key| key.len() + 16).sum::<usize>() + self.calls.weight()
+        self.keys.keys().map(|key| key.len() + 16).sum::<usize>()
+            + self.calls.weight()
+            + self.stretches.as_ref().map_or(0, Stretches::weight)
     }
 }
 
@@ -270,6 +287,7 @@ impl LoanMessage {
                 || shared.as_ref().is_some_and(|state| state.users.need_level_7())
         };
         match &self.0 {
+            Step::Lend { claim, .. } => claim.stretches.is_some(),
             Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_7()),
             Step::Execute { order, .. } => order.copies.iter().any(|copies| copies.need_level_7()),
             Step::Executed { result, .. } => {

@@ -87,7 +87,8 @@ pub(crate) use self::{
 use crate::{Key, Op, Reply, Store, shards::table::Table, store::Attempt};
 
 /// The feature levels that take effect only once all groups have reached them.
-const COMMON_LEVELS: [FeatureLevel; 2] = [Op::LOANS, FeatureLevel::ONE_STORE];
+const COMMON_LEVELS: [FeatureLevel; 3] =
+    [Op::LOANS, FeatureLevel::ONE_STORE, FeatureLevel::LOW_COSTS];
 
 /// The replicated state of a group's loans.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -183,16 +184,21 @@ impl Loans {
     /// For a level: whether all groups have reached it, and which groups are known to have it so
     /// far.
     fn support_mut(&mut self, level: FeatureLevel) -> (&mut bool, &mut BTreeSet<GroupId>) {
-        match level == Op::LOANS {
-            true => (&mut self.is_enabled, &mut self.able),
-            false => (&mut self.sharing.is_enabled, &mut self.sharing.able),
+        let Sharing { is_enabled, able, low_costs, .. } = &mut self.sharing;
+        match level {
+            Op::LOANS => (&mut self.is_enabled, &mut self.able),
+            FeatureLevel::LOW_COSTS => (&mut low_costs.is_common, &mut low_costs.able),
+            _ => (is_enabled, able),
         }
     }
 
     fn hellos(&self, level: FeatureLevel, store: &Store, table: &Table) -> Option<Vec<Envelope>> {
-        let (is_enabled, able) = match level == Op::LOANS {
-            true => (self.is_enabled, &self.able),
-            false => (self.sharing.is_enabled, &self.sharing.able),
+        let (is_enabled, able) = match level {
+            Op::LOANS => (self.is_enabled, &self.able),
+            FeatureLevel::LOW_COSTS => {
+                (self.sharing.low_costs.is_common, &self.sharing.low_costs.able)
+            }
+            _ => (self.sharing.is_enabled, &self.sharing.able),
         };
         let may_enable = !is_enabled && store.level() >= level && table.owners().next().is_some();
         let is_unknown = |peer: &Peer| peer.group != table.group && !able.contains(&peer.group);

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     claim::{Claim, Job, Span},
     messages::{Grant, Needs, Order, Peer},
+    shared::Sharing,
 };
 use crate::{Copies, Key, Need, OPERATION_BYTES_MAX, shards::table::Table};
 
@@ -111,6 +112,8 @@ impl Loan {
         };
         !matches!(self.state, LoanState::Outdated)
             && self.claim.span >= wanted.span
+            && (self.claim.has_shared_state || !wanted.has_shared_state)
+            && self.claim.stretches == wanted.stretches
             && (self.claim.keys == wanted.keys || has_each())
             && self.claim.calls.cover(&wanted.calls)
     }
@@ -199,12 +202,15 @@ impl Operation {
     }
 
     /// What to borrow from each group, the coordinator included. `None` if a shard has no known group.
-    /// `is_one_store` says that all groups have feature level 5.
     pub(super) fn plan(
         &mut self,
         table: &Table,
-        is_one_store: bool,
+        sharing: &Sharing,
     ) -> Option<BTreeMap<GroupId, (Peer, Claim)>> {
+        let is_one_store = sharing.is_enabled;
+        if self.claim.span == Span::Listed && sharing.low_costs.is_common {
+            self.claim.stretches.get_or_insert_default();
+        }
         let empty =
             Claim { unix_us: self.claim.unix_us, epoch: self.claim.epoch, ..Claim::default() };
         let own = Claim { span: self.claim.span, ..empty.clone() };
@@ -247,6 +253,7 @@ impl Operation {
         if let Some((_, claim)) = plan.get_mut(&self.executor) {
             claim.keys.values_mut().for_each(|need| *need = Need::Version);
             claim.span = claim.span.min(Span::Store);
+            claim.stretches.iter_mut().for_each(|it| *it = Default::default());
         }
         Some(plan)
     }
@@ -258,7 +265,12 @@ impl Operation {
         let has =
             |(key, _): &(&Key, &Need)| grant.shards.binary_search(&table.shard_of(key)).is_ok();
         let keys = self.claim.keys.iter().filter(has).map(|(key, need)| (key.clone(), *need));
-        Some(Claim { keys: keys.collect(), calls: self.claim.calls.clone(), ..self.claim })
+        Some(Claim {
+            keys: keys.collect(),
+            calls: self.claim.calls.clone(),
+            stretches: self.claim.stretches.clone(),
+            ..self.claim
+        })
     }
 
     /// Whether it locks a range of hash slots, which the coordinator must serve.
@@ -350,6 +362,7 @@ impl Operation {
     ) -> Option<usize> {
         let before = (self.claim.clone(), self.executor);
         self.claim.extend(&needs.keys, needs.is_about_all);
+        needs.stretches.iter().for_each(|lacking| self.claim.add_stretches(lacking));
         let may_call = self.attempts < REMOTE_ATTEMPTS_MAX && self.claim.span == Span::None;
         let is_whole = |need: Need| need == Need::Whole || need == Need::Small && !may_call;
         let whole = needs.keys.iter().filter(|(_, need)| is_whole(**need));

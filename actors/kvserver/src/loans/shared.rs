@@ -67,11 +67,20 @@ pub(crate) struct Sharing {
     /// It decides what the memory limit counts in this group.
     #[serde(default)]
     pub(crate) storage: Storage,
-    /// In a checkpoint: see [`quorate_redis::Store::highest_version`]. Requires feature level 7, like the next field.
+    /// In a checkpoint: see [`quorate_redis::Store::highest_version`]. Requires feature level 7, like the next fields.
     #[serde(default)]
     pub(super) highest: Option<crate::Version>,
     #[serde(default)]
     pub(crate) scripts: LoggedScripts,
+    #[serde(default)]
+    pub(super) low_costs: Support,
+}
+
+/// Whether all groups have a feature level, and until then those that are known to have it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Support {
+    pub(super) is_common: bool,
+    pub(super) able: BTreeSet<GroupId>,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
@@ -86,9 +95,20 @@ impl Serialize for Sharing {
             storage,
             highest,
             scripts,
+            low_costs,
         } = self;
         if highest.is_some() {
-            (is_enabled, able, version, broadcast, family_state, storage, highest, scripts)
+            (
+                is_enabled,
+                able,
+                version,
+                broadcast,
+                family_state,
+                storage,
+                highest,
+                scripts,
+                low_costs,
+            )
                 .serialize(serializer)
         } else if *storage != Storage::default() {
             (is_enabled, able, version, broadcast, family_state, storage).serialize(serializer)

@@ -312,7 +312,7 @@ fn keyspace_wide_commands_are_atomic_within_limits() {
     let many: String =
         (0..=LISTED_KEYS_MAX).map(|number| format!(" {}{number} 1", key(2, ""))).collect();
     store.ask(&format!("mset{many}"));
-    assert_eq!(store.run(atomic(&["dbsize"])), Reply::Error(KvError::TooMuchToBorrow));
+    assert_eq!(store.run(atomic(&["keys *"])), Reply::Error(KvError::TooMuchToBorrow));
     assert_eq!(store.begin(2, op("flushall")), Reply::Deferred);
     while !store.groups.completed.contains_key(&(2, 1)) {
         assert!(store.groups.deliver());

@@ -1,5 +1,6 @@
 //! All test suites of this crate, in one binary to save compile and link time.
 
+mod all_keys;
 mod backup;
 mod calendar;
 mod cold;

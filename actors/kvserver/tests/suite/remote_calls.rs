@@ -19,12 +19,12 @@ fn filled(length: usize) -> Store {
     store
 }
 
-fn script(text: &str, keys: &str) -> Op {
+pub(crate) fn script(text: &str, keys: &str) -> Op {
     op(&format!("eval {} {} {keys}", text.replace(' ', "~"), keys.split(' ').count()))
 }
 
 /// Returns the reply, and the number and bytes of the messages between the groups.
-fn measured(store: &mut Store, op: Op) -> (Reply, usize, usize) {
+pub(crate) fn measured(store: &mut Store, op: Op) -> (Reply, usize, usize) {
     store.serial += 1;
     let (client, before) = (100 + store.serial, store.groups.bytes);
     let first = store.begin(client, op);
@@ -42,7 +42,7 @@ fn until_committed(store: &mut Store, op: Op) -> Reply {
     store.groups.completed[&(2, 1)].clone()
 }
 
-fn restart(store: &mut Store, group: u32) {
+pub(crate) fn restart(store: &mut Store, group: u32) {
     let (mut restore, machine) = (Machine::restore(), &mut store.groups.group(group).machine);
     restore.feed(&checkpoint(machine)).unwrap();
     *machine = restore.finish().unwrap();

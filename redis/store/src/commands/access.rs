@@ -1,8 +1,8 @@
 //! Which keys a command accesses, and whether it needs their values.
 
 use super::{
-    blocking::NOTHING, command::REDIS_8, context::ALL_SLOTS, key_positions::Keys, single_key, sort,
-    sort_options, strings,
+    blocking::NOTHING, command::REDIS_8, context::ALL_SLOTS, key_positions::Keys, keys, single_key,
+    sort, sort_options, strings,
 };
 use crate::{Form, Key, RedisCall, Store, Value, store::Need};
 
@@ -101,6 +101,9 @@ pub(super) fn record(store: &mut Store, call: &RedisCall) -> Option<Value> {
         access.moves_deadlines |= matches!(name, "copy" | "rename" | "renamenx");
         // A call without hash slots comes from a script.
         access.is_about_all |= call.slots.is_empty() && call.is_about_keyspace();
+    }
+    if call.is_about_keyspace() {
+        keys::record_reach(store, name, call);
     }
     if name == "swapdb" {
         store.record_all_values();

@@ -96,7 +96,10 @@ impl Reader<'_> {
             true => self
                 .slots
                 .iter()
-                .map(|(first, last)| self.store.count(self.database, *first..=*last))
+                .map(|it| {
+                    self.store.count(self.database, it.0..=it.1)
+                        + self.store.unlisted_count(self.database, *it)
+                })
                 .sum(),
             false => self.entries_from((0, 0)).count() as u64,
         }

@@ -6,12 +6,13 @@ use quorate_protocol::FeatureLevel;
 use super::{
     arguments::{integer, is},
     command::{Run, StoreCommand},
-    context::{Answer, Reader, Writer},
+    context::{ALL_SLOTS, Answer, Reader, Writer},
     errors, glob,
 };
 use crate::Store;
 use crate::{
-    ANSWER_BYTES_MAX, CURSOR_POSITION, Database, HASH_SLOT_COUNT, Value, canonical_i64,
+    ANSWER_BYTES_MAX, CURSOR_POSITION, Database, HASH_SLOT_COUNT, RedisCall, Value, canonical_i64,
+    number::mix,
     store::{Collection, ENTRY_BYTES, Entry, Fields, List, Order, Set},
 };
 
@@ -248,6 +249,12 @@ fn swapdb(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if one == other || is_alone && writer.store.swap_numbers(one, other) {
         return Ok(Value::OK);
     }
+    if writer.store.level() >= FeatureLevel::LOW_COSTS
+        && writer.is_about_all()
+        && writer.store.record_swap(one, other)
+    {
+        return Ok(Value::OK);
+    }
     let [held, others] = [one, other].map(|database| writer.among(database).all());
     for (database, entries) in [(one, &held), (other, &others)] {
         let mut here = writer.among(database);
@@ -357,20 +364,56 @@ fn keys(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     Ok(Value::Array(found))
 }
 
+/// Records which of the other groups' keys a command on all keys is about to read.
+pub(super) fn record_reach(store: &mut Store, name: &str, call: &RedisCall) {
+    let slots = if call.slots.is_empty() { ALL_SLOTS } else { &call.slots };
+    let (database, args) = (store.numbering().stored(call.database), &call.args);
+    let number = |arg: &Bytes| std::str::from_utf8(arg).ok()?.parse::<u64>().ok();
+    match name {
+        "keys" => store.record_walk(database, slots, (0, u64::MAX)),
+        "randomkey" => {
+            let (slot, hash) = random_place(mix(call.unix_us));
+            store.record_walk(database, slots, (u64::from(slot) << 32 | u64::from(hash), 1));
+            store.record_walk(database, slots, (0, 1));
+        }
+        "scan" => {
+            let counts = args.windows(2).filter(|pair| is(&pair[0], "COUNT"));
+            let count =
+                counts.filter_map(|pair| number(&pair[1])).fold(SCAN_COUNT as u64, u64::max);
+            let cursor = args.get(1).and_then(number).unwrap_or_default() & CURSOR_POSITION;
+            // One more key gives the next cursor.
+            store.record_walk(database, slots, (cursor, count.saturating_add(1)));
+        }
+        "swapdb" if slots != ALL_SLOTS => {
+            let (one, other) = swapped(store, &args[1..]).unwrap_or_default();
+            for database in [one, other].map(|number| store.numbering().stored(number)) {
+                store.record_walk(database, slots, (0, u64::MAX));
+            }
+        }
+        _ => store.record_count(slots),
+    }
+}
+
+fn random_place(chance: u64) -> (u16, u32) {
+    ((chance >> 32) as u16 % HASH_SLOT_COUNT, chance as u32)
+}
+
 /// Searches from a random position and wraps around.
 fn randomkey(reader: &Reader<'_>, _: &[Bytes]) -> Answer {
-    let chance = reader.chance();
-    let place = ((chance >> 32) as u16 % HASH_SLOT_COUNT, chance as u32);
+    let place = random_place(reader.chance());
     let found = reader.entries_from(place).next().or_else(|| reader.entries_from((0, 0)).next());
     Ok(found.map_or(Value::Null, |(_, entry)| Value::bulk(Bytes::copy_from_slice(entry.key()))))
 }
+
+/// The keys that a `SCAN` looks at, unless it names a number.
+const SCAN_COUNT: usize = 10;
 
 /// The cursor holds the hash slot in its upper bits and the key hash in its lower bits. A full scan
 /// returns every key that existed throughout, despite concurrent changes.
 fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or_else(|| Value::error("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut kind, mut at) = (None, 10, None, 2);
+    let (mut pattern, mut count, mut kind, mut at) = (None, SCAN_COUNT, None, 2);
     while at < args.len() {
         match &args[at..] {
             [word, next, ..] if is(word, "MATCH") => pattern = Some(next),

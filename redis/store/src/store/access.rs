@@ -7,7 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{RemoteCalls, Slot, remote::Caller};
+use super::{RemoteCalls, Slot, Stretches, listing::Listing, remote::Caller};
 use crate::Key;
 
 /// How much of a key's entry to copy. Each variant includes what the previous ones copy.
@@ -43,6 +43,7 @@ pub struct Access {
     pub(super) borrowed_warm_bytes: u64,
     /// The highest version of each lender, if it has told that.
     pub(super) lenders_highest: Vec<Option<crate::Version>>,
+    pub(super) listing: Listing,
     /// `Some` if the attempt may make remote calls.
     pub(super) caller: Option<Caller>,
 }
@@ -57,6 +58,11 @@ impl Access {
     pub fn lacks_values(&self) -> bool {
         self.omitted.iter().any(|key| self.keys.get(key) == Some(&Need::Whole))
             || self.caller.as_ref().is_some_and(Caller::has_guessed)
+    }
+
+    /// What its commands on all keys have needed beyond the copies.
+    pub fn lacking_stretches(&self) -> Option<&Stretches> {
+        self.listing.lacking.as_ref()
     }
 
     /// The remote calls that the attempt has made, and the time that it has read.

@@ -7,7 +7,9 @@
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
-use super::{Access, Address, Copies, Entry, Need, Slot, Store, copies::EntryCopy, remote::Caller};
+use super::{
+    Access, Address, Copies, Entry, Listed, Need, Slot, Store, copies::EntryCopy, remote::Caller,
+};
 use crate::HashSlot;
 
 /// The result of an attempt.
@@ -41,6 +43,7 @@ pub struct Borrowed<'a> {
     allows_remote_calls: bool,
     returns_deletions: bool,
     foreign: Vec<RangeInclusive<u16>>,
+    listing: Listed,
 }
 
 impl<'a> Borrowed<'a> {
@@ -51,7 +54,8 @@ impl<'a> Borrowed<'a> {
         listed: Vec<RangeInclusive<u16>>,
         bytes_max: u64,
     ) -> Self {
-        Borrowed { copies, listed, bytes_max, ..Borrowed::default() }
+        let listing = if listed.is_empty() { Listed::Named } else { Listed::All };
+        Borrowed { copies, listed, listing, bytes_max, ..Borrowed::default() }
     }
 
     /// Sets whether commands on omitted values become [`RemoteCalls`](super::RemoteCalls). An operation with a keyspace-wide
@@ -64,6 +68,12 @@ impl<'a> Borrowed<'a> {
     #[must_use]
     pub fn with_lookahead(self, foreign: Vec<RangeInclusive<u16>>) -> Self {
         Borrowed { foreign, ..self }
+    }
+
+    /// Sets which of the other groups' keys the copies have.
+    #[must_use]
+    pub fn with_listing(self, listing: Listed) -> Self {
+        Borrowed { listing, ..self }
     }
 
     /// Sets whether all lenders are told which keys were deleted. Otherwise they fail each watch of an absent key in those
@@ -150,9 +160,13 @@ impl Store {
         }
     }
 
-    /// Records that a command needs the values of all borrowed keys.
+    /// Records that a swap needs the values of all borrowed keys, unless it exchanges only numbers.
     pub(crate) fn record_all_values(&mut self) {
-        let omitted = self.access.as_ref().map(|access| access.omitted.clone());
+        let omitted = self
+            .access
+            .as_ref()
+            .filter(|it| !it.listing.has_stretches())
+            .map(|it| it.omitted.clone());
         omitted.iter().flatten().for_each(|key| self.record(key, Need::Whole));
     }
 
@@ -160,7 +174,9 @@ impl Store {
         let (mut access, mut slots) = (Access::default(), BTreeMap::<usize, Slot>::new());
         access.caller = borrowed.allows_remote_calls.then(Caller::default);
         access.caller.iter_mut().for_each(|it| it.lookahead.foreign.clone_from(&borrowed.foreign));
+        access.listing.listed = borrowed.listing;
         for copies in borrowed.copies {
+            access.listing.unlisted.extend(&copies.unlisted);
             // Copies that only give the time are not from a lender.
             access.lenders_highest.extend(
                 copies.calls.clock().is_none_or(|it| it != **copies).then_some(copies.highest),
@@ -247,6 +263,7 @@ impl Store {
                 }
             }
         }
+        changes.unlisted.flushed.clone_from(&access.listing.unlisted.flushed);
         Some(changes)
     }
 }

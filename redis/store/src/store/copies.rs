@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
     Address, Collection, CollectionPart, Content, Deadline, Deletion, Deletions, Entry, Frozen,
-    Kind, Loaded, Need, ROPE_FORM, RemoteCalls, Store, hash,
+    Kind, Loaded, Need, ROPE_FORM, RemoteCalls, Store, Stretches, hash, listing::Unlisted,
 };
 use crate::{Database, HashSlot, Key, OPERATION_BYTES_MAX, Version, Watched};
 
@@ -35,13 +35,18 @@ pub struct Copies {
     /// The highest version that the lender has given out, if it lends the shared state. Requires feature level 7.
     #[serde(default)]
     pub(super) highest: Option<Version>,
+    #[serde(default)]
+    pub(super) unlisted: Unlisted,
 }
 
 /// Fields are encoded by position, so only the last ones can be left out.
 impl Serialize for Copies {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Copies { entries, lost, deleted, calls, highest } = self;
+        let Copies { entries, lost, deleted, calls, highest, unlisted } = self;
         match (deleted.is_empty(), calls.is_empty()) {
+            _ if !unlisted.is_empty() => {
+                (entries, lost, deleted, calls, highest, unlisted).serialize(serializer)
+            }
             _ if highest.is_some() => {
                 (entries, lost, deleted, calls, highest).serialize(serializer)
             }
@@ -153,7 +158,7 @@ impl Copies {
     pub fn weight(&self) -> usize {
         let deleted: usize = self.deleted.values().map(Deletions::weight).sum();
         let entries: usize = self.entries.iter().map(EntryCopy::weight).sum();
-        entries + 12 * self.lost.len() + deleted + self.calls.weight()
+        entries + 12 * self.lost.len() + deleted + self.calls.weight() + self.unlisted.weight()
     }
 
     /// Returns the WATCH conditions that hold while none of the copied keys changes.
@@ -172,14 +177,14 @@ impl Copies {
         !self.deleted.is_empty() || !self.calls.is_empty()
     }
 
-    /// Whether the copies include a rope or the highest version, which only groups at feature level 7 can read.
+    /// Whether the copies include a rope, the highest version or unlisted keys, which only groups at feature level 7 can read.
     pub fn need_level_7(&self) -> bool {
         let is_rope = |copy: &EntryCopy| match &copy.value {
             ValueCopy::Omitted { form, .. } => *form == ROPE_FORM,
             ValueCopy::Collection(parts) => parts.iter().any(|(part, _)| part.is_of_string()),
             ValueCopy::Absent | ValueCopy::String(_) => false,
         };
-        self.highest.is_some() || self.entries.iter().any(is_rope)
+        self.highest.is_some() || !self.unlisted.is_empty() || self.entries.iter().any(is_rope)
     }
 
     /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
@@ -201,6 +206,15 @@ impl Copies {
             ValueCopy::Omitted { bytes, .. } => (&copy.key, bytes, true),
             _ => (&copy.key, copy.value_bytes() as u64, false),
         })
+    }
+
+    /// Takes over the flushes among all changes, as far as they concern these sorted hash slots.
+    pub fn add_flushes(&mut self, changes: &Copies, slots: impl FnOnce() -> Vec<(u16, u16)>) {
+        let flushed = &changes.unlisted.flushed;
+        for (first, last) in if flushed.is_empty() { vec![] } else { slots() } {
+            let parts = flushed.iter().map(|(one, it)| (*one, (it.0.max(first), it.1.min(last))));
+            self.unlisted.flushed.extend(parts.filter(|(_, (first, last))| first <= last));
+        }
     }
 
     /// Splits the copies by the `owner` of their hash slots.
@@ -309,6 +323,24 @@ impl<'a> Copier<'a> {
         }
     }
 
+    /// Copies the keys of some stretches of these sorted shards, and describes all others. Call it after the named keys.
+    /// Returns `false` if that would list more than `keys_max`.
+    pub fn add_stretches(
+        &mut self,
+        stretches: &Stretches,
+        shards: &[(u16, u16)],
+        (need, keys_max): (Need, u64),
+    ) -> bool {
+        let Some(listed) = self.store.list(stretches, shards, keys_max) else { return false };
+        let named = Vec::from_iter(self.copies.entries.iter().map(|copy| copy.key.clone()));
+        let mut known = BTreeSet::from_iter(named.iter().map(|key| &key[..]));
+        let keys = listed.entries.iter().map(|entry| entry.key());
+        keys.filter(|key| known.insert(key)).for_each(|key| self.add(key, None, need));
+        let copied = self.copies.entries.iter().filter(|it| it.value != ValueCopy::Absent);
+        self.copies.unlisted = self.store.unlisted(shards, &listed, copied.map(EntryCopy::address));
+        true
+    }
+
     /// Copies the recent deletions of these keys, in all databases.
     pub fn add_deletions<'k>(&mut self, keys: impl Iterator<Item = &'k Key>) {
         let mut hashes: BTreeMap<u16, BTreeSet<u32>> = BTreeMap::new();
@@ -407,6 +439,9 @@ impl Store {
         // The executing group already published the keyspace events. These unnamed events only
         // invalidate client caches.
         self.name_changes("", "");
+        for (database, (first, last)) in &changes.unlisted.flushed {
+            self.flush(*database, *first..=*last);
+        }
         // A key that was created and then deleted shows only in `lost`. The loop below removes the
         // other deleted keys.
         for (slot, lost) in changes.lost.iter().filter(|(slot, _)| serves(**slot)) {

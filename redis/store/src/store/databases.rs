@@ -210,6 +210,7 @@ impl Store {
 
     /// Removes the keys of one or all stored databases in these hash slots. They are kept for `take_garbage`.
     pub(crate) fn flush(&mut self, database: Option<Database>, slots: RangeInclusive<u16>) {
+        self.flush_unlisted(database, &slots);
         let databases = self.databases.used().filter(|one| database.is_none_or(|it| it == *one));
         let mut slots =
             Vec::from_iter(databases.flat_map(|one| self.databases.slots(one, slots.clone())));

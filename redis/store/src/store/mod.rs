@@ -33,6 +33,7 @@ mod hash;
 mod items;
 mod key_hash;
 mod limit;
+mod listing;
 mod loaded;
 mod lookahead;
 mod packing;
@@ -80,6 +81,7 @@ pub use self::{
     functions::{Function, FunctionLibraries, LIBRARIES_BYTES_MAX},
     key_hash::hash,
     limit::{ENTRY_BYTES, EvictionPolicy, MemoryLimit, Neighbours, Share},
+    listing::{Listed, Stretches},
     loaded::Text,
     part::CollectionPart,
     remote::RemoteCalls,
