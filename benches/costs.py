@@ -187,7 +187,7 @@ class Server:
             sys.exit(f"{case.line}: unexpected reply {self.send(request)[:200]!r}")
         runs: list[float] = []
         count, logged, sent = 4, self.log_bytes(), 0
-        while len(runs) < 3:
+        while len(runs) < 2:
             self.settle()
             before = self.cpu_us()
             self.send(request * count, keeps=False)
@@ -196,7 +196,6 @@ class Server:
                 runs.append(spent / count)
             else:
                 count = min(4096, count * 8, int(count * 1.5e6 * seconds / spent))
-        # A checkpoint may fall into one run.
         return min(runs), (self.log_bytes() - logged) / sent
 
 
@@ -238,20 +237,23 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         servers = [Server(stack, args.quorate), Server(stack, args.redis)]
         check_complete(servers[0], lines)
-        for shape in args.shapes.split(","):
+        # A checkpoint may last for both runs of a case, so all are measured again later. Redis rewrites no file here either.
+        for shape in 2 * args.shapes.split(","):
             (size, others), is_whole = SHAPES[shape], False
             for case in cases:
                 print(f"\r\x1b[K{shape}: {case.line[:60]}" * sys.stderr.isatty(), end="", file=sys.stderr)
+                costs = []
                 for server in servers:
                     if not is_whole:
                         server.prepare(makers, size, others)
                     listens = re.match(r"\w*(SUB|PUB)", case.line)
                     if listens:
                         server.subscribe("", size)
-                    case.costs.setdefault(shape, []).append(server.measure(case, args.seconds))
+                    costs.append(server.measure(case, args.seconds))
                     if listens:
                         server.subscribe("UN", size)
                     server.remake(makers, case, size)
+                case.costs[shape] = list(map(min, costs, case.costs.get(shape, costs)))
                 is_whole = not re.match(r"FLUSH|FUNCTION FLUSH|SCRIPT FLUSH", case.line)
     report(cases, args.shown)
     sys.exit(any(case.badness() > 1 for case in cases))

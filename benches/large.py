@@ -44,7 +44,7 @@ def client(server: Server) -> Any:
 def fill(server: Server, count: int, commands: Callable[[int], Iterable[bytes]]) -> None:
     """Sends the commands for each number."""
     for first in range(0, count, 10_000):
-        if b"\n-" in (replies := server.send(b"".join(one for number in range(first, first + 10_000) for one in commands(number)))):
+        if b"\n-" in (replies := server.send(b"".join(one for number in range(first, min(first + 10_000, count)) for one in commands(number)))):
             sys.exit(f"the store cannot be filled: {replies[replies.find(b'-') :][:200]!r}")
 
 
