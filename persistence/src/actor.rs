@@ -12,7 +12,7 @@ use quorate_protocol::{
     GroupId, Name,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{Actor, Context, Sender};
+use quorate_runtime::{Actor, Context, Sender, internal::disk_ledger};
 
 use crate::{
     disk::Disk,
@@ -59,7 +59,7 @@ pub enum JournalTimer {
     SyncShared,
 }
 
-/// New commands are accepted only while this many segments fit on the disk. If a majority of disks
+/// The data may grow only while this many segments fit on the disk, beside its checkpoints. If a majority of disks
 /// filled up, reads would block too: the leader would be suspected, and no promise could be
 /// persisted.
 pub const RESERVE_SEGMENTS: u64 = 8;
@@ -211,6 +211,7 @@ impl JournalActor {
                 // A failed query must not block commits, which detect a full disk themselves.
                 if let Ok(bytes) = self.disk.available_bytes(&self.home) {
                     self.subscribers.set_free_bytes(bytes);
+                    self.tell_watchers(bytes, ctx);
                 }
                 reply.send(ctx.name(), ());
             }
@@ -229,6 +230,10 @@ impl JournalActor {
         self.settle(group, ctx)?;
         self.close(group, ctx);
         let (journal, mut records) = self.open_own(group)?;
+        // The log is replayed next, which may need checkpoints.
+        if let Ok(bytes) = self.disk.available_bytes(&self.home) {
+            self.tell_watchers(bytes, ctx);
+        }
         let tail = self.shared.as_ref().and_then(|shared| shared.tail(group));
         records.extend(tail.iter().flat_map(|tail| &tail.records).map(|(bytes, _)| bytes.clone()));
         self.subscribers.add(group, reply.clone());
@@ -555,34 +560,33 @@ impl JournalActor {
         }
         (self.space_check, self.space_check_bytes) = (Some(now), bytes);
         // Kept files go well before writes would be refused.
+        let kept_bytes = disk_ledger(ctx.node()).kept_bytes().max(reserve);
         if self.journals().any(|journal| journal.keeps_files())
-            && self.disk.available_bytes(&self.home).map_err(JournalError::from)? < 2 * reserve
+            && self.disk.available_bytes(&self.home).map_err(JournalError::from)? / 2 < kept_bytes
         {
             self.journals().try_for_each(TrackedJournal::free_kept)?;
         }
-        let mut short = false;
-        for (group, stream) in &mut self.streams {
-            // The journal's directory exists only after the first commit.
-            if stream.reported > 0 || stream.reported_full {
-                let free = self.disk.available_bytes(&(self.dir)(*group));
-                let is_short = free.map_err(JournalError::from)? < reserve;
-                let should = is_short || stream.full;
-                match should {
-                    // This repeats, since the watcher may have restarted.
-                    true => Self::tell(*group, &self.subscribers, Room::Full, ctx.name()),
-                    false if stream.reported_full => {
-                        Self::tell(*group, &self.subscribers, Room::Free, ctx.name());
-                    }
-                    false => {}
-                }
-                stream.reported_full = should;
-            }
-            short |= stream.reported_full;
-        }
-        if short {
-            ctx.set_timer(JournalTimer::Look, SPACE_CHECK_INTERVAL);
+        // The directory exists only after the first commit.
+        if self.streams.values().any(|stream| stream.reported > 0 || stream.reported_full) {
+            let free = self.disk.available_bytes(&self.home).map_err(JournalError::from)?;
+            self.tell_watchers(free, ctx);
         }
         Ok(())
+    }
+
+    fn tell_watchers(&mut self, free_bytes: u64, ctx: &mut Context<Self>) {
+        let (now, reserve) = (ctx.node().uptime(), RESERVE_SEGMENTS * self.options.segment_bytes);
+        let is_full = disk_ledger(ctx.node()).measured(free_bytes, reserve, now);
+        for (group, stream) in &mut self.streams {
+            let was_full = std::mem::replace(&mut stream.reported_full, is_full || stream.full);
+            // This repeats, since the watcher may have restarted.
+            if stream.reported_full {
+                Self::tell(*group, &self.subscribers, Room::Full, ctx.name());
+                ctx.set_timer(JournalTimer::Look, SPACE_CHECK_INTERVAL);
+            } else if was_full {
+                Self::tell(*group, &self.subscribers, Room::Free, ctx.name());
+            }
+        }
     }
 
     fn tell(group: GroupId, subscribers: &JournalSubscribers, room: Room, me: Name) {

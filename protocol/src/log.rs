@@ -200,6 +200,10 @@ pub enum Request {
     },
 }
 
+/// An [`Event::Chosen`] ends with the entry that reaches this size, so that its receiver can take a checkpoint there.
+#[doc(hidden)]
+pub const CHOSEN_BYTES_MAX: usize = 1 << 20;
+
 /// A chosen log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {

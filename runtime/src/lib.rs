@@ -29,6 +29,7 @@ mod busy_links;
 mod busy_nodes;
 mod clock;
 mod context;
+mod disk_ledger;
 mod driver;
 mod durable_actor;
 mod gate;
@@ -65,12 +66,18 @@ pub use wire::{DecodeError, Directory, Envelope, Inbox, Link, PeerSender, Peers,
 pub mod internal {
     pub use crate::{
         busy_nodes::BusyNodes,
+        disk_ledger::{DiskAccount, DiskLedger, DiskNeeds},
         ledger::{Charge, Kind, Ledger},
     };
 
     /// Locks the ledger of a node's memory.
     pub fn ledger(node: &crate::Node) -> std::sync::MutexGuard<'_, Ledger> {
         node.ledger()
+    }
+
+    /// Locks the ledger of a node's disk space.
+    pub fn disk_ledger(node: &crate::Node) -> std::sync::MutexGuard<'_, DiskLedger> {
+        node.disk_ledger()
     }
 
     /// Locks the list of the nodes that `node` knows to be busy.

@@ -20,6 +20,7 @@ use crate::{
     busy_links::BusyLinks,
     busy_nodes::BusyNodes,
     clock::HybridClock,
+    disk_ledger::DiskLedger,
     gate::Gate,
     ledger::Ledger,
     mailbox::{Inspection, Sender},
@@ -126,6 +127,7 @@ struct Shared {
     hybrid_clock: Arc<HybridClock>,
     busy_links: Arc<BusyLinks>,
     busy_nodes: Mutex<BusyNodes>,
+    disk_ledger: Mutex<DiskLedger>,
     ledger: Mutex<Ledger>,
     command_time: OnceLock<Duration>,
     gate: Gate,
@@ -165,6 +167,7 @@ impl Node {
             hybrid_clock: Arc::default(),
             busy_links: Arc::default(),
             busy_nodes: Mutex::default(),
+            disk_ledger: Mutex::default(),
             ledger: Mutex::default(),
             command_time: OnceLock::new(),
             gate: Gate::default(),
@@ -210,6 +213,10 @@ impl Node {
     /// The links that are carrying a long message.
     pub fn busy_links(&self) -> &Arc<BusyLinks> {
         &self.0.busy_links
+    }
+
+    pub(crate) fn disk_ledger(&self) -> std::sync::MutexGuard<'_, DiskLedger> {
+        self.0.disk_ledger.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     pub(crate) fn busy_nodes(&self) -> std::sync::MutexGuard<'_, BusyNodes> {

@@ -200,7 +200,6 @@ fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
         let mut others = world.servers();
         others.retain(|other| *other != node);
         let client = Client::new(&world, others);
-        // Make the state larger than the space that will remain.
         for key in 0..12 {
             stored(&client, &format!("key{key}"), vec![b'x'; 2000]).await;
         }
@@ -211,6 +210,10 @@ fn checkpoint_aborted_by_a_full_disk_is_retried_later() {
         };
         let before = taken(&world);
         leave(&world, node, Some(10_000));
+        // A short entry makes a change that is larger than the free space, and than the log.
+        let outcome =
+            client.run(quorate_kvserver::Op::command(["setrange", "key0", "80000", "x"])).await;
+        assert_eq!(outcome, Outcome::Done(Reply::Redis(Value::Integer(80_001))));
         for round in 0..10 {
             stored(&client, "more", format!("{round}").repeat(1500)).await;
             let left: Vec<_> = world.disk(node).files();

@@ -20,6 +20,7 @@ use crate::{
     messages::{Fate, Library, Message, Notice, View},
     votes::Votes,
 };
+use quorate_protocol::log::CHOSEN_BYTES_MAX;
 
 /// Maximum entries in one reply to Learn.
 pub(crate) const TAUGHT_ENTRIES_MAX: usize = 512;
@@ -200,13 +201,14 @@ impl Learner {
             return;
         };
         while next < below {
-            let mut batch = vec![];
-            while next < below && batch.len() < CHOSEN_ENTRIES_MAX {
+            let (mut batch, mut bytes) = (vec![], 0);
+            while next < below && batch.len() < CHOSEN_ENTRIES_MAX && bytes < CHOSEN_BYTES_MAX {
                 let Some(value) = self.chosen().get(&next) else {
                     panic!("LEARNER-4: slot {next} is in the chosen prefix, but has no value");
                 };
                 let for_machine = |proposal: &&Proposal| !is_own(proposal.id);
                 let proposal = value.as_ref().filter(for_machine).cloned();
+                bytes += proposal.as_ref().map_or(0, |it| it.command.len());
                 batch.push(Chosen { index: Index(next.0), proposal });
                 next = next.next();
             }

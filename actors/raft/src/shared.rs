@@ -15,6 +15,7 @@ use crate::{
     messages::{Entry, LogIndex, Match, Message, Payload, Record, Term},
     outputs::{Outbound, RaftCore, Timer, to},
 };
+use quorate_protocol::log::CHOSEN_BYTES_MAX;
 
 /// Maximum number of entries delivered to the rsm in one message.
 const CHOSEN_ENTRIES_MAX: usize = 512;
@@ -175,10 +176,13 @@ impl Shared {
             return;
         }
         while next <= through {
-            let mut entries = vec![];
+            let (mut entries, mut bytes) = (vec![], 0);
             let mut log_index = self.log.place_of(next);
             let mut last = log_index;
-            while log_index <= self.commit && entries.len() < CHOSEN_ENTRIES_MAX {
+            while log_index <= self.commit
+                && entries.len() < CHOSEN_ENTRIES_MAX
+                && bytes < CHOSEN_BYTES_MAX
+            {
                 if let Some(Payload::Command(proposal)) =
                     self.log.get(log_index).map(|e| &e.payload)
                 {
@@ -187,6 +191,7 @@ impl Shared {
                         "RAFT-7: {next} is next, but {log_index} would be delivered"
                     );
                     entries.push(Chosen { index: next, proposal: Some(proposal.clone()) });
+                    bytes += proposal.command.len();
                     next = next.next();
                     last = log_index;
                 }

@@ -5,6 +5,7 @@ mod backlog;
 mod catch_up;
 mod checkpoints;
 mod checksums;
+mod compaction;
 pub(crate) mod config;
 mod fetching;
 mod file_events;
@@ -130,7 +131,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 watcher,
                 outbox,
                 mailbox,
-                checkpoints: Checkpoints::new(epochs[0] as u32),
+                checkpoints: Checkpoints::new(epochs[0] as u32, ctx.node()),
                 checksums: Checksums::default(),
                 listener: None,
                 has_notified: false,
@@ -299,7 +300,38 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         }
     }
 
+    /// Takes a checkpoint if that frees space on a tight disk. Returns whether to look again soon.
+    fn watch_disk(&mut self, ctx: &mut Context<Self>) -> bool {
+        let (core, checkpoints) = (self.driver.core(), &mut self.shell.checkpoints);
+        let urge = checkpoints.watch_disk(|| core.machine().statistics().size.1, ctx.uptime());
+        if urge == compaction::Urge::Checkpoint && !ctx.timer_is_set(&Timer::Save) {
+            if checkpoints.last().index.next() == core.next() {
+                // Each checkpoint needs an index of its own.
+                self.step(ctx, RsmCore::request_entry);
+            }
+            self.save(ctx);
+            self.shell.checkpoints.hurry(&self.shell.ports);
+        }
+        urge != compaction::Urge::None
+    }
+
+    /// Handles the held events, as far as the disk allows. Returns whether to look at that again soon.
+    fn release_held(&mut self, ctx: &mut Context<Self>) -> bool {
+        loop {
+            let needs_space = self.watch_disk(ctx);
+            if self.shell.checkpoints.compaction.holds_entries() {
+                return true;
+            }
+            let Some(event) = self.held.pop_ready() else {
+                self.fetch_slice();
+                return needs_space;
+            };
+            self.on_engine(event, ctx);
+        }
+    }
+
     fn watch_files(&mut self, ctx: &mut Context<Self>) {
+        let needs_space = self.backlog.is_none() && self.release_held(ctx);
         self.replay(ctx);
         self.shell.checkpoints.charge_log(&self.shell.ports);
         let loading =
@@ -311,6 +343,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             bound.update(self.shell.checkpoints.last().index, loading, ctx.name(), ctx.uptime());
         }
         let is_busy = self.backlog.is_some()
+            || needs_space
             || loading != Loading::No
             || self.spool.is_needed()
             || self.shell.checkpoints.saving().is_some();

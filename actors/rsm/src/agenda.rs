@@ -11,7 +11,7 @@ pub(crate) struct Agenda {
     pub(crate) tick: bool,
     /// Have all replicas compute a checksum.
     pub(crate) checksum: bool,
-    /// Show an archive that nothing has happened up to now.
+    /// Only add an entry. It shows an archive that nothing has happened up to now.
     pub(crate) stamp: bool,
 }
 

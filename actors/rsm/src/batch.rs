@@ -90,6 +90,12 @@ impl<C> Batch<C> {
     pub fn commands(&self) -> impl Iterator<Item = &C> {
         self.requests.iter().map(|request| &request.command)
     }
+
+    /// The client and the serial of each command.
+    #[doc(hidden)]
+    pub fn ids(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.requests.iter().map(Request::id)
+    }
 }
 
 /// A client, and the serial of one of its commands.

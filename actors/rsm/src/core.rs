@@ -185,8 +185,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// The credit to announce, if one is due and may enter the log.
     fn credit_news(&self, now: Duration) -> Option<u64> {
-        let may_enter =
-            self.level() >= FeatureLevel::ONE_STORE && !self.is_full && !self.is_stopped;
+        let may_enter = self.level() >= FeatureLevel::ONE_STORE && !self.is_stopped;
         self.credit.news(now).filter(|_| may_enter)
     }
 
@@ -212,6 +211,14 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     /// Sets the stamp of the batches that the next step makes. All nodes of a store that `is_archived` can read stamps.
     pub fn set_stamp(&mut self, stamp_ms: u64, is_archived: bool) {
         (self.stamp_ms, self.is_archived) = (stamp_ms, is_archived);
+    }
+
+    /// Proposes an empty batch, unless a batch is under way.
+    pub(crate) fn request_entry(&mut self, out: &mut Out<Self>) {
+        if self.own.under_way() == 0 {
+            self.agenda.stamp = true;
+            self.pump(out);
+        }
     }
 
     /// Proposes a batch for its stamp.
@@ -735,7 +742,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
                     Self::answer_all(self.own.withdraw(M::Policy::frees_room), &Outcome::Full, out);
                 }
             }
-            Inbound::Raise(level) if level <= self.level() || self.is_full => {}
+            Inbound::Raise(level) if level <= self.level() => {}
             Inbound::Raise(level) => {
                 self.agenda.level = level;
                 self.pump(out);

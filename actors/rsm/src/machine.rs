@@ -22,7 +22,9 @@ pub(crate) use self::snapshot::NoParts;
 pub use self::{
     effects::{Context, Effects, Garbage, Input},
     policy::{Admission, Answer, Policy},
-    snapshot::{Decoder, Layout, OpenImage, Part, Plan, RestoreError, Section, decode_whole},
+    snapshot::{
+        Decoder, Layout, OpenImage, Part, Plan, RestoreError, Section, Space, decode_whole,
+    },
 };
 pub use crate::sessions::Caller;
 

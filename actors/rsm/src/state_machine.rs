@@ -52,8 +52,13 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         0
     }
 
-    /// Whether a command only deletes data. Such commands are accepted while the log has any space
-    /// left, so that clients can free space.
+    /// Whether a local read hands data to another group. It is refused while the disk has to free space first.
+    #[doc(hidden)]
+    fn moves_data(_command: &Self::Command) -> bool {
+        false
+    }
+
+    /// Whether a command is accepted when the disks are full, as those must be that lead to free space.
     fn frees_room(_command: &Self::Command) -> bool {
         false
     }
@@ -343,6 +348,10 @@ impl<M: StateMachine> Policy<M> for Adapter {
 
     fn reply_weigher(command: &M::Command) -> Option<fn(&M::Reply) -> usize> {
         M::reply_weigher(command)
+    }
+
+    fn moves_data(command: &M::Command) -> bool {
+        M::moves_data(command)
     }
 
     fn frees_room(command: &M::Command) -> bool {

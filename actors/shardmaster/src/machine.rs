@@ -192,6 +192,11 @@ impl StateMachine for ShardMaster {
         command.is_read()
     }
 
+    /// Further nodes are a way out of full disks.
+    fn frees_room(_: &Command) -> bool {
+        true
+    }
+
     fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
         let is_about_plan = matches!(command, Command::Revise { .. } | Command::Set(_));
         is_about_plan.then_some((FeatureLevel::GROWTH, Reply::Refused(Refusal::NoPlan)))

@@ -1,7 +1,7 @@
 //! Lets a command that holds up its connection share its round with the requests that have arrived behind it.
 
 use bytes::Bytes;
-use quorate_clerk::Outcome;
+use quorate_clerk::{Outcome, Refusal};
 use quorate_kvserver::{Op, Reply, commands, internal::chain};
 use quorate_protocol::FeatureLevel;
 
@@ -106,7 +106,11 @@ impl Connection {
                 replies.into_iter().map(|reply| Shape::Whole.answer(Outcome::Done(reply))).collect()
             }
             // A full store refuses only some of them.
-            Outcome::Done(Reply::Error(_)) if !is_acl(&links[0].1) => vec![],
+            Outcome::Done(Reply::Error(_)) | Outcome::Refused(Refusal::DiskFull)
+                if !is_acl(&links[0].1) =>
+            {
+                vec![]
+            }
             other => vec![Shape::Whole.answer(other); links.len()],
         };
         links.drain(answers.len()..).rev().for_each(|(_, args)| self.ahead.push_front(Ok(args)));

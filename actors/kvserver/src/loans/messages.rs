@@ -113,6 +113,7 @@ pub(super) struct Order {
 
 /// The result of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "released programs build the variants")]
 pub(super) enum Execution {
     /// The operation is committed.
     Done {

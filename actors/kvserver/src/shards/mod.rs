@@ -226,12 +226,17 @@ impl StateMachine for Machine {
         may_be_long.then_some(Reply::weight)
     }
 
+    fn moves_data(command: &Command) -> bool {
+        matches!(command, Command::Piece { .. })
+    }
+
     fn frees_room(command: &Command) -> bool {
         match command {
-            Command::Op(op) => op.call().is_some_and(RedisCall::only_removes),
-            // Lent keys must come back, and a backup must be possible.
-            Command::Evict(_) | Command::Loan { .. } | Command::Cut(_) => true,
-            _ => false,
+            Command::Op(op) => !op.calls().any(adds_data),
+            // It would rewrite the keys that it moves.
+            Command::Regroup { .. } => false,
+            // Lent keys must come back, a backup must be possible, and shards must move to further nodes.
+            _ => true,
         }
     }
 
@@ -538,4 +543,11 @@ impl StateMachine for Machine {
     fn restore() -> Restore<Self> {
         MachineRestore::decoder().into()
     }
+}
+
+/// Whether a command may need more disk space. Those that only move an element do not, and workers take their jobs with them.
+fn adds_data(call: &RedisCall) -> bool {
+    const MOVES: [&str; 4] = ["blmove", "brpoplpush", "lmove", "rpoplpush"];
+    let name = call.command().map_or("", |command| command.name);
+    call.may_grow() && !MOVES.contains(&name) || call.is_script() && !call.is_read
 }

@@ -154,6 +154,7 @@ fn script_text_enters_the_log_once_and_outlasts_a_checkpoint() {
         sizes.push(logged.len());
         saved.save();
         saved.log.machine = saved.restored(1000);
+        saved.run("");
         let reply = saved.log.machine.apply(saved.log.at, decode(&logged).unwrap());
         assert_eq!(reply, Reply::Redis(Value::Integer(count)));
     }

@@ -7,9 +7,14 @@ use quorate_protocol::{
     log::{Index, Position, Request as ToEngine},
     planted_bugs::{Bug, is_planted},
 };
+use quorate_runtime::Node;
 use quorate_snapshots::Message as ToSnapshots;
 
-use super::{ports::Ports, retention::Retention};
+use super::{
+    compaction::{Compaction, Urge},
+    ports::Ports,
+    retention::Retention,
+};
 use crate::{
     checkpoint::{self, Metadata},
     machine::{Layout, Plan, ReplicatedMachine, Section},
@@ -56,6 +61,10 @@ pub(crate) struct Checkpoints {
     images: Vec<Image>,
     /// Whether the next checkpoint may add deltas to them.
     allows_deltas: bool,
+    /// Whether it should merge them all instead, and whether the last one did not fit.
+    merges: bool,
+    is_repeated: bool,
+    pub(crate) compaction: Compaction,
     /// See [`Plan::tag`].
     tag: u32,
     /// The bytes that the last local checkpoint wrote. Its manifest may be larger than its images.
@@ -71,8 +80,11 @@ pub(crate) struct Checkpoints {
 
 impl Checkpoints {
     /// No checkpoints yet. `tag` must be random.
-    pub(crate) fn new(tag: u32) -> Self {
+    pub(crate) fn new(tag: u32, node: &Node) -> Self {
         Checkpoints {
+            merges: false,
+            is_repeated: false,
+            compaction: Compaction::new(node),
             allows_deltas: true,
             tag,
             fresh: vec![],
@@ -255,7 +267,8 @@ impl Checkpoints {
         while self.is_unloading && self.unload(replica, ports) {}
         self.generation_bytes = std::mem::take(&mut self.bytes_since);
         self.grown_bytes = 0;
-        (self.garbage_bytes, self.discards_log, self.is_hurried) = (0, false, false);
+        (self.garbage_bytes, self.discards_log, self.is_hurried) =
+            (0, self.compaction.is_tight(), false);
         if is_planted(Bug::ForgottenBeforeSaved) {
             self.last = position.clone();
             self.discard_log(ports);
@@ -266,7 +279,7 @@ impl Checkpoints {
 
     /// Makes the next checkpoint merge all deltas.
     pub(crate) fn merge_next(&mut self) {
-        self.allows_deltas = false;
+        self.merges = true;
     }
 
     /// Removes the throttle from the checkpoint being written.
@@ -298,11 +311,14 @@ impl Checkpoints {
         };
         // Values in a manifest cannot become cold.
         let inline_bytes_max = if ports.cold.is_some() { 0 } else { ports.config.inline_bytes_max };
-        let has_images = parts.iter().map(|part| part.bytes).sum::<u64>() > inline_bytes_max;
+        let state_bytes = parts.iter().map(|part| part.bytes).sum::<u64>();
+        let has_images = state_bytes > inline_bytes_max;
         self.tag = self.tag.wrapping_add(1);
         let mut plan = Plan {
             previous: self.images.clone(),
-            allows_deltas: std::mem::replace(&mut self.allows_deltas, true) && has_images,
+            allows_deltas: !std::mem::take(&mut self.merges) && self.allows_deltas && has_images,
+            is_repeated: std::mem::take(&mut self.is_repeated),
+            space: self.compaction.space(),
             tag: self.tag,
             bytes_max,
             parts: if has_images { parts } else { vec![] },
@@ -311,6 +327,8 @@ impl Checkpoints {
         };
         replica.revise(&mut plan);
         let machine = replica.machine();
+        let size = machine.statistics().size.1;
+        self.compaction.on_planned(plan.space, size, state_bytes.max(size));
         plan.resolve_parts(|part| machine.snapshot(Section::Part(part)));
         let Plan { kept, mut fresh, .. } = plan;
         self.fresh = fresh.iter().map(|(part, index, _)| (*part, *index)).collect();
@@ -334,6 +352,8 @@ impl Checkpoints {
         ports: &Ports,
     ) {
         if let Some(position) = self.saving.take_if(|saving| saving.index == index) {
+            self.allows_deltas = true;
+            self.compaction.on_ended(true, now);
             (self.taken, self.written_bytes) = (self.taken + 1, written_bytes);
             ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
             // Under load, the entries appended during a checkpoint already cover the lag of a
@@ -360,6 +380,24 @@ impl Checkpoints {
         was_saving
     }
 
+    /// Notes that a checkpoint did not fit. Returns whether it was the one being written.
+    pub(crate) fn on_full(&mut self, index: Index, ports: &Ports) -> bool {
+        let was_saving = self.saving.take_if(|saving| saving.index == index).is_some();
+        if was_saving {
+            self.is_repeated = true;
+            self.discard_log(ports);
+        }
+        was_saving
+    }
+
+    /// Updates the ledger of the disk, and returns whether that needs a checkpoint.
+    pub(crate) fn watch_disk(&mut self, size: impl FnOnce() -> u64, now: Duration) -> Urge {
+        if self.saving.is_none() && self.compaction.is_saving() {
+            self.compaction.on_ended(false, now);
+        }
+        self.compaction.observe(self.bytes_since, size, now)
+    }
+
     /// Notes that images are gone, because a fetched manifest has replaced the local one of the same index.
     pub(crate) fn forget_images(&mut self, gone: &[Image]) {
         self.images.retain(|image| !gone.contains(image));
@@ -379,7 +417,7 @@ impl Checkpoints {
     pub(crate) fn on_installed(&mut self, position: Position, images: Vec<Image>) {
         (self.kept_from, self.saving) = (position.index.next(), None);
         (self.last, self.images) = (position, images);
-        (self.bytes_since, self.garbage_bytes) = (0, 0);
+        (self.bytes_since, self.garbage_bytes, self.is_repeated) = (0, 0, false);
     }
 
     /// Discards the log that the newest checkpoint covers, as soon as that is durable.
@@ -399,7 +437,8 @@ impl Checkpoints {
         }
     }
 
-    pub(crate) fn report(&self, status: Status) -> Status {
+    pub(crate) fn report(&self, mut status: Status) -> Status {
+        status.figures.extend(self.compaction.figures());
         Status {
             checkpointed: self.last.index.0,
             log_bytes: self.bytes_since,

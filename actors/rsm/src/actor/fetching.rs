@@ -14,13 +14,13 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
 };
-use quorate_runtime::{AsideTo, Context, Sender};
+use quorate_runtime::{AsideTo, Context, Sender, internal::disk_ledger};
 
 use super::{RsmActor, held_events::entries_of, mailbox::Message};
 use crate::{
     batch::Batch,
     cold_reads::DiskWork,
-    machine::ReplicatedMachine,
+    machine::{Policy, ReplicatedMachine},
     messages::{Answers, Outcome},
 };
 
@@ -91,21 +91,32 @@ impl<M: ReplicatedMachine> RsmActor<M> {
 
     fn answer_peek(&self, Peek { commands, reply }: Peek<M>, ctx: &Context<Self>) {
         let (core, now) = (self.driver.core(), ctx.uptime());
-        let answer = |(token, command)| (token, Outcome::Done(core.peek(&command, now)));
+        let answer = |(token, command)| match M::Policy::moves_data(&command)
+            && disk_ledger(ctx.node()).holds_moves(now)
+        {
+            true => (token, Outcome::Full),
+            false => (token, Outcome::Done(core.peek(&command, now))),
+        };
         reply.send(ctx.name(), commands.into_iter().map(answer).collect());
     }
 
     /// Returns an event of the engine, unless it has to wait.
     pub(super) fn hold(&mut self, event: Event) -> Option<Event> {
+        let may_pass =
+            |it: &Self| it.held.is_empty() && !it.shell.checkpoints.compaction.holds_entries();
         if self.shell.ports.cold.is_none() {
-            return Some(event);
+            if may_pass(self) {
+                return Some(event);
+            }
+            self.held.push(event, true);
+            return None;
         }
         let Some(event) = self.held.admit(event, self.shell.ports.slice_bytes()) else {
             self.fetch_slice();
             return None;
         };
         let blocks = self.missing_blocks(entries_of(&event));
-        if blocks.is_empty() && self.held.is_empty() {
+        if blocks.is_empty() && may_pass(self) {
             return Some(event);
         }
         let number = self.held.push(event, blocks.is_empty());
@@ -115,7 +126,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         None
     }
 
-    fn fetch_slice(&mut self) {
+    pub(super) fn fetch_slice(&mut self) {
         let (mut blocks, mut first) = (vec![], None);
         for event in self.held.next_slice(self.shell.ports.slice_bytes()) {
             blocks.append(&mut self.missing_blocks(entries_of(&event)));
@@ -167,10 +178,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             }
             Ok(Pinning(Fetched::Entries(number), _pins)) => {
                 self.held.set_ready(number);
-                while let Some(event) = self.held.pop_ready() {
-                    self.on_engine(event, ctx);
-                }
-                self.fetch_slice();
+                self.release_held(ctx);
             }
         }
         self.watch_files(ctx);

@@ -86,7 +86,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 self.save(ctx)
             }
             // The disk is full. The log is kept until a retry succeeds.
-            FileEvent::Failed { id, .. } if checkpoints.abandon(Index(id)) => {
+            FileEvent::Failed { id, .. } if checkpoints.on_full(Index(id), ports) => {
                 if let Some(values) = self.driver.core_mut().cold_values() {
                     // The journal needs the space of the images that were written.
                     values.abandon_unloading();
@@ -164,7 +164,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let former = std::mem::replace(self.driver.core_mut(), core);
         let (is_full, leader) = (former.is_full(), former.leader());
         ports.files(FilesMessage::Drop(Box::new(former)));
-        (*checkpoints, *listener) = (Checkpoints::new(epochs[0] as u32), None);
+        (*checkpoints, *listener) = (Checkpoints::new(epochs[0] as u32, ctx.node()), None);
         let backlog = self.backlog.insert(Backlog::new(ports.config.waiting_max));
         // The engine reports only changes.
         for event in std::iter::once(Event::Role { leader }).chain(self.held.release()) {

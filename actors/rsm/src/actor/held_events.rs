@@ -1,4 +1,4 @@
-//! The engine's events that wait for cold values, or behind one that does.
+//! The engine's events that wait for cold values or for room on the disk, or behind one that does.
 //!
 //! A long run of entries is cut into slices, and each takes a turn at the fetcher. So its values fit the cache, and the
 //! engine on the same thread can vote in between.

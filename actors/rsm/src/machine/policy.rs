@@ -20,8 +20,12 @@ pub trait Policy<M: ReplicatedMachine> {
         None
     }
 
-    /// Whether a command only deletes data. Such commands are accepted while the log has any space
-    /// left, so that clients can free space.
+    /// Whether a local read hands data to another group. It is refused while the disk has to free space first.
+    fn moves_data(_command: &M::Command) -> bool {
+        false
+    }
+
+    /// Whether a command is accepted when the disks are full, as those must be that lead to free space.
     fn frees_room(_command: &M::Command) -> bool {
         false
     }

@@ -59,6 +59,26 @@ pub struct Plan {
     pub fresh: Vec<(u32, u64, Writer)>,
     /// `Some` if values may become cold.
     pub open: Option<OpenImage>,
+    /// Whether the last plan did not fit on the disk. `previous` then holds the state as of the one before.
+    pub is_repeated: bool,
+    /// The disk space for rewriting older data.
+    pub space: Space,
+}
+
+/// What a checkpoint may spend on rewriting older data, and what the machine has made of that.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Space {
+    /// The most that it may rewrite without need. `None` means no limit.
+    pub room_bytes: Option<u64>,
+    /// Whether the disk is nearly full, so that freeing space is worth more writes.
+    pub is_tight: bool,
+    /// From the machine: what it rewrites.
+    pub merging_bytes: u64,
+    /// From the machine: the room that would let it free more.
+    pub lacking_bytes: Option<u64>,
+    /// From the machine: the most that it has to rewrite at once. `None` means its whole state.
+    pub step_bytes: Option<u64>,
 }
 
 /// Returns the handle of the image with this part number and index.

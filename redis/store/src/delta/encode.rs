@@ -20,6 +20,8 @@ use crate::{
 pub struct Delta {
     state: Snapshot,
     places: Box<dyn Iterator<Item = (Place, Vec<Entry>)> + Send>,
+    /// The hash slots whose former deletions do not count.
+    cleared: Vec<u16>,
     /// The remaining entries of the current place, and its originals.
     entries: VecDeque<Entry>,
     originals: Vec<Entry>,
@@ -34,8 +36,9 @@ pub struct Delta {
 
 impl Store {
     /// Returns the delta of a region, given its changes. Copies one pointer per hash slot.
-    pub fn delta(&self, region: usize, changes: Unsaved) -> Delta {
+    pub fn delta(&self, region: usize, mut changes: Unsaved) -> Delta {
         Delta {
+            cleared: std::mem::take(&mut changes.cleared),
             state: self.part(units_of_region(region)),
             // They are sorted when the first chunk is needed.
             places: Box::new(iter::once(changes).flat_map(Unsaved::into_places)),
@@ -141,6 +144,12 @@ impl Delta {
 
     /// A group remembers few deletions, so each delta repeats all those of its region.
     fn put_deletions(&self, out: &mut Vec<u8>) {
+        for at in &self.cleared {
+            put_record(out, DELETIONS, |out| {
+                out.put_u16_le(*at);
+                out.put_u64_le(0);
+            });
+        }
         for (slot, at) in self.state.slots.iter().zip(self.state.first..) {
             let Some(slot) = slot.as_ref().filter(|slot| slot.lost > Version(0)) else { continue };
             put_record(out, DELETIONS, |out| {

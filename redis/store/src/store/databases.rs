@@ -18,6 +18,9 @@ static FIGURES: LazyLock<Vec<[String; 2]>> = LazyLock::new(|| {
         .collect()
 });
 
+/// The part of the data that a checkpoint may have to rewrite after a flush.
+const REWRITTEN_PART_MAX: u64 = 8;
+
 /// One database's number of keys, those with a deadline, and a bit for each hash slot that has some.
 #[derive(Clone, Debug)]
 struct Index {
@@ -225,15 +228,17 @@ impl Store {
             self.name_changes("", "");
             return held.iter().for_each(|entry| drop(self.remove(entry.address())));
         }
-        // The next checkpoint writes what is less: the deletions, or the keys that stay.
-        let is_minor =
-            database.is_some_and(|it| 2 * self.databases.counts(it)[0] < self.totals.keys);
+        // The next checkpoint writes the deletions, unless little stays. A full disk has room only for that much.
+        let tables = slots.iter().flat_map(|at| &self.slots[*at]).flat_map(|slot| slot.databases());
+        let flushed = tables.filter(|(one, _)| database.is_none_or(|it| it == *one));
+        let staying = self.totals.bytes - flushed.map(|(_, totals)| totals.bytes).sum::<u64>();
+        let is_minor = staying > self.totals.bytes / REWRITTEN_PART_MAX;
         let (numbering, level) = (self.numbering().clone(), self.level);
         for at in slots {
             let gone = self.change(at, |slot| slot.flush(database, &numbering, level));
             self.mark_slot_dirty(at);
             match is_minor {
-                true => self.unsaved.note_removed(at, gone.hashes()),
+                true => self.unsaved.note_removed(at, &gone, false),
                 false => self.unsaved.forget(at),
             }
             self.note_many();

@@ -707,7 +707,7 @@ impl Store {
         let cut = |at: usize| {
             self.suspended[at] = false;
             let slot = self.slots[at].take()?;
-            self.unsaved.forget(at);
+            self.unsaved.note_removed(at, &slot, true);
             self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());
             self.databases.subtract(at, &slot);

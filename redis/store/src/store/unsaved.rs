@@ -36,6 +36,8 @@ pub struct Unsaved {
     places: Vec<Place>,
     recent: [Option<Place>; RECENT],
     originals: BTreeMap<Place, Originals>,
+    /// The hash slots that have left the store with their deletions.
+    pub(crate) cleared: Vec<u16>,
     obsolete_bytes: u64,
     is_changed: bool,
 }
@@ -61,6 +63,22 @@ impl Unsaved {
                 self.originals.remove(&place).filter(|originals| originals.position == first);
             (place, saved.map(|originals| originals.entries).unwrap_or_default())
         })
+    }
+
+    /// A copy that keeps no collection in memory.
+    fn without_originals(&self) -> Unsaved {
+        let (places, cleared) = (self.places.clone(), self.cleared.clone());
+        Unsaved { places, cleared, originals: BTreeMap::new(), ..*self }
+    }
+
+    /// Appends the changes that came later.
+    fn followed_by(mut self, mut later: Unsaved) -> Unsaved {
+        later.originals.values_mut().for_each(|one| one.position += self.places.len());
+        self.places.append(&mut later.places);
+        self.cleared.append(&mut later.cleared);
+        let obsolete_bytes = self.obsolete_bytes + later.obsolete_bytes;
+        let is_changed = self.is_changed || later.is_changed;
+        Unsaved { places: self.places, cleared: self.cleared, obsolete_bytes, is_changed, ..later }
     }
 
     /// Records a change to the collections at a place. Returns the memory that it takes, or `None` if none is worth it.
@@ -106,6 +124,8 @@ impl Unsaved {
 pub(super) struct UnsavedRegions {
     /// Empty before the first checkpoint. `None` if a region's changes are unknown.
     regions: Vec<Option<Unsaved>>,
+    /// The changes that were taken last, in case their checkpoint does not fit on the disk.
+    taken: Vec<Option<Unsaved>>,
     /// The growth of the record that has not been reported yet.
     memory_bytes: u64,
 }
@@ -120,10 +140,16 @@ impl UnsavedRegions {
         self.of(slot).into_iter().for_each(|region| region.is_changed = true);
     }
 
-    /// Records that the keys with these hashes have left a hash slot.
-    pub(super) fn note_removed(&mut self, slot: usize, hashes: impl Iterator<Item = u32>) {
+    /// Records that the keys of `gone` have left a hash slot. `is_cleared` says that its deletions have too.
+    pub(super) fn note_removed(&mut self, slot: usize, gone: &Slot, is_cleared: bool) {
         let Some(region) = self.of(slot) else { return };
-        self.memory_bytes += hashes.map(|hash| region.note((slot as u16, hash), None)).sum::<u64>();
+        let at = slot as u16;
+        let places = region.originals.range((at, 0)..=(at, u32::MAX)).map(|(place, _)| *place);
+        Vec::from_iter(places).iter().for_each(|place| drop(region.originals.remove(place)));
+        region.cleared.extend(is_cleared.then_some(at));
+        region.obsolete_bytes += gone.totals().bytes;
+        region.is_changed = true;
+        self.memory_bytes += gone.hashes().map(|hash| region.note((at, hash), None)).sum::<u64>();
     }
 
     /// Gives up on the region of a hash slot. The next checkpoint rewrites it.
@@ -144,7 +170,16 @@ impl Store {
         let mut taken = std::mem::replace(&mut self.unsaved.regions, regions);
         self.unsaved.memory_bytes = 0;
         taken.resize(REGIONS, None);
+        let copy = |region: &Option<Unsaved>| region.as_ref().map(Unsaved::without_originals);
+        self.unsaved.taken = taken.iter().map(copy).collect();
         taken
+    }
+
+    /// Adds the changes that were taken last, because they were not saved.
+    pub fn put_back_unsaved(&mut self) {
+        let UnsavedRegions { regions, taken, .. } = &mut self.unsaved;
+        let both = std::mem::take(taken).into_iter().zip(std::mem::take(regions));
+        *regions = both.map(|(former, later)| Some(former?.followed_by(later?))).collect();
     }
 
     /// Returns how much memory the record has gained, once that is at least `bytes_min`. A checkpoint frees it.
