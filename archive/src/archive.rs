@@ -17,7 +17,9 @@ use serde::{
 
 use crate::{
     ARCHIVE_FORMAT, ArchiveError, BaseName, Damage, Key, Place, Sealer, SegmentName, Timeline,
+    error::is_done,
     names::{BASES, LOG, PARTS},
+    recent::Recent,
 };
 
 const MARKER: &str = "archive.json";
@@ -141,6 +143,7 @@ pub struct Archive {
     marker: Marker,
     sealer: Sealer,
     pub(crate) pager: Option<Arc<dyn Pager>>,
+    recent: Arc<Recent>,
 }
 
 fn read_marker(place: &dyn Place) -> Result<Marker, ArchiveError> {
@@ -177,7 +180,7 @@ impl Archive {
                 // Every file is bound to all of the marker, so a change to it cannot go unnoticed.
                 let Marker { format, id, owner, cluster, engine, .. } = &marker;
                 let sealer = Sealer::new(&format!("{format} {id} {owner} {cluster} {engine}"), key);
-                Ok(Archive { place, marker, sealer, pager: None })
+                Ok(Archive { place, marker, sealer, pager: None, recent: Arc::default() })
             }
         }
     }
@@ -214,7 +217,8 @@ impl Archive {
             place.put(MARKER, format!("{text}\n").as_bytes())?;
         }
         let archive = Archive::open(place, key)?;
-        archive.probe(id)?;
+        // The days of a full directory may be lowered.
+        is_done(archive.probe(id))?;
         Ok(archive)
     }
 
@@ -281,6 +285,8 @@ impl Archive {
         (timeline, group): (Timeline, GroupId),
         segment: &Segment,
     ) -> Result<u64, ArchiveError> {
+        let joined = self.place.is_remote().then(|| self.recent.add((timeline, group), segment));
+        let segment = joined.as_ref().and_then(Option::as_ref).unwrap_or(segment);
         self.put(&format!("{}/{}", timeline.dir(group, LOG), segment.name()), &encode(segment))
     }
 

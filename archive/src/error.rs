@@ -112,3 +112,11 @@ pub enum Damage {
     #[error("was changed, or comes from another archive")]
     Changed,
 }
+
+/// Turns the failure of a write to a full directory into `false`.
+pub(crate) fn is_done(result: Result<(), ArchiveError>) -> Result<bool, ArchiveError> {
+    match result {
+        Err(ArchiveError::Disk(error)) if error.is_full() => Ok(false),
+        result => result.map(|()| true),
+    }
+}

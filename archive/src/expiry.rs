@@ -11,6 +11,7 @@ use quorate_protocol::{
 use crate::{
     Archive, ArchiveError, Span, Timeline,
     catalog::Catalog,
+    error::is_done,
     names::{BASES, LOG, PARTS, sortable},
     place::in_order,
 };
@@ -78,18 +79,20 @@ impl Archive {
                 cuts.push((*group, Some(base.index)));
             }
         }
-        // Readers must know that the files are not lost.
-        if kept_ms > catalog.kept_ms {
-            self.keep_from(catalog.timeline, kept_ms)?;
-        }
+        // Readers must know that the files are not lost. A full place takes that note only once they are gone.
+        let note = || self.keep_from(catalog.timeline, kept_ms);
+        let is_noted = kept_ms <= catalog.kept_ms || is_done(note())?;
         cuts.into_iter().try_for_each(|(group, base)| self.cut((catalog.timeline, group), base))?;
+        if !is_noted {
+            note()?;
+        }
         Ok(kept_ms)
     }
 
     fn remove_timeline(&self, catalog: &Catalog) -> Result<(), ArchiveError> {
         self.place.remove(&catalog.timeline.witness())?;
         if !catalog.chains.is_empty() {
-            self.keep_from(catalog.timeline, NOTHING_KEPT)?;
+            is_done(self.keep_from(catalog.timeline, NOTHING_KEPT))?;
         }
         catalog.chains.keys().try_for_each(|group| self.cut((catalog.timeline, *group), None))?;
         self.remove_before(&catalog.timeline.kept_dir(), None)

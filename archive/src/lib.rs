@@ -28,11 +28,13 @@
 mod archive;
 mod bridge;
 mod catalog;
+mod credentials;
 mod error;
 mod expiry;
 mod history;
 mod names;
 mod place;
+mod recent;
 mod replay;
 mod restore;
 mod s3;

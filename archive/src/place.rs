@@ -9,7 +9,10 @@ use std::{
 use quorate_persistence::{Disk, DiskError, disk::TEMP_PREFIX};
 use serde::{Deserialize, Serialize};
 
-use crate::{ArchiveError, Bucket, S3};
+use crate::{ArchiveError, Bucket, S3, credentials::Source};
+
+const NO_CREDENTIALS: &str = "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+    AWS_SHARED_CREDENTIALS_FILE, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN";
 
 /// A store of whole files. Names have `/` between their parts. All calls block.
 pub trait Place: Send + Sync {
@@ -47,7 +50,7 @@ pub enum Location {
     S3(Bucket),
 }
 
-fn variable(names: &[&str]) -> Option<String> {
+pub(crate) fn variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
@@ -70,12 +73,11 @@ impl Location {
             return Ok(Location::Directory(whole.ok_or(invalid)?.components().collect()));
         };
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let lacking = ArchiveError::Location(
-            "S3 needs credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-        );
-        let (key_id, secret) = variable(&["AWS_ACCESS_KEY_ID"])
-            .zip(variable(&["AWS_SECRET_ACCESS_KEY"]))
-            .ok_or(lacking)?;
+        let fixed = variable(&["AWS_ACCESS_KEY_ID"]).zip(variable(&["AWS_SECRET_ACCESS_KEY"]));
+        let token = variable(&["AWS_SESSION_TOKEN"]).filter(|_| fixed.is_some());
+        let renewed = || Source::of_environment("").map(|_| Default::default());
+        let (key_id, secret) =
+            fixed.or_else(renewed).ok_or(ArchiveError::Location(NO_CREDENTIALS))?;
         Ok(Location::S3(Bucket {
             name: name.into(),
             prefix: prefix.trim_matches('/').into(),
@@ -85,7 +87,7 @@ impl Location {
                 .unwrap_or("us-east-1".into()),
             key_id,
             secret,
-            token: variable(&["AWS_SESSION_TOKEN"]),
+            token,
         }))
     }
 
@@ -175,6 +177,9 @@ pub(crate) fn is_between(name: &str, after: &str, before: Option<&str>) -> bool 
 /// How many requests to a remote place run at once.
 const AT_ONCE: usize = 16;
 
+/// How many files wait for their consumer.
+const AHEAD: usize = 4;
+
 /// Maps `items` in their order, several at once if the place is remote. The work is done as the iterator advances.
 pub(crate) fn in_order<'a, T: Sync, R: Send + 'a>(
     place: &dyn Place,
@@ -197,7 +202,7 @@ pub(crate) fn ahead<T: Send, R>(
     consume: impl FnOnce(mpsc::IntoIter<T>) -> R,
 ) -> R {
     std::thread::scope(|scope| {
-        let (send, made) = mpsc::sync_channel(AT_ONCE);
+        let (send, made) = mpsc::sync_channel(AHEAD);
         scope.spawn(move || items.try_for_each(|item| send.send(item).ok()));
         consume(made.into_iter())
     })

@@ -13,7 +13,12 @@ use ureq::{
 };
 use url::Url;
 
-use crate::{ArchiveError, Place, place::is_between, seal::FILE_BYTES_MAX};
+use crate::{
+    ArchiveError, Place,
+    credentials::{self, Source},
+    place::is_between,
+    seal::FILE_BYTES_MAX,
+};
 
 /// How long a signed request is valid.
 const SIGNED_FOR: Duration = Duration::from_secs(900);
@@ -24,6 +29,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause before the second attempt. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
+const NO_SOURCE: &str = "the node has no credentials: give each node AWS_SHARED_CREDENTIALS_FILE, or AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN";
+
 /// A prefix in a bucket, and the credentials for it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -32,11 +39,11 @@ pub struct Bucket {
     pub name: String,
     /// The prefix, without a slash at either end.
     pub prefix: String,
-    /// The URL of the service; `None` for Amazon's.
+    /// The URL of the service; `None` for Amazon's. Its host may begin with `{bucket}.`.
     pub endpoint: Option<String>,
     /// The region.
     pub region: String,
-    /// The id of the access key.
+    /// The id of the access key. If it is empty, each process renews the credentials that its own variables name.
     pub key_id: String,
     /// The secret of the access key.
     pub secret: String,
@@ -62,7 +69,7 @@ impl fmt::Debug for Bucket {
 pub struct S3 {
     agent: Agent,
     bucket: rusty_s3::Bucket,
-    credentials: Credentials,
+    credentials: Source,
     prefix: String,
     attempts: u32,
 }
@@ -85,19 +92,19 @@ impl S3 {
         if !prefix.is_empty() && prefix.split('/').any(|part| ["", ".", ".."].contains(&part)) {
             return Err(ArchiveError::Location("the prefix has an empty part, `.` or `..`"));
         }
+        let hosted = endpoint.as_ref().and_then(|it| it.split_once("://{bucket}."));
         // Amazon's certificates do not cover a bucket with a dot in a host name.
-        let in_host = endpoint.is_none() && !name.contains('.');
+        let in_host = hosted.is_some() || endpoint.is_none() && !name.contains('.');
         let style = if in_host { UrlStyle::VirtualHost } else { UrlStyle::Path };
+        let endpoint = hosted.map(|(scheme, rest)| format!("{scheme}://{rest}")).or(endpoint);
         let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+        let renewed = key_id.is_empty().then(|| Source::of_environment(&region)).flatten();
+        let credentials = renewed.unwrap_or(Source::Fixed(credentials::of(key_id, secret, token)));
         let invalid =
             || ArchiveError::Location("the endpoint must be a URL with http:// or https://");
         let endpoint = Url::parse(&endpoint).map_err(|_| invalid())?;
         let agent = agent(endpoint.scheme() == "https");
         let bucket = rusty_s3::Bucket::new(endpoint, style, name, region).map_err(|_| invalid())?;
-        let credentials = match token {
-            Some(token) => Credentials::new_with_token(key_id, secret, token),
-            None => Credentials::new(key_id, secret),
-        };
         let prefix = if prefix.is_empty() { prefix } else { prefix + "/" };
         Ok(S3 { agent, bucket, credentials, prefix, attempts })
     }
@@ -110,11 +117,11 @@ impl S3 {
     fn request(
         &self,
         (doing, name): (&'static str, &str),
-        send: impl Fn() -> Result<Response<Body>, ureq::Error>,
+        send: impl Fn(&Credentials) -> Result<Response<Body>, ureq::Error>,
     ) -> Result<Option<Vec<u8>>, ArchiveError> {
-        let mut attempt = 0;
+        let (mut attempt, mut credentials) = (0, self.credentials.get(false)?);
         loop {
-            let answer = send().and_then(|mut answer| {
+            let answer = send(&credentials).and_then(|mut answer| {
                 let body = answer.body_mut().with_config().limit(FILE_BYTES_MAX).read_to_vec()?;
                 Ok((answer.status().as_u16(), body))
             });
@@ -126,7 +133,13 @@ impl S3 {
                 Ok((status, body)) => {
                     let (code, message) = (element(&body, "Code"), element(&body, "Message"));
                     let why = format!("status {status} {code} {message}").trim_end().to_string();
-                    (status >= 500 || [408, 429].contains(&status), why)
+                    let is_refused = [400, 401, 403].contains(&status);
+                    if is_refused && credentials.key().is_empty() {
+                        return Err(ArchiveError::Location(NO_SOURCE));
+                    }
+                    let next = self.credentials.get(is_refused)?;
+                    let is_renewed = std::mem::replace(&mut credentials, next) != credentials;
+                    (is_renewed || status >= 500 || [408, 429].contains(&status), why)
                 }
                 Err(error) if error.to_string().contains("UnknownIssuer") => {
                     (false, format!("{error}; name its CA in SSL_CERT_FILE, for the nodes too"))
@@ -146,7 +159,7 @@ impl S3 {
     }
 }
 
-fn agent(is_encrypted: bool) -> Agent {
+pub(crate) fn agent(is_encrypted: bool) -> Agent {
     let trusted = is_encrypted.then(|| rustls_native_certs::load_native_certs().certs);
     let trusted = trusted.iter().flatten().map(|one| Certificate::from_der(one).to_owned());
     let roots = match Vec::from_iter(trusted) {
@@ -172,7 +185,7 @@ fn agent(is_encrypted: bool) -> Agent {
 }
 
 /// The start of an element's text in an error's body; empty if there is none.
-fn element(body: &[u8], name: &str) -> String {
+pub(crate) fn element(body: &[u8], name: &str) -> String {
     let body = String::from_utf8_lossy(&body[..body.len().min(4096)]);
     let rest = body.split_once(&format!("<{name}>")).map_or("", |(_, rest)| rest);
     rest.chars().take_while(|c| *c != '<').filter(|c| !c.is_control()).take(200).collect()
@@ -183,17 +196,23 @@ impl Place for S3 {
         let object = self.object(name);
         // Without it, SeaweedFS stores an empty object if the sender dies before the body.
         let checksum = BASE64_STANDARD.encode(Md5::digest(bytes));
-        let mut put = self.bucket.put_object(Some(&self.credentials), &object);
-        put.headers_mut().insert("content-md5", &checksum);
-        let url = put.sign(SIGNED_FOR);
-        let send = || self.agent.put(url.as_str()).header("content-md5", &checksum).send(bytes);
+        let send = |credentials: &Credentials| {
+            let mut put = self.bucket.put_object(Some(credentials), &object);
+            put.headers_mut().insert("content-md5", &checksum);
+            self.agent
+                .put(put.sign(SIGNED_FOR).as_str())
+                .header("content-md5", &checksum)
+                .send(bytes)
+        };
         self.request(("write", name), send).map(drop)
     }
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>, ArchiveError> {
         let object = self.object(name);
-        let url = self.bucket.get_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
-        self.request(("read", name), || self.agent.get(url.as_str()).call())
+        self.request(("read", name), |credentials| {
+            let url = self.bucket.get_object(Some(credentials), &object).sign(SIGNED_FOR);
+            self.agent.get(url.as_str()).call()
+        })
     }
 
     fn list(
@@ -205,16 +224,17 @@ impl Place for S3 {
         let prefix = if dir.is_empty() { self.prefix.clone() } else { self.object(dir) + "/" };
         let (mut names, mut token) = (vec![], None::<String>);
         loop {
-            let mut list = self.bucket.list_objects_v2(Some(&self.credentials));
-            list.with_prefix(prefix.as_str());
-            list.with_delimiter("/");
-            match token.take() {
-                Some(token) => list.with_continuation_token(token),
-                None if !after.is_empty() => list.with_start_after(format!("{prefix}{after}")),
-                None => {}
-            }
-            let url = list.sign(SIGNED_FOR);
-            let body = self.request(("list", dir), || self.agent.get(url.as_str()).call())?;
+            let body = self.request(("list", dir), |credentials| {
+                let mut list = self.bucket.list_objects_v2(Some(credentials));
+                list.with_prefix(prefix.as_str());
+                list.with_delimiter("/");
+                match &token {
+                    Some(token) => list.with_continuation_token(token),
+                    None if !after.is_empty() => list.with_start_after(format!("{prefix}{after}")),
+                    None => {}
+                }
+                self.agent.get(list.sign(SIGNED_FOR).as_str()).call()
+            })?;
             let page =
                 ListObjectsV2::parse_response(&String::from_utf8_lossy(&body.unwrap_or_default()));
             let page = page.map_err(|error| ArchiveError::Service {
@@ -241,8 +261,11 @@ impl Place for S3 {
 
     fn remove(&self, name: &str) -> Result<(), ArchiveError> {
         let object = self.object(name);
-        let url = self.bucket.delete_object(Some(&self.credentials), &object).sign(SIGNED_FOR);
-        self.request(("remove", name), || self.agent.delete(url.as_str()).call()).map(drop)
+        let send = |credentials: &Credentials| {
+            let url = self.bucket.delete_object(Some(credentials), &object).sign(SIGNED_FOR);
+            self.agent.delete(url.as_str()).call()
+        };
+        self.request(("remove", name), send).map(drop)
     }
 
     fn is_remote(&self) -> bool {
@@ -258,6 +281,18 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn bucket_is_in_the_host_only_if_the_endpoint_says_so() {
+        for (endpoint, url) in
+            [("{bucket}.s3.test", "http://b.s3.test/"), ("b.test", "http://b.test/b/")]
+        {
+            let endpoint = Some(format!("http://{endpoint}"));
+            let bucket =
+                Bucket { name: "b".into(), region: "r".into(), endpoint, ..Bucket::default() };
+            assert_eq!(S3::new(&bucket, 1).unwrap().bucket.base_url().as_str(), url);
+        }
+    }
 
     #[test]
     fn upload_states_its_checksum_before_its_body() {

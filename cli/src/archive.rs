@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::{Args as ClapArgs, Subcommand};
-use quorate_archive::{KEEP_MS_MIN, Setting, State, Status};
+use quorate_archive::{KEEP_MS_MIN, Location, Setting, State, Status};
 use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
@@ -187,13 +187,26 @@ fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
     Ok(now)
 }
 
+fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
 fn start(node: &str, (place, keep_ms, access): (&Path, Option<u64>, &Access), json: bool) -> Done {
     let (location, key, before) = (access.location(place)?, access.key()?, status(node)?);
     let keep_ms = keep_ms.or(before.place.map(|_| before.keep_ms)).unwrap_or(KEEP_MS);
+    if matches!(&location, Location::S3(bucket) if bucket.token.is_some()) {
+        warn(
+            "AWS_SESSION_TOKEN will expire, and the archive then stops. The nodes renew credentials only from \
+             AWS_SHARED_CREDENTIALS_FILE or AWS_WEB_IDENTITY_TOKEN_FILE",
+        );
+    }
     let setting = Setting::new(location, key, keep_ms);
     let setting = serde_json::to_vec(&setting)
         .map_err(|_| Failure::usage("the place must be valid UTF-8"))?;
-    ask(node, &[b"START", &setting])?;
+    let (_, warning) = ask(node, &[b"START", &setting])?;
+    if !warning.is_empty() {
+        warn(&String::from_utf8_lossy(&warning));
+    }
     let status = await_now(node, "the archive is started; waiting for its first copy", json)?;
     judge(&status, json, State::Starting)
 }

@@ -1,14 +1,15 @@
 //! `quorate export`: writes an RDB file for Redis or Valkey, from a running store or a backup.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs::File,
-    io::{BufWriter, Write},
+    io::{self, BufReader, BufWriter, Seek, Write},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
-use quorate_kvserver::{Server, commands::scripts::portability::try_loading};
+use quorate_kvserver::{KeyRecord, Object, Server, commands::scripts::portability::try_loading};
 use quorate_rdb::{Survey, Writer};
 use serde_json::json;
 
@@ -20,7 +21,7 @@ use crate::{
     output::{self, say, thousands},
     pipe,
     progress::Progress,
-    records::{Backup, each_record},
+    records::{Backup, Found, Part, each_record},
 };
 
 #[derive(Debug, ClapArgs)]
@@ -120,18 +121,44 @@ fn export(args: Args) -> Done {
     // The version goes into the header, so find it first. The lowest possible version loads on the
     // most servers.
     let (mut survey, mut unusual) = (Survey::default(), None);
-    let (heading, keys) = each_record(
-        (&backup, name),
-        |_, _| true,
-        Progress::new("checked", 0, json),
-        |record| {
-            survey.add(&record.object);
-            if unusual.is_none() && survey.depends_on_padding() {
-                unusual = Some(record.key.clone());
+    let mut note = |record: &KeyRecord| {
+        survey.add(&record.object);
+        if unusual.is_none() && survey.depends_on_padding() {
+            unusual = Some(record.key.clone());
+        }
+    };
+    // Streams, strings and hashes with deadlines are encoded as a whole.
+    let mut whole = BTreeSet::new();
+    let (all, none) = (|_, _: &[u8]| true, |_, _: &[u8]| false);
+    let (heading, keys) =
+        each_record((&backup, name), (all, none), Progress::new("checked", 0, json), |found| {
+            match found {
+                Found::Key(record) => note(&record),
+                Found::Part(Part { head, pair, .. }) => {
+                    whole.extend(
+                        Object::elements_of(&pair)
+                            .is_none()
+                            .then(|| (head.database, head.key.to_vec())),
+                    );
+                }
             }
             Ok(())
-        },
-    )?;
+        })?;
+    let is_whole = |database, key: &[u8]| whole.contains(&(database, key.to_vec()));
+    if !whole.is_empty() {
+        each_record(
+            (&backup, name),
+            (is_whole, all),
+            Progress::new("checked", 0, json),
+            |found| {
+                if let Found::Key(record) = found {
+                    note(&record);
+                }
+                Ok(())
+            },
+        )?;
+    }
+    let mut spools = Spools { beside: &new_file, open: BTreeMap::new() };
     let server = server_for(server, &survey, unusual.as_deref())?;
     let libraries = if no_functions { &[][..] } else { &heading.libraries };
     libraries.iter().try_for_each(|text| check_library(text, server))?;
@@ -140,9 +167,15 @@ fn export(args: Args) -> Done {
         let mut writer = Writer::for_server(file, server, &survey, libraries).map_err(unwritten)?;
         each_record(
             (&backup, name),
-            |_, _| true,
+            (all, is_whole),
             Progress::new("exported", keys, json),
-            |record| writer.push(&record).map_err(unwritten),
+            |found| {
+                match found {
+                    Found::Key(record) => writer.push(&record),
+                    Found::Part(part) => spools.add(&part, &mut writer),
+                }
+                .map_err(unwritten)
+            },
         )?;
         let needs = writer.needs();
         writer.finish().map(|()| needs).map_err(unwritten)
@@ -160,6 +193,34 @@ fn export(args: Args) -> Done {
     say(&text).map_err(|error| {
         Failure::of_file(&out, format!("done, but the result cannot be printed: {error}"))
     })
+}
+
+/// The elements of each group's large collection. They wait in a temporary file, since their number has to precede them.
+struct Spools<'a> {
+    beside: &'a NewFile,
+    open: BTreeMap<u32, (File, usize)>,
+}
+
+impl Spools<'_> {
+    fn add(&mut self, part: &Part<'_>, writer: &mut Writer<impl Write>) -> io::Result<()> {
+        let changed = || io::Error::other("the backup has changed meanwhile");
+        let (kind, count, elements) = Object::elements_of(&part.pair).ok_or_else(changed)?;
+        let (mut file, before) = match self.open.remove(&part.group) {
+            Some(open) => open,
+            None => (self.beside.temporary()?, 0),
+        };
+        file.write_all(&elements)?;
+        if !part.is_last {
+            self.open.insert(part.group, (file, before + count));
+            return Ok(());
+        }
+        file.rewind()?;
+        writer.push_elements(
+            part.head,
+            (kind, before + count),
+            BufReader::with_capacity(1 << 20, file),
+        )
+    }
 }
 
 /// Takes a backup into an anonymous temporary file.

@@ -13,6 +13,8 @@ pub struct HybridClock {
     latest_ms: AtomicU64,
     /// The agreed time at which this node started; 0 if there is none yet.
     started_ms: AtomicU64,
+    /// The wall time of the last [`HybridClock::step`].
+    stepped_ms: AtomicU64,
 }
 
 impl HybridClock {
@@ -54,6 +56,16 @@ impl HybridClock {
         self.latest_ms()
     }
 
+    /// Gives the next events a later stamp than `stamp_ms`, which is the present one. Constant steps must not let the clock
+    /// run away, so it takes one in a millisecond, and none if it is far ahead.
+    pub fn step(&self, stamp_ms: u64, wall_ms: u64) {
+        if self.stepped_ms.swap(wall_ms, SeqCst) != wall_ms
+            && stamp_ms < wall_ms + Self::SKEW_MS_MAX / 2
+        {
+            self.observe(stamp_ms + 1);
+        }
+    }
+
     /// Notes the stamp of another node.
     pub fn observe(&self, stamp_ms: u64) {
         if self.is_on.load(SeqCst) && stamp_ms > self.latest_ms.load(SeqCst) {
@@ -83,6 +95,18 @@ mod tests {
         clock.set_on(false);
         clock.set_on(true);
         assert_eq!(clock.stamp(10, || 0), 10);
+    }
+
+    #[test]
+    fn step_separates_two_events_of_one_millisecond_and_stays_near_the_wall_clock() {
+        let clock = HybridClock::default();
+        clock.set_on(true);
+        clock.agree(vec![50]);
+        (0..9).for_each(|_| clock.step(clock.stamp(50, || 0), 50));
+        assert_eq!(clock.stamp(50, || 0), 51);
+        clock.observe(4000);
+        clock.step(4000, 51);
+        assert_eq!(clock.latest_ms(), 4000);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use quorate_archive::{Span, State, Status};
 use quorate_protocol::GroupId;
 use quorate_runtime::Context;
 
-use crate::Archiver;
+use crate::{Archiver, tail::Tail};
 
 /// The archive is behind if its newest moment is older than this.
 const LAG_MS_MAX: u64 = 10_000;
@@ -72,8 +72,22 @@ impl Archiver {
         };
         if status.state == State::Behind && status.problems.is_empty() {
             let lags = |group: &&GroupId| status.now_ms > self.end_ms(**group) + LAG_MS_MAX;
-            let problem =
-                |group| format!("{group} is not archived any further: see `quorate status`");
+            let problem = |group: &GroupId| {
+                let mut reports = self.others(now).filter_map(|(_, it)| it.groups.get(group));
+                let has_new =
+                    |tail: &Tail| now < tail.grown_at + Duration::from_millis(LAG_MS_MAX / 2);
+                let waits = match self.tails.get(group) {
+                    Some(tail) => has_new(tail) && self.group_report(*group, now).has_next,
+                    None => reports.any(|it| it.has_next && it.is_leader),
+                };
+                match waits {
+                    true => format!(
+                        "{} does not take the entries of {group}: it does not answer, or is too slow",
+                        setting.location
+                    ),
+                    false => format!("{group} is not archived any further: see `quorate status`"),
+                }
+            };
             status.problems = self.awaited(now).iter().filter(lags).map(problem).collect();
         }
         status.problems.extend(self.clock_problems(ctx));

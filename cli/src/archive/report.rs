@@ -24,8 +24,6 @@ use crate::{
 
 /// By default the log goes back this far from the newest moment.
 const DAY_MS: u64 = 86_400_000;
-/// The advice goes back this far before a change. The parts of a transaction may have earlier stamps in other groups.
-const MARGIN_MS: u64 = 1000;
 /// A moment that lies further in the future shows a wrong clock.
 const AHEAD_MS_MAX: u64 = 10_000;
 
@@ -213,9 +211,9 @@ pub(super) fn log(
     let found =
         archive.changes(since_ms..=until_ms, (chosen, limit as usize), &mut replay_progress(json));
     let (changes, count) = found.map_err(|error| failure(&place, error))?;
-    let as_json = |Change { stamp_ms, what, database, key, .. }: &Change| {
+    let as_json = |Change { stamp_ms, what, database, key, before_ms, .. }: &Change| {
         let key = key.as_ref().map(|key| output::bytes(key));
-        json!({ "at": time::show(*stamp_ms), "at_ms": stamp_ms, "what": what, "database": database.number(), "key": key })
+        json!({ "at": time::show(*stamp_ms), "at_ms": stamp_ms, "before": time::show(*before_ms), "what": what, "database": database.number(), "key": key })
     };
     let row = |Change { stamp_ms, what, database, key, .. }: &Change| {
         let key = key.as_ref().map_or("(many)".into(), |key| output::bytes(key).to_string());
@@ -233,7 +231,7 @@ pub(super) fn log(
             table(&["time", "change", "db", "key"], &Vec::from_iter(changes.iter().map(row))),
             format!(
                 "To go back before the last of them, restore --at {}",
-                time::show(last.stamp_ms.saturating_sub(MARGIN_MS))
+                time::show(last.before_ms)
             ),
         ],
     };

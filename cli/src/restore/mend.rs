@@ -11,9 +11,9 @@ use std::{
 
 use bytes::Bytes;
 use quorate_client::Value;
-use quorate_kvserver::{Database, HashSlot, KeyRecord};
+use quorate_kvserver::{Database, HashSlot, KeyRecord, Pair};
 use quorate_rdb::{Item, decode_dump};
-use quorate_tools::records::storing;
+use quorate_tools::records::{storing, storing_part};
 use serde_json::{Value as Json, json};
 
 use super::{
@@ -26,7 +26,7 @@ use crate::{
     exit::{Done, Failure, Kind},
     output::{bytes as shown, say, thousands},
     progress::Progress,
-    records::{Backup, each_record},
+    records::{Backup, Found, Part, each_record},
 };
 
 /// A larger key of the store counts as different, because reading it would hold up other clients.
@@ -70,6 +70,8 @@ struct Mender<'a> {
     kept: Vec<String>,
     /// What a dry run reports as JSON.
     changes: Vec<Json>,
+    /// The fate of each group's large collection.
+    large: BTreeMap<u32, Fate>,
 }
 
 /// Restores the chosen keys of a backup, and reports the result.
@@ -81,12 +83,23 @@ pub(super) fn run(
 ) -> Done {
     let begun = clock::now();
     let total = count((backup, path), choice, json)?;
-    let mut mender =
-        Mender { choice, link, json, counts: BTreeMap::new(), kept: vec![], changes: vec![] };
+    let mut mender = Mender {
+        choice,
+        link,
+        json,
+        counts: BTreeMap::new(),
+        kept: vec![],
+        changes: vec![],
+        large: BTreeMap::new(),
+    };
     let mut batches: BTreeMap<Database, (Vec<KeyRecord>, usize)> = BTreeMap::new();
     let progress = Progress::new(if choice.is_dry { "compared" } else { "restored" }, total, json);
     let takes = |database, key: &[u8]| choice.takes(database, key);
-    each_record((backup, path), takes, progress, |record| {
+    each_record((backup, path), (takes, |_, _: &[u8]| false), progress, |found| {
+        let record = match found {
+            Found::Key(record) => record,
+            Found::Part(part) => return mender.mend_part(&part),
+        };
         let database = choice.into.unwrap_or(record.database);
         let (records, bytes) = batches.entry(database).or_default();
         *bytes += record.key.len() + record.object.bytes();
@@ -105,10 +118,13 @@ pub(super) fn run(
 fn count((backup, path): (&Backup, &Path), choice: &Choice, json: bool) -> Result<u64, Failure> {
     let (mut missing, progress) = (choice.keys.clone(), Progress::new("checked", 0, json));
     let takes = |database, key: &[u8]| choice.takes(database, key);
-    let (_, total) = each_record((backup, path), takes, progress, |record| {
-        missing.remove(&record.key[..]);
-        Ok(())
-    })?;
+    let (_, total) =
+        each_record((backup, path), (takes, |_, _: &[u8]| false), progress, |found| {
+            let (Found::Key(KeyRecord { key, .. })
+            | Found::Part(Part { pair: Pair { key, .. }, .. })) = found;
+            missing.remove(&key[..]);
+            Ok(())
+        })?;
     let lack = match missing.first() {
         Some(key) => format!("no key {}", shown(key)),
         None if total == 0 => "none of the chosen keys".into(),
@@ -138,12 +154,49 @@ impl Mender<'_> {
         let result = self
             .send(database, drafts.iter().map(build), InDoubt::Stop)
             .and_then(|_| self.install(database, &writes));
-        // A draft remains if its key has appeared meanwhile, or after an error.
+        self.remove_drafts(database, &drafts, result)
+    }
+
+    /// Sends a part of a large collection to its draft, and installs that after the last one.
+    fn mend_part(&mut self, part: &Part<'_>) -> Done {
+        let Part { group, head, pair, is_first, is_last, taken_ms } = part;
+        let (database, name) = (self.choice.into.unwrap_or(head.database), draft_name(&head.key));
+        if *is_first {
+            let fate = match self.compare(database, std::slice::from_ref(head))?[0] {
+                // Only the first part was compared.
+                Fate::Equal => self.fate_if_different(),
+                fate => fate,
+            };
+            self.large.insert(*group, fate);
+        }
+        let fate = self.large[group];
+        if self.choice.is_dry || fate > Fate::Overwritten {
+            return if *is_last { self.note(database, head, fate) } else { Ok(()) };
+        }
+        let mut commands = if *is_first { job("UNLINK", &name) } else { vec![] };
+        commands.extend(pair.extras.part.map(|part| {
+            storing_part(&name, (part, pair.value.clone()), head.deadline_ms, Some(*taken_ms))
+        }));
+        match self.send(database, [commands].into_iter(), InDoubt::Stop) {
+            Ok(_) if !is_last => Ok(()),
+            result => {
+                let result = result.and_then(|_| self.install(database, &[(head, fate)]));
+                self.remove_drafts(database, &[head], result)
+            }
+        }
+    }
+
+    /// A draft remains if its key has appeared meanwhile, or after an error.
+    fn remove_drafts(&mut self, database: Database, drafts: &[&KeyRecord], result: Done) -> Done {
         let removals = drafts.iter().map(|record| job("UNLINK", &draft_name(&record.key)));
         match result {
             Err(failure) if failure.kind != Kind::Refused => Err(failure),
             result => result.and(self.ask(database, removals).map(drop)),
         }
+    }
+
+    fn fate_if_different(&self) -> Fate {
+        if self.choice.overwrites { Fate::Overwritten } else { Fate::Kept }
     }
 
     /// Runs jobs that may be repeated.
@@ -173,7 +226,7 @@ impl Mender<'_> {
     fn compare(&mut self, database: Database, records: &[KeyRecord]) -> Result<Vec<Fate>, Failure> {
         let usage =
             |record: &KeyRecord| vec![vec!["MEMORY".into(), "USAGE".into(), record.key.clone()]];
-        let different = if self.choice.overwrites { Fate::Overwritten } else { Fate::Kept };
+        let different = self.fate_if_different();
         let (mut fates, mut page, mut bytes) = (vec![], vec![], 0);
         let (sizes, now_ms) = (self.ask(database, records.iter().map(usage))?, clock::wall_ms());
         for (at, (record, size)) in records.iter().zip(sizes).enumerate() {

@@ -23,11 +23,15 @@ const ASSUMED_BYTES: u64 = 1 << 30;
 
 /// Each group of a replay keeps this part in large collections, and as much in other values.
 const REPLAY_PART: u64 = 32;
+const REPLAY_BYTES_MAX: u64 = 32 << 20;
 
 /// Returns a pager for a replay outside a node. Its file is in `TMPDIR`, or else in `/var/tmp`, since `/tmp` may be memory.
 pub fn scratch() -> Arc<dyn Pager> {
     let dir = env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into());
-    Arc::new(Scratch::new(dir.into(), memory_bytes(&Extras::default()) / REPLAY_PART))
+    Arc::new(Scratch::new(
+        dir.into(),
+        REPLAY_BYTES_MAX.min(memory_bytes(&Extras::default()) / REPLAY_PART),
+    ))
 }
 
 /// Whether the machine or a control group has little memory left.

@@ -1,6 +1,6 @@
 //! Writes a snapshot.
 
-use std::io::{self, Write};
+use std::io::{self, BufRead, Write};
 
 use bytes::{BufMut, Bytes};
 use crc::{Digest, Table};
@@ -123,6 +123,31 @@ impl<W: Write> Writer<W> {
 
     /// Writes a key.
     pub fn push(&mut self, record: &KeyRecord) -> io::Result<()> {
+        let value = record.object.encode_for(self.server);
+        self.begin(record, value[0])?;
+        self.write(&value[1..])
+    }
+
+    /// Writes a key that has `count` elements of the type `kind`, in place of the record's value. See [`Object::elements_of`].
+    #[doc(hidden)]
+    pub fn push_elements(
+        &mut self,
+        record: &KeyRecord,
+        (kind, count): (u8, usize),
+        mut elements: impl BufRead,
+    ) -> io::Result<()> {
+        let mut length = vec![];
+        put_length(&mut length, count);
+        self.begin(record, kind)?;
+        self.write(&length)?;
+        while let bytes @ [_, ..] = elements.fill_buf()? {
+            let length = self.write(bytes).map(|()| bytes.len())?;
+            elements.consume(length);
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, record: &KeyRecord, kind: u8) -> io::Result<()> {
         let mut head = vec![];
         if self.database.replace(record.database) != Some(record.database) {
             head.push(opcode::SELECT);
@@ -132,11 +157,9 @@ impl<W: Write> Writer<W> {
             head.push(opcode::DEADLINE_MS);
             head.put_u64_le(deadline);
         }
-        let value = record.object.encode_for(self.server);
-        head.push(value[0]);
+        head.push(kind);
         put_text(&mut head, &record.key);
-        self.write(&head)?;
-        self.write(&value[1..])
+        self.write(&head)
     }
 
     /// Writes the end and the checksum.

@@ -10,6 +10,7 @@ use crate::{
     CollectionPart, Deadline, Kind, Pair, Server, VALUE_BYTES_MAX,
     commands::{
         dump::{self, DumpValue, Flavor},
+        packed::put_elements,
         packed_streams::depends_on_padding,
     },
     store::{Collection, Hash, Id, Stream, Unix},
@@ -83,6 +84,22 @@ impl Object {
                 DumpValue::Collection(Arc::new(Collection::begin(part, &pair.value, taken_ms)?))
             }
         }))
+    }
+
+    /// Encodes one part of a list, a set, a sorted set or a hash for an RDB file, where it can follow the other parts.
+    /// Returns the type byte, the number of elements, and those. It is `None` for a part that cannot stand alone.
+    #[doc(hidden)]
+    pub fn elements_of(pair: &Pair) -> Option<(u8, usize, Vec<u8>)> {
+        let part = pair.extras.part.filter(|part| !part.has_deadlines(&pair.value))?;
+        let collection =
+            Collection::begin(CollectionPart { from: 0, is_last: true, ..part }, &pair.value, 0)?;
+        if [Kind::String, Kind::Stream].contains(&collection.kind()) {
+            return None;
+        }
+        let (count, mut head, mut bytes) = (collection.items().len(), vec![0], vec![]);
+        rdb::put_length(&mut head, count);
+        put_elements(&mut bytes, &collection);
+        Some((bytes[0], count, bytes.split_off(head.len())))
     }
 
     /// Adds the key's next pair. Returns `None` if it does not continue the value.

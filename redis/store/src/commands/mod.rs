@@ -34,7 +34,7 @@ mod keys;
 mod lcs;
 mod lists;
 mod numbers;
-mod packed;
+pub(crate) mod packed;
 mod packed_hashes;
 pub(crate) mod packed_streams;
 mod polygon;

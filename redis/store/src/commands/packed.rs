@@ -48,7 +48,7 @@ pub(super) fn put_collection(
 }
 
 /// Appends a collection other than a stream or a rope, without field deadlines.
-pub(super) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
+pub(crate) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
     bytes.push(match collection {
         Collection::List(_) => 1,
         Collection::Set(_) => 2,

@@ -29,6 +29,10 @@ impl CollectionPart {
     pub fn is_of_string(&self) -> bool {
         self.form == ROPE_FORM
     }
+
+    pub(crate) fn has_deadlines(&self, items: &[u8]) -> bool {
+        are_deadlines(*self, items)
+    }
 }
 
 impl Collection {
