@@ -133,16 +133,20 @@ spec:
         fsGroup: 700
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      # A second spread constraint would be ignored on machines without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: quorate
+                    app.kubernetes.io/instance: "quorate"
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: quorate
-              app.kubernetes.io/instance: "quorate"
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels:
@@ -161,12 +165,16 @@ spec:
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: POD_IPS, valueFrom: { fieldRef: { fieldPath: status.podIPs } } }
+            - { name: TMPDIR, value: /var/tmp }
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             - { name: QUORATE_CA, value: /etc/quorate/certs/ca.crt }
             - name: QUORATE_PASSWORD
               valueFrom: { secretKeyRef: { name: "quorate", key: password } }
             - name: QUORATE_METRICS_PASSWORD
               valueFrom: { secretKeyRef: { name: "quorate", key: metrics-password, optional: true } }
+            - name: QUORATE_APP_PASSWORD
+              valueFrom: { secretKeyRef: { name: "quorate", key: app-password, optional: true } }
             - name: QUORATE_SETTINGS
               value: ""
           ports:
@@ -188,8 +196,10 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
+            - { name: tmp, mountPath: /var/tmp }
             - { name: certs, mountPath: /etc/quorate/certs, readOnly: true }
       volumes:
+        - { name: tmp, emptyDir: {} }
         - name: certs
           secret:
             secretName: quorate

@@ -138,9 +138,12 @@ fn unusable(path: &Path, error: &io::Error) -> Failure {
 fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
     match (certificate.exists(), fs::read_to_string(&key)) {
-        (true, Ok(text)) => Authority::from_key(&text).map_err(|error| {
-            Failure::usage(format!("{} is not a valid key: {error}", key.display()))
-        }),
+        (true, Ok(text)) => {
+            Authority::from_pem(&fs::read(&certificate).unwrap_or_default(), text.as_bytes())
+                .map_err(|error| {
+                    Failure::usage(format!("{} is not a valid key: {error}", key.display()))
+                })
+        }
         (false, Err(error)) if error.kind() == io::ErrorKind::NotFound => {
             let (authority, kept) = Authority::generate().map_err(Failure::refused)?;
             write(&dir.join("ca"), &kept)?;

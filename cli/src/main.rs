@@ -34,6 +34,7 @@ mod password;
 mod records;
 mod recover;
 mod restore;
+mod rotate_ca;
 mod setup;
 mod shards;
 mod sim;
@@ -137,6 +138,9 @@ enum Command {
     /// Create TLS certificates for a cluster
     #[command(after_help = exit::HELP)]
     Certs(certs::Args),
+    /// Replace the CA with which the nodes issue their certificates
+    #[command(after_help = exit::HELP)]
+    RotateCa(rotate_ca::Args),
     /// Save a point-in-time copy of each group's data to a file
     #[command(after_help = exit::HELP)]
     Backup(backup::Args),
@@ -222,6 +226,7 @@ fn main() -> ExitCode {
         Command::Members(args) => members::run(args),
         Command::Password(args) => password::run(args),
         Command::Certs(args) => certs::run(args),
+        Command::RotateCa(args) => rotate_ca::run(&args),
         Command::Backup(args) => backup::run(args),
         Command::Archive(args) => archive::run(args),
         Command::Restore(args) => restore::run(args),

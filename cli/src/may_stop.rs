@@ -39,8 +39,17 @@ pub(crate) struct Args {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Verdict {
     node: u32,
-    pub(crate) may_stop: bool,
+    may_stop: bool,
     why: Option<String>,
+    #[serde(default, skip_serializing)]
+    harms: Option<bool>,
+}
+
+impl Verdict {
+    /// Whether the stop makes nothing worse. Waiting would not end a state such as full disks.
+    pub(crate) fn is_harmless(&self) -> bool {
+        self.may_stop || self.harms == Some(false)
+    }
 }
 
 /// Asks the debug endpoints at `url` about a node.

@@ -46,6 +46,9 @@ pub(crate) struct Place {
     /// The node's zone. The store keeps the replicas of a key in different zones
     #[arg(long, value_name = "NAME", value_parser = zone)]
     zone: Option<String>,
+    /// Keep values on disk, so that the data may exceed this node's memory
+    #[arg(long)]
+    values_on_disk: bool,
     /// Directory with the files of your own CA: ca.crt, and either ca.key or the node's pair, such as n4.crt and
     /// n4.key [default: certs in --dir]
     #[arg(long, value_name = "DIR")]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args as ClapArgs;
 use quorate_client::Value;
-use quorate_dashboard::GroupStatus;
+use quorate_dashboard::{Ability, GroupStatus, Health};
 use quorate_node::config::NodeConfig;
 use quorate_protocol::FeatureLevel;
 pub(crate) use quorate_tools::status::{Status, ask};
@@ -70,19 +70,39 @@ pub(crate) fn run(args: Args) -> Done {
     let mut rows: Vec<Row> = urls.iter().map(row).collect();
     rows.extend(unnamed(&rows, &urls));
     ask_whether_they_serve(&mut rows, &urls);
+    let mut answering = rows.iter().zip(&urls).filter(|(row, _)| row.answer.is_ok());
+    let health =
+        answering.next().and_then(|(_, url)| http::get::<Health>(url, "/debug/v1/health").ok());
     let text = if json {
         let nodes: Vec<Json> = rows.iter().map(|row| row.to_json(&rows)).collect();
-        json!({ "nodes": nodes }).to_string()
+        json!({ "nodes": nodes, "health": health }).to_string()
     } else {
-        show(&rows)
+        show(&rows) + &health.iter().flat_map(troubles).collect::<String>()
     };
     let _ = output::say(text.trim_end());
     if rows.iter().all(|row| row.answer.is_err()) {
-        let text = "no node answers; specify the nodes with --debug, --node or --dir";
+        let is_refused =
+            |row: &Row| row.answer.as_ref().is_err_and(|it| it.text.contains(" rejected "));
+        let text = match rows.iter().any(is_refused) {
+            true => "the nodes reject the password; see QUORATE_URL and QUORATE_PASSWORD",
+            false => "no node answers; specify the nodes with --debug, --node or --dir",
+        };
         let failure = Failure::unreachable(text);
         return Err(if json { failure.silent() } else { failure });
     }
     Ok(())
+}
+
+/// A line for each group with keys that cannot do everything.
+fn troubles(health: &Health) -> impl Iterator<Item = String> {
+    health.groups.iter().filter(|it| it.has_keys).filter_map(|it| {
+        let what = match it.can {
+            Ability::Read => "refuses writes",
+            Ability::Nothing => "has no majority",
+            _ => "may have no majority",
+        };
+        Some(format!("\ng{} {what}, since {}", it.group, it.why.as_ref()?))
+    })
 }
 
 /// Returns the nodes that the user did not name, queried through a client port or a node of a sharded store.
@@ -270,6 +290,9 @@ impl Row {
                 match status.ready {
                     _ if self.lacks_majority(rows) => "no majority".into(),
                     true if status.full => "disks full".into(),
+                    true if status.groups.iter().any(GroupStatus::is_disk_full) => {
+                        "disk full".into()
+                    }
                     true => "ready".into(),
                     false => "recovering".into(),
                 },

@@ -76,6 +76,7 @@ async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketA
     tune(&stream);
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
     let limit = hub.bounds.handshake_timeout;
+    let distrust = hub.encryption.as_ref().map(|encryption| encryption.tls.distrust());
     let greeted = async {
         let accepted = stream::accept(hub.encryption.as_ref(), stream).await;
         let mut stream = accepted.map_err(|error| Rejection {
@@ -110,7 +111,11 @@ async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketA
     if hub.accept_peer(guest.connection, peer.member.node) {
         guest.peer = Some(peer.member.node);
         decoder.allow(hub.bounds.frame_bytes_max);
-        take_envelopes(&hub, peer, &mut stream, &mut decoder).await;
+        let taken = take_envelopes(&hub, peer, &mut stream, &mut decoder);
+        match distrust {
+            Some(distrust) => tokio::select! { () = taken => {}, () = distrust => {} },
+            None => taken.await,
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 //! A renamed key is read under both names but written under its released name. A node of the
 //! previous version must be able to read the file after a downgrade, and when it joins.
 
+mod archive;
 mod file;
 
 use std::{

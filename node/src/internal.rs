@@ -38,6 +38,13 @@ use crate::{
     },
 };
 
+pub use quorate_dashboard::GroupStatus;
+
+/// What a node reports of its replicas.
+pub async fn status(replicas: &crate::Replicas, node: NodeId) -> Option<Vec<GroupStatus>> {
+    crate::replicas::status::collect(replicas, Name::of_node(node, Role::Outside)).await
+}
+
 /// The gateway and the clerk of a simulated node.
 pub struct Frontend {
     gateway: Mailbox<ToGateway>,

@@ -26,6 +26,7 @@ use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
 };
 
+use crate::host::authority;
 use crate::{
     config::{NodeConfig, NodeFile},
     error::NodeError,
@@ -144,7 +145,10 @@ async fn serve(
 ) -> Result<(), ExitReason> {
     let (version, cluster) = (env!("CARGO_PKG_VERSION"), &file.config.cluster_id);
     tracing::info!(node = file.config.node, %cluster, version, pid = std::process::id(), "the node starts");
-    let resources = Resources { kill, ..open(file)? };
+    if let Some(why) = authority::removal(&file) {
+        return Err(ExitReason::Removed(why));
+    }
+    let resources = Resources { kill, ..open(file.clone())? };
     let ports = ClientPorts::open(&resources)?;
     let (disk, dir) = (resources.disk.clone(), resources.config.dir.clone());
     let (ends, expulsion) = (Mutex::new(()), resources.expulsion.clone());
@@ -182,6 +186,7 @@ async fn serve(
         Some(why) = removals.recv() => {
             node.record_removal().await;
             node.stop().await;
+            authority::delete_secrets(&file);
             return Err(ExitReason::Removed(why));
         }
         () = node.recover() => {}
@@ -208,6 +213,7 @@ async fn serve(
         node.record_removal().await;
     }
     node.stop().await;
+    removed.iter().for_each(|_| authority::delete_secrets(&file));
     removed.map_or(Ok(()), |why| Err(ExitReason::Removed(why)))
 }
 

@@ -201,7 +201,7 @@ impl<'a> Wiring<'a> {
             clerk: actors.clerk.mailbox(),
             gateway: actors.gateway.mailbox(),
             monitor: actors.monitor.mailbox(),
-            archiver: actors.archiver.service(&links, &members),
+            archiver: actors.archiver.service(resources, &links, &members),
             links,
             inboxes: Inboxes::default(),
             link_events,
@@ -401,6 +401,11 @@ impl<'a> Frontend<'a> {
         let (sources, mut extras) = (self.sources(exchange)?, Extras::default());
         (extras.zone, extras.client_port) = (resources.extras.zone.clone(), Some(self.client_port));
         extras.values_on_disk = resources.extras.values_on_disk;
+        let file = NodeFile { config: resources.config.clone(), extras: resources.extras.clone() };
+        extras.authority = resources
+            .encryptions
+            .as_ref()
+            .map(|both| crate::host::authority::changer(file, both.nodes.tls.clone()));
         let archiver = wiring.archiver.clone();
         extras.archive = Some(Arc::new(move || archiver.status()));
         let listener = duplicate(&wiring.ports.debug)?;

@@ -16,7 +16,7 @@ engine: paxos
 # Keys of node.toml for all nodes, as TOML. A change restarts the pods one at a time.
 settings: ""
 
-# A Secret of your own, with `password`, `ca.crt` and `ca.key`. Monitoring also needs `metrics-user`, which is
+# A Secret of your own, with `password`, `app-password`, `ca.crt` and `ca.key`. Monitoring also needs `metrics-user`, which is
 # "metrics", and `metrics-password`. Without one, the chart makes its own, and keeps it when it is uninstalled.
 existingSecret: ""
 
@@ -24,7 +24,8 @@ existingSecret: ""
 archive:
   # Such as s3://bucket/prefix. Without one, the chart starts no archive.
   place: ""
-  keepDays: 7
+  # With 0, a new archive keeps 7 days, and a running one what it does.
+  keepDays: 0
   # The default is Amazon's.
   endpoint: ""
   region: ""

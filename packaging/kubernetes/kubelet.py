@@ -61,7 +61,7 @@ class Pod(threading.Thread):
             folder = WORK / "volumes" / api(f"{CORE}/persistentvolumeclaims/{claim['claimName']}")["spec"]["volumeName"]
         elif source := volume.get("secret"):
             files = {item["path"]: secret(source["secretName"])[item["key"]] for item in source["items"]}
-        else:
+        elif "emptyDir" not in volume:
             bound = {"kind": "Pod", "apiVersion": "v1", "name": self.name, "uid": self.pod["metadata"]["uid"]}
             account = f"{CORE}/serviceaccounts/{self.pod['spec']['serviceAccountName']}/token"
             token = api(account, "POST", {"spec": {"boundObjectRef": bound}})["status"]["token"]
@@ -93,7 +93,7 @@ class Pod(threading.Thread):
             value, source = variable.get("value", ""), variable.get("valueFrom", {})
             if field := source.get("fieldRef"):
                 part, key = field["fieldPath"].split(".")
-                value = self.pod[part][key]
+                value = self.ip if key == "podIPs" else self.pod[part][key]
             elif entry := source.get("secretKeyRef"):
                 value = secret(entry["name"]).get(entry["key"], b"").decode()
             variables[variable["name"]] = value

@@ -1,5 +1,8 @@
 //! `quorate archive`: a store copies its changes to a place, and any moment of it is restored.
 
+mod credentials;
+mod large_keys;
+mod promises;
 mod restarts;
 mod service;
 mod transfers;

@@ -217,5 +217,9 @@ fn diverged_replicas_are_reported() {
         let (code, said, _) =
             run(quorate().args(["doctor", "--config"]).arg(cluster.config_file(0)));
         assert!(code == Some(1) && said.contains("different data at the same index: n3"), "{said}");
+        assert!(said.contains(quorate_tools::members::content::REMEDY));
+        cluster.wipe(2);
+        cluster.start(2);
+        wait_until("the same data", || (content(&cluster) == ["same"; 3]).then_some(()));
     });
 }

@@ -1,6 +1,7 @@
 //! Test suites on real processes, disks and sockets. They mostly wait, so they run in parallel,
 //! each with its own clusters and addresses. All are of the long tier, so `cargo test` builds them only by name.
 
+mod advice;
 mod any_keys;
 mod archive;
 mod backup;
@@ -25,6 +26,7 @@ mod doctor;
 mod encryption;
 mod events;
 mod families;
+mod full_disks;
 mod groups;
 mod growing;
 mod growth;
@@ -56,6 +58,7 @@ mod redis_cluster;
 mod released;
 mod replacing;
 mod resizing;
+mod rotation;
 mod sentinels;
 mod service;
 mod setup;

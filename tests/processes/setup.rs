@@ -17,14 +17,14 @@ use crate::common::{
 };
 
 /// A machine of a cluster.
-struct Machine {
-    dir: PathBuf,
+pub(crate) struct Machine {
+    pub(crate) dir: PathBuf,
     listens: [SocketAddr; 3],
-    process: Option<NodeProcess>,
+    pub(crate) process: Option<NodeProcess>,
 }
 
 impl Machine {
-    fn command(&self, words: &[&str]) -> Command {
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
         let mut command = quorate();
         command.args(words).arg("--json").arg("--dir").arg(&self.dir);
         for (flag, at) in
@@ -35,17 +35,17 @@ impl Machine {
         command
     }
 
-    fn start(&mut self, words: &[&str]) {
+    pub(crate) fn start(&mut self, words: &[&str]) {
         let log = fs::File::create(self.dir.with_extension("log")).unwrap();
         let child = self.command(words).stdout(log.try_clone().unwrap()).stderr(log).spawn();
         self.process = Some(NodeProcess { child: child.unwrap() });
     }
 
-    fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.dir.with_extension("log")).unwrap()
     }
 
-    fn event(&self, name: &str) -> Json {
+    pub(crate) fn event(&self, name: &str) -> Json {
         wait_until(&format!("`{name}` in {:?}", self.dir), || {
             let log = self.log();
             let mut events = log.lines().filter_map(|line| serde_json::from_str::<Json>(line).ok());
@@ -54,20 +54,20 @@ impl Machine {
         })
     }
 
-    fn resp(&self) -> String {
+    pub(crate) fn resp(&self) -> String {
         self.listens[0].to_string()
     }
 }
 
-struct Store {
-    machines: Vec<Machine>,
-    url: String,
-    token: String,
-    dir: TempDir,
+pub(crate) struct Store {
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) url: String,
+    pub(crate) token: String,
+    pub(crate) dir: TempDir,
 }
 
 impl Store {
-    fn found(flags: &[&str]) -> Store {
+    pub(crate) fn found(flags: &[&str]) -> Store {
         let (url, token) = Default::default();
         let mut store = Store { machines: vec![], url, token, dir: TempDir::new().unwrap() };
         let mut first = store.machine("first");
@@ -79,12 +79,12 @@ impl Store {
         store
     }
 
-    fn machine(&self, name: &str) -> Machine {
+    pub(crate) fn machine(&self, name: &str) -> Machine {
         let listens = [(); 3].map(|()| free_address());
         Machine { dir: self.dir.path().join(name), listens, process: None }
     }
 
-    fn join(&mut self, flags: &[&str]) {
+    pub(crate) fn join(&mut self, flags: &[&str]) {
         let mut machine = self.machine(&format!("m{}", self.machines.len()));
         let host = machine.listens[0].ip().to_string();
         machine.start(&[&["join", &self.token, "--advertise", &host], flags].concat());
@@ -92,27 +92,27 @@ impl Store {
         self.machines.push(machine);
     }
 
-    fn three(flags: &[&str]) -> Store {
+    pub(crate) fn three(flags: &[&str]) -> Store {
         let mut store = Store::found(flags);
         (0..2).for_each(|_| store.join(&[]));
         store
     }
 
     /// Runs a line of words with a URL. Returns the exit code, and all that was printed.
-    fn with(&self, url: &str, line: &str) -> (i32, String) {
+    pub(crate) fn with(&self, url: &str, line: &str) -> (i32, String) {
         let mut command = quorate();
         command.args(line.split(' ')).env("QUORATE_URL", url).current_dir(self.dir.path());
         let (code, out, err) = run(&mut command);
         (code.unwrap(), out + &err)
     }
 
-    fn ok(&self, line: &str) -> String {
+    pub(crate) fn ok(&self, line: &str) -> String {
         let (code, said) = self.with(&self.url, line);
         assert_eq!(code, 0, "{line}: {said}");
         said
     }
 
-    fn json(&self, line: &str) -> Json {
+    pub(crate) fn json(&self, line: &str) -> Json {
         serde_json::from_str(&self.ok(&format!("{line} --json"))).unwrap()
     }
 

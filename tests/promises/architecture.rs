@@ -386,6 +386,8 @@ fn only_persistence_touches_files() {
         // The configuration, including certificates, is read before the node exists.
         "node/src/config/file.rs",
         "node/src/host/encryption.rs",
+        // It replaces those certificates.
+        "node/src/host/authority.rs",
         // Process statistics from the OS are not node data.
         "node/src/host/usage.rs",
         // Configurations of a local cluster, values from files.

@@ -159,6 +159,7 @@ fn snippets(name: &str) -> Vec<(String, bool)> {
 /// Commands that no script runs verbatim: page, command prefix, and the test that covers it
 /// instead.
 const OTHERWISE: &[(&str, &str, &str)] = &[
+    ("docs/operate/encryption.md", "quorate rotate-ca", "tests/processes/rotation.rs"),
     ("README.md", "cargo test", "this test is a part of it"),
     ("docs/operate/archive.md", "", "tests/processes/archive.rs"),
     ("docs/operate/copies.md", "quorate fork", "tests/processes/copies.rs"),

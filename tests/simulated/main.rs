@@ -15,6 +15,7 @@ mod expiry;
 mod full_store;
 mod gateway;
 mod growth;
+mod health;
 mod kvpaxos;
 mod kvraft;
 mod kvraft1;

@@ -1,18 +1,19 @@
 //! Generates the certificates of a cluster.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use quorate_protocol::NodeId;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair as Key, KeyUsagePurpose, date_time_ymd,
+    KeyPair as Key, KeyUsagePurpose, PublicKeyData, date_time_ymd,
 };
-use rustls::pki_types::{ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
 use crate::{
     credentials::{certificates as read_certificates, letters},
     error::TlsError,
     name_of,
+    renaming::{pem, renamed},
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -36,7 +37,13 @@ pub struct KeyPair {
 }
 
 /// Signs the certificates of a cluster's nodes.
-pub struct Authority(Issuer<'static, Key>);
+pub struct Authority {
+    issuer: Issuer<'static, Key>,
+    /// Its certificate, if it was loaded from one.
+    certificate: Option<CertificateDer<'static>>,
+    /// The certificates that lead to the CA before it, for those who trust only that one (PEM).
+    former: String,
+}
 
 /// Derives the CA's parameters from its key, so the key alone is enough to sign again. Each CA has
 /// a distinct name, so a certificate from the wrong CA gets a clear error.
@@ -45,7 +52,8 @@ fn authority(key: &Key) -> CertificateParams {
     let id =
         params.key_identifier(key).iter().take(4).fold(0, |id, byte| id << 8 | u32::from(*byte));
     params.distinguished_name.push(DnType::CommonName, format!("Quorate authority {id:08x}"));
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    // It will sign its successor.
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
@@ -59,7 +67,11 @@ fn hold(params: &mut CertificateParams, lifetime: Duration) {
 
 impl Authority {
     fn of(key: Key) -> Authority {
-        Authority(Issuer::new(authority(&key), key))
+        Authority {
+            issuer: Issuer::new(authority(&key), key),
+            certificate: None,
+            former: String::new(),
+        }
     }
 
     /// Generates a CA. Also returns its certificate and key for the caller to store.
@@ -84,26 +96,67 @@ impl Authority {
         Ok(Authority::of(key))
     }
 
-    /// Loads a CA that any program has made. Its certificate comes first in `certificates`.
+    /// Loads a CA that any program has made. Its certificate is among `certificates`.
     ///
     /// # Errors
-    /// Fails if the certificate or the key is invalid, or if the name of the CA repeats an attribute.
+    /// Fails if the certificate or the key is invalid.
     pub fn from_pem(certificates: &[u8], key: &[u8]) -> Result<Authority, TlsError> {
+        let former = read_certificates(key, "key").unwrap_or_default();
         let key = Key::from_pem(&String::from_utf8_lossy(&letters(key)));
         let key = key.map_err(TlsError::Signing)?;
-        let own = read_certificates(certificates, "ca")?.swap_remove(0);
-        // rcgen keeps one value of each attribute, so its certificates would name another issuer.
-        if let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&own) {
-            let mut seen = BTreeSet::new();
-            if !parsed
-                .subject()
-                .iter_attributes()
-                .all(|part| seen.insert(part.attr_type().as_bytes()))
-            {
-                return Err(TlsError::RepeatedAttribute(parsed.subject().to_string()));
-            }
-        }
-        Issuer::from_ca_cert_der(&own, key).map(Authority).map_err(TlsError::Signing)
+        let mut all = read_certificates(certificates, "ca")?;
+        let is_own = |one: &CertificateDer<'_>| {
+            let parsed = x509_parser::parse_x509_certificate(one);
+            parsed.is_ok_and(|(_, it)| it.public_key().subject_public_key.data == key.der_bytes())
+        };
+        let own = all.swap_remove(all.iter().position(is_own).unwrap_or(0));
+        let issuer = Issuer::from_ca_cert_der(&own, key).map_err(TlsError::Signing)?;
+        Ok(Authority {
+            issuer,
+            certificate: Some(own),
+            former: former.iter().map(|it| pem(it)).collect(),
+        })
+    }
+
+    /// Its certificate, if it was loaded from one (PEM).
+    pub fn certificate(&self) -> Option<String> {
+        self.certificate.as_deref().map(pem)
+    }
+
+    /// Whether it was made by [`Authority::successor`].
+    pub fn is_successor(&self) -> bool {
+        !self.former.is_empty()
+    }
+
+    fn parsed(&self) -> Option<x509_parser::certificate::X509Certificate<'_>> {
+        Some(x509_parser::parse_x509_certificate(self.certificate.as_ref()?).ok()?.1)
+    }
+
+    /// Generates the CA that replaces this one. This one vouches for it, by certificates that follow the new key in its text.
+    ///
+    /// # Errors
+    /// Fails if no randomness is available.
+    pub fn successor(&self) -> Result<KeyPair, TlsError> {
+        let key = Key::generate().map_err(TlsError::Signing)?;
+        let mut params = authority(&key);
+        hold(&mut params, DAY * AUTHORITY_DAYS);
+        let parsed = self.parsed();
+        let own_name = parsed.as_ref().map(|it| it.subject().as_raw());
+        // A CA that may sign no other CA may still sign one of its own name (RFC 5280, 6.1.4).
+        let limit =
+            parsed.as_ref().and_then(|it| it.basic_constraints().ok()??.value.path_len_constraint);
+        let name = own_name.filter(|_| limit == Some(0));
+        let mut make = || {
+            let certificate = renamed(params.self_signed(&key)?.der(), (name, name), &key)?;
+            params.use_authority_key_identifier_extension = true;
+            // Browsers refuse two certificates with one issuer and number.
+            params.serial_number = Some([&[1], &params.key_identifier(&key)[..16]].concat().into());
+            let vouching = params.signed_by(&key, &self.issuer)?;
+            Ok((certificate, renamed(vouching.der(), (own_name, name), self.issuer.key())?))
+        };
+        let (certificate, vouching) = make().map_err(TlsError::Signing)?;
+        let key = key.serialize_pem() + &vouching + &self.certificate().unwrap_or_default();
+        Ok(KeyPair { certificate, key })
     }
 
     /// Issues a certificate for a node that clients reach at these host names and IP addresses.
@@ -139,7 +192,11 @@ impl Authority {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         hold(&mut params, lifetime);
         let key = Key::generate().map_err(TlsError::Signing)?;
-        let signed = params.signed_by(&key, &self.0).map_err(TlsError::Signing)?;
-        Ok(KeyPair { certificate: signed.pem(), key: key.serialize_pem() })
+        let signed = params.signed_by(&key, &self.issuer).map_err(TlsError::Signing)?;
+        let parsed = self.parsed();
+        let issuer = parsed.as_ref().map(|it| it.subject().as_raw());
+        let signed =
+            renamed(signed.der(), (issuer, None), self.issuer.key()).map_err(TlsError::Signing)?;
+        Ok(KeyPair { certificate: signed + &self.former, key: key.serialize_pem() })
     }
 }

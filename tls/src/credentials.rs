@@ -18,6 +18,8 @@ use rustls::{
     version::TLS13,
 };
 
+use tokio::sync::watch;
+
 use crate::{Fingerprint, Handshakes, error::TlsError};
 
 /// The content of the three files, in the PEM format.
@@ -57,12 +59,16 @@ impl Encryption {
 pub struct Tls {
     node: NodeId,
     settings: Arc<RwLock<Settings>>,
+    /// It is signalled when a CA loses the node's trust.
+    distrust: Arc<watch::Sender<()>>,
 }
 
 struct Settings {
     credentials: Credentials,
     expires: Option<u64>,
     authority: Option<Fingerprint>,
+    authority_expires: Option<u64>,
+    trusted: Vec<Fingerprint>,
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
@@ -75,7 +81,7 @@ impl Tls {
     /// Fails if the credentials are invalid. The message includes the remedy.
     pub fn from_credentials(node: NodeId, credentials: Credentials) -> Result<Tls, TlsError> {
         let settings = Settings::new(node, credentials)?;
-        Ok(Tls { node, settings: Arc::new(RwLock::new(settings)) })
+        Ok(Tls { node, settings: Arc::new(RwLock::new(settings)), distrust: Arc::default() })
     }
 
     /// Replaces the credentials and returns whether they changed.
@@ -87,7 +93,12 @@ impl Tls {
             return Ok(false);
         }
         let settings = Settings::new(self.node, credentials)?;
+        let trusts_fewer =
+            self.of(|former| former.trusted.iter().any(|it| !settings.trusted.contains(it)));
         *self.settings.write().unwrap_or_else(PoisonError::into_inner) = settings;
+        if trusts_fewer {
+            self.distrust.send_replace(());
+        }
         Ok(true)
     }
 
@@ -98,6 +109,20 @@ impl Tls {
     /// Returns the certificate's expiry time in Unix seconds, if known.
     pub fn expires(&self) -> Option<u64> {
         self.of(|settings| settings.expires)
+    }
+
+    /// Returns the expiry time of the CA that has signed the certificate. Most clients check that too.
+    pub fn authority_expires(&self) -> Option<u64> {
+        self.of(|settings| settings.authority_expires)
+    }
+
+    /// Ends when the node next stops trusting a CA. The connections that it has accepted until then must go.
+    pub fn distrust(&self) -> impl Future<Output = ()> + use<> {
+        let (mut changes, kept) = (self.distrust.subscribe(), self.distrust.clone());
+        async move {
+            let _ = changes.changed().await;
+            drop(kept);
+        }
     }
 
     /// Returns the fingerprint of the CA that has signed the certificate.
@@ -157,6 +182,8 @@ impl Settings {
             .with_client_auth_cert(certificates, key)
             .map_err(unusable)?;
         Ok(Settings {
+            trusted: Fingerprint::of_pem(authorities)?,
+            authority_expires: self::expires(signer.as_slice()).ok(),
             credentials,
             expires,
             authority: signer.as_ref().map(Fingerprint::of),
@@ -203,10 +230,12 @@ fn signer(
     authorities: &[u8],
 ) -> Result<Option<CertificateDer<'static>>, TlsError> {
     let (own, between) = chain.split_first().ok_or(TlsError::NoCertificate)?;
-    let has_signed = |authority: &CertificateDer<'_>| {
-        verify_by(authority, (own, between), &server_name(node), UnixTime::now()).is_ok()
+    let (all, name) = (certificates(authorities, "ca")?, server_name(node));
+    let by = |between| {
+        all.iter().find(|it| verify_by(it, (own, between), &name, UnixTime::now()).is_ok())
     };
-    Ok(certificates(authorities, "ca")?.into_iter().find(has_signed))
+    // A former CA may vouch for the one that has signed.
+    Ok(by(&[]).or_else(|| by(between)).cloned())
 }
 
 /// Checks that one authority has signed a certificate for `name`.

@@ -17,6 +17,7 @@ mod deprecated;
 mod error;
 mod fingerprint;
 mod handshakes;
+mod renaming;
 mod self_signed;
 
 #[expect(deprecated, reason = "released paths")]

@@ -1,7 +1,7 @@
 //! Tests which credentials a node starts with and which its peers accept.
 
 use quorate_protocol::NodeId;
-use quorate_tls::{Authority, Credentials, KeyPair, Tls, TlsError, is_for};
+use quorate_tls::{Authority, Credentials, KeyPair, Tls, is_for};
 use rcgen::{CertificateParams, DnType};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
@@ -62,13 +62,29 @@ fn restored_ca_issues_certificates_that_the_original_ca_verifies() {
 }
 
 #[test]
-fn a_ca_whose_name_repeats_an_attribute_is_refused_with_the_reason() {
+fn ca_whose_name_repeats_an_attribute_issues_certificates() {
     let (key, mut params) = (rcgen::KeyPair::generate().unwrap(), CertificateParams::default());
     params.distinguished_name.push(DnType::OrganizationalUnitName, "IT");
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), "Db");
-    let certificate = params.self_signed(&key).unwrap().pem();
-    let loaded = Authority::from_pem(certificate.as_bytes(), key.serialize_pem().as_bytes());
+    let own =
+        KeyPair { certificate: params.self_signed(&key).unwrap().pem(), key: key.serialize_pem() };
+    // Its certificate need not come first.
+    let both = Authority::generate().unwrap().1.certificate + &own.certificate;
+    let loaded = Authority::from_pem(both.as_bytes(), own.key.as_bytes()).unwrap();
+    Tls::from_credentials(NodeId(1), credentials(&loaded, &own, 1)).unwrap();
+}
+
+#[test]
+fn successor_is_accepted_by_who_trusts_the_former_ca_but_not_the_reverse() {
+    let load = |pair: &KeyPair| {
+        Authority::from_pem(pair.certificate.as_bytes(), pair.key.as_bytes()).unwrap()
+    };
+    let former = Authority::generate().unwrap().1;
+    let next = load(&former).successor().unwrap();
+    let is_accepted = |issuer, trusted| {
+        Tls::from_credentials(NodeId(1), credentials(&load(issuer), trusted, 1)).is_ok()
+    };
     assert!(
-        matches!(loaded, Err(TlsError::RepeatedAttribute(name)) if name.ends_with("OU=IT, OU=Db"))
+        is_accepted(&next, &next) && is_accepted(&next, &former) && !is_accepted(&former, &next)
     );
 }

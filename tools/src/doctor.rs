@@ -8,20 +8,22 @@ mod archive;
 mod catch_up;
 mod certificates;
 mod cold;
+#[doc(hidden)]
+pub mod cures;
 mod directory;
 mod finding;
+mod health;
 mod links;
 mod load;
 mod machine;
 mod others;
-mod reports;
 mod running;
 mod settings;
-mod zones;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_dashboard::Health;
 use quorate_node::config::{NodeFile, Peer};
 
 pub use self::finding::{Section, show, to_json};
@@ -96,12 +98,16 @@ pub fn examine_remote(address: &str) -> Result<Section, RequestError> {
 
 /// `url` has the debug endpoints of any node that runs.
 fn examine_cluster(own: Option<u32>, nodes: &[Peer], url: Option<&str>) -> Section {
-    let mut findings = others::examine(own, nodes, &url.map(reports::gather).unwrap_or_default());
+    // The doctor reports elsewhere if the node does not answer.
+    let health: Health =
+        url.and_then(|url| http::get(url, "/debug/v1/health").ok()).unwrap_or_default();
+    let mut findings = others::examine(own, nodes, &health);
+    findings.extend(health::judge_disks(&health));
     let behind = url.map(catch_up::examine).unwrap_or_default();
     findings.retain(|finding| behind.is_empty() || finding.text != others::NO_LAG);
     findings.extend(behind);
     findings.extend(url.into_iter().flat_map(links::examine));
-    findings.extend(url.into_iter().flat_map(zones::examine));
+    findings.extend(health::judge_zones(&health));
     findings.extend(url.and_then(archive::examine));
     Section::new("the cluster", None, findings)
 }

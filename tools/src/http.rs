@@ -130,15 +130,21 @@ impl Server {
     }
 
     /// Sends a request. Returns the status and the body.
-    fn send(&self, method: &str, path: &str, limit: Duration) -> Result<(u16, Stream), Error> {
+    fn send(
+        &self,
+        method: &str,
+        (path, body): (&str, &[u8]),
+        limit: Duration,
+    ) -> Result<(u16, Stream), Error> {
         let head =
             [("host", &self.host[..]), ("connection", "close"), ("accept", "application/json")];
         let head =
             head.into_iter().chain(self.authorization.as_deref().map(|it| ("authorization", it)));
-        let head = head.chain((method != "GET").then_some(("content-length", "0")));
+        let length = body.len().to_string();
+        let head = head.chain((method != "GET").then_some(("content-length", &length[..])));
         let request = Request::builder().method(method).uri(path);
         let request = head.fold(request, |request, (name, value)| request.header(name, value));
-        let request = request.body(()).map_err(|error| {
+        let request = request.body(body).map_err(|error| {
             Error::Refused(self.host.clone(), format!("cannot request {path:?}: {error}"))
         })?;
         let connection = self.connect(limit).map_err(|error| self.unreachable(error))?;
@@ -157,8 +163,8 @@ impl Server {
         )
     }
 
-    fn request(&self, method: &str, path: &str) -> Result<Answer, Error> {
-        let (status, body) = self.send(method, path, LIMIT)?;
+    fn request(&self, method: &str, path_and_body: (&str, &[u8])) -> Result<Answer, Error> {
+        let (status, body) = self.send(method, path_and_body, LIMIT)?;
         match io::read_to_string(body.take(ANSWER_BYTES_MAX)) {
             Ok(body) => Ok(Answer { status, body }),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -170,7 +176,7 @@ impl Server {
 
     /// Fetches the JSON at `path`. Any status but 200 is an error.
     pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        let (answer, host) = (self.request("GET", path)?, self.host.clone());
+        let (answer, host) = (self.request("GET", (path, &[]))?, self.host.clone());
         match answer.status {
             200 => serde_json::from_str(&answer.body).map_err(|error| Error::Json(host, error)),
             status => Err(Error::Status(host, status, answer.reason())),
@@ -199,7 +205,15 @@ pub fn get<T: DeserializeOwned>(base: &str, path: &str) -> Result<T, Error> {
 /// # Errors
 /// No valid response arrived.
 pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
-    Server::at(base)?.request(method, path)
+    Server::at(base)?.request(method, (path, &[]))
+}
+
+/// Sends a short body to `path` at `base`.
+///
+/// # Errors
+/// No valid response arrived.
+pub fn post(base: &str, path: &str, body: &[u8]) -> Result<Answer, Error> {
+    Server::at(base)?.request("POST", (path, body))
 }
 
 /// Requests `path` from `base` and returns the body as a stream.
@@ -209,7 +223,7 @@ pub fn request(method: &str, base: &str, path: &str) -> Result<Answer, Error> {
 pub fn stream(base: &str, path: &str) -> Result<Stream, Error> {
     let server = Server::at(base)?;
     let host = server.host.as_str();
-    let (status, body) = server.send("GET", path, STREAM_LIMIT)?;
+    let (status, body) = server.send("GET", (path, &[]), STREAM_LIMIT)?;
     if status == 200 && body.is_chunked() {
         return Ok(body);
     }
@@ -258,7 +272,7 @@ mod tests {
     fn parse(response: &'static [u8]) -> Option<Answer> {
         let request = Request::post("/").header("host", "a:1").header("content-length", "0");
         let (status, body) =
-            exchange(Box::new(Trickle(response)), request.body(()).unwrap()).ok()?;
+            exchange(Box::new(Trickle(response)), request.body(&[][..]).unwrap()).ok()?;
         Some(Answer { status, body: io::read_to_string(body).ok()? })
     }
 

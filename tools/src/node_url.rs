@@ -2,16 +2,17 @@
 
 use std::{fmt, str::FromStr, sync::OnceLock};
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use quorate_tls::{Fingerprint, TlsError};
 use url::Url;
 
-use crate::login;
+use crate::{login, tcp};
 
 /// The environment variable with the URL for all commands.
 pub const VARIABLE: &str = "QUORATE_URL";
 
 const PORT: u16 = 7001;
+const CONNECT: std::time::Duration = std::time::Duration::from_secs(1);
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
 /// The URL of this process. It is set once, before anything connects.
@@ -29,7 +30,7 @@ pub enum Trust {
     Pinned(Fingerprint),
 }
 
-/// `quorate://USER:PASSWORD@HOST:PORT/FINGERPRINT`, or the URL of a Redis.
+/// `quorate://USER:PASSWORD@HOST:PORT/FINGERPRINT`, or the URL of a Redis. Of several hosts, parsing takes the first that answers.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeUrl {
@@ -58,10 +59,43 @@ pub enum UrlError {
     Fingerprint(#[from] TlsError),
 }
 
+/// Escapes the characters of a password that would end the URL's authority.
+fn with_escaped_login(text: &str) -> String {
+    const ENDING: &AsciiSet = &CONTROLS.add(b'/').add(b'#').add(b'?');
+    let parts =
+        text.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
+    parts.map_or(text.into(), |(scheme, (login, rest))| {
+        format!("{scheme}://{}@{rest}", percent_encode(login.as_bytes(), ENDING))
+    })
+}
+
 impl FromStr for NodeUrl {
     type Err = UrlError;
 
     fn from_str(text: &str) -> Result<NodeUrl, UrlError> {
+        let text = with_escaped_login(text);
+        let start =
+            text.rfind('@').map(|at| at + 1).or(text.find("://").map(|at| at + 3)).unwrap_or(0);
+        let end = text[start..].find('/').map_or(text.len(), |at| start + at);
+        let of_host = |host| NodeUrl::of_one_host(&[&text[..start], host, &text[end..]].concat());
+        let mut urls = text[start..end].split(',').map(of_host).collect::<Result<Vec<_>, _>>()?;
+        let address = Vec::from_iter(urls.iter().map(|url| &url.address[..])).join(",");
+        Ok(NodeUrl { address: first_reachable(&address), ..urls.swap_remove(0) })
+    }
+}
+
+/// Chooses among addresses with commas between them: the first that takes a connection, or else the first.
+fn first_reachable(addresses: &str) -> String {
+    let Some((first, _)) = addresses.split_once(',') else { return addresses.into() };
+    addresses
+        .split(',')
+        .find(|address| tcp::connect(address, CONNECT).is_ok())
+        .unwrap_or(first)
+        .into()
+}
+
+impl NodeUrl {
+    fn of_one_host(text: &str) -> Result<NodeUrl, UrlError> {
         let url = Url::parse(text)?;
         let host = url.host_str().filter(|_| url.query().is_none() && url.fragment().is_none());
         let host = host.ok_or(UrlError::Unknown)?;
@@ -129,7 +163,7 @@ impl NodeUrl {
 /// The URL is invalid.
 pub fn address(text: &str) -> Result<String, UrlError> {
     if !text.contains("://") {
-        return Ok(text.into());
+        return Ok(first_reachable(text));
     }
     let url: NodeUrl = text.parse()?;
     url.clone().adopt();
@@ -155,6 +189,15 @@ mod tests {
             assert!(url.to_string().parse::<NodeUrl>().unwrap() == url, "{url}");
         }
         assert_eq!("redis://db/0".parse::<NodeUrl>().unwrap().address, "db:7001");
+    }
+
+    #[test]
+    fn url_may_have_any_password_and_several_hosts() {
+        let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let open = open.local_addr().unwrap().to_string();
+        let url: NodeUrl = format!("redis://me:a/b#c?d@e,f@127.0.0.1:0,{open}/0").parse().unwrap();
+        assert_eq!((&url.address, url.login.unwrap().1), (&open, b"a/b#c?d@e,f".to_vec()));
+        assert_eq!(address(&format!("127.0.0.1:0,{open}")).unwrap(), open);
     }
 
     #[test]

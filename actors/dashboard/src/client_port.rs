@@ -109,11 +109,14 @@ enum Right {
     /// Without it, a backup has no users.
     Users,
     Configure,
+    /// A token may fetch the CA's key too, but not replace it.
+    Authority,
 }
 
 impl Right {
     fn of(method: &Method, path: &str) -> Right {
         match path {
+            "/debug/authority" => Right::Authority,
             _ if ![Method::GET, Method::HEAD].contains(method) => Right::Configure,
             "/debug/backup" => Right::Dump,
             "/debug/placement" => Right::Shards,
@@ -131,12 +134,14 @@ impl Right {
             Right::Dump => &["DUMP"],
             Right::Users => &["ACL", "LIST"],
             Right::Configure => &["CONFIG", "SET"],
+            Right::Authority => &["MEMBERS", "ENROLL"],
         }
     }
 
     fn is_granted(self, user: &User) -> bool {
         traits_of(self.command()).is_some_and(|command| match self {
             Right::Dump => user.may_read_all(command),
+            Right::Authority if !Right::Configure.is_granted(user) => false,
             _ => user.check(command, &[], &[]).is_ok(),
         })
     }
@@ -151,6 +156,11 @@ pub(crate) fn hides_users(request: &HttpRequest) -> bool {
 
 /// Whether a request has come through the client port.
 pub(crate) fn has(request: &ServiceRequest) -> bool {
+    request.conn_data::<Login>().is_some()
+}
+
+/// Like [`has`], for a request that has passed [`check`].
+pub(crate) fn is_logged_in(request: &HttpRequest) -> bool {
     request.conn_data::<Login>().is_some()
 }
 
@@ -183,7 +193,11 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
     }
     let right = Right::of(request.method(), path);
     if !right.is_granted(user) {
-        let keys = if right == Right::Dump { " on all keys" } else { "" };
+        let keys = match right {
+            Right::Dump => " on all keys",
+            Right::Authority => " and CONFIG SET",
+            _ => "",
+        };
         let text = format!("this needs the right to run {}{keys}", right.command().join(" "));
         return Err(Refusal::new(StatusCode::FORBIDDEN, text));
     }

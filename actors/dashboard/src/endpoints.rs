@@ -25,11 +25,12 @@ const ENDPOINTS: [&str; 18] = [
     "GET /readyz",
 ];
 
-const V1_ENDPOINTS: [&str; 8] = [
+const V1_ENDPOINTS: [&str; 9] = [
     "GET /debug/v1/nodes",
     "GET /debug/v1/mailboxes?node=&actor=&last=8",
     "GET /debug/v1/groups?node=&group=",
     "GET /debug/v1/trace?node=&group=&role=&kind=&rate=1000",
+    "GET /debug/v1/health",
     "GET /debug/v1/may-stop?node=",
     "POST /debug/v1/faults/{crash|stall}?actor=&ms=5000",
     "POST /debug/v1/faults/{freeze|kill|wipe}?node=&ms=5000",

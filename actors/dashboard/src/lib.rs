@@ -4,7 +4,8 @@
 //!   GET  /                                   the live page
 //!   GET  /debug/v1/{nodes,mailboxes,groups}  links, mailboxes and logs of all nodes
 //!   GET  /debug/v1/trace                     the steps of all actors, as server-sent events
-//!   GET  /debug/v1/may-stop?node=            200 if every group keeps a majority without that node
+//!   GET  /debug/v1/may-stop?node=            200 if every key stays writable without that node
+//!   GET  /debug/v1/health                    what each group can do, and which nodes and zones may stop
 //!   POST /debug/v1/faults/{fault}            strike any node             (only with faults on)
 //!   GET  /debug/cluster                      the state of all nodes, as their monitors report it
 //!   GET  /debug/actors                       all actors
@@ -68,9 +69,11 @@
 mod access;
 mod answer;
 mod asker;
+mod authority;
 mod backup;
 mod client_port;
 mod endpoints;
+mod health;
 mod inspect;
 mod messages;
 mod metrics;
@@ -86,6 +89,7 @@ mod status;
 
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
 pub use client_port::ClientPort;
+pub use health::{Ability, GroupHealth, Health, NodeHealth, Verdict};
 pub use inspect::{
     ActorMailbox, Answers, Exchange, KindTimes, LinkState, LinkView, Located, LogWindow, Mailboxes,
     NodeAnswer, NodeState, RATE_MAX, RecentMessage, ReplicaView, Replicas, STREAMS_MAX,
@@ -103,3 +107,12 @@ pub use sources::{
     STATUS_TIMEOUT, Sources, TARGET_BYTES_MAX,
 };
 pub use status::{GroupStatus, Members, MovingShard, NodeStatus, Shards};
+
+/// For this project's own crates. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::{
+        authority::{AuthorityChange, AuthorityFiles, ChangeAuthority},
+        health::{Report, Reports},
+    };
+}

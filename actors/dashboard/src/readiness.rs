@@ -1,16 +1,38 @@
 //! Decides whether a node can serve every key. The crate's documentation gives the rule.
 
+use std::collections::BTreeMap;
+
 use quorate_protocol::NodeId;
 use quorate_rsm::Status;
 use serde::Deserialize;
 
-use crate::status::NodeStatus;
+use crate::{health::is_majority, status::NodeStatus};
 
 /// The part of the placement report that locates the keys.
 #[derive(Default, Deserialize)]
 pub(crate) struct Placement {
     groups: Vec<Group>,
     nodes: Vec<Node>,
+    #[serde(default)]
+    pub(crate) zones: BTreeMap<u32, String>,
+}
+
+impl Placement {
+    /// An unsharded store has none, and a node serves without its placement actor.
+    pub(crate) fn of(json: Option<serde_json::Value>) -> Placement {
+        json.and_then(|json| serde_json::from_value(json).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn with_keys(&self) -> impl Iterator<Item = &Group> {
+        self.groups.iter().filter(|group| group.shards > 0)
+    }
+}
+
+/// Which keys a node must serve in order to be ready.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    All,
+    Any,
 }
 
 #[derive(Deserialize)]
@@ -21,8 +43,8 @@ struct Node {
 }
 
 #[derive(Deserialize)]
-struct Group {
-    group: u32,
+pub(crate) struct Group {
+    pub(crate) group: u32,
     nodes: Vec<u32>,
     shards: u32,
 }
@@ -54,22 +76,26 @@ pub(crate) enum NotReady {
 pub(crate) fn check(
     status: &NodeStatus,
     placement: &Placement,
-    reaches: impl Fn(NodeId) -> bool,
+    (keys, reaches): (Keys, impl Fn(NodeId) -> bool),
 ) -> Result<(), NotReady> {
-    if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
-        return Err(NotReady::Members);
-    }
     let is_silent =
         |node: NodeId| placement.nodes.iter().any(|one| one.node == node.0 && !one.live);
-    for Group { group, nodes, .. } in placement.groups.iter().filter(|group| group.shards > 0) {
+    let served = |Group { group, nodes, .. }: &Group| {
         let down = nodes
             .iter()
             .map(|node| NodeId(*node))
             .filter(|node| !reaches(*node) || is_silent(*node));
         let down: Vec<String> = down.map(|node| node.to_string()).collect();
-        if 2 * down.len() >= nodes.len() {
-            return Err(NotReady::Group { group: *group, down });
+        match is_majority(nodes.len() - down.len(), nodes.len()) {
+            true => Ok(()),
+            false => Err(NotReady::Group { group: *group, down }),
         }
+    };
+    if keys == Keys::All || !placement.with_keys().any(|group| served(group).is_ok()) {
+        if status.groups.iter().flat_map(|group| &group.members).any(|members| !members.majority) {
+            return Err(NotReady::Members);
+        }
+        placement.with_keys().try_for_each(served)?;
     }
     readiness(&status.whole)
 }
@@ -93,10 +119,14 @@ mod tests {
         let whole = Status { ready: true, ..Status::default() };
         let status = NodeStatus { whole, groups: vec![] };
         let is_ready = |shards, up: u32| {
-            let groups = vec![Group { group: 2, nodes: vec![4, 5, 6], shards }];
-            check(&status, &Placement { groups, nodes: vec![] }, |node| node.0 <= up).is_ok()
+            let first = Group { group: 1, nodes: vec![1, 2, 3], shards: 8 };
+            let groups = vec![first, Group { group: 2, nodes: vec![4, 5, 6], shards }];
+            let placement = Placement { groups, ..Placement::default() };
+            [Keys::All, Keys::Any]
+                .map(|keys| check(&status, &placement, (keys, |node: NodeId| node.0 <= up)).is_ok())
         };
-        assert_eq!([is_ready(8, 5), is_ready(8, 4), is_ready(0, 4)], [true, false, true]);
+        assert_eq!([is_ready(8, 5), is_ready(0, 4)], [[true; 2]; 2]);
+        assert_eq!([is_ready(8, 4), is_ready(8, 1)], [[false, true], [false; 2]]);
     }
 
     #[test]

@@ -51,6 +51,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(get_resource("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
         .service(get_resource("/debug/backup", backup))
         .service(get_resource("/debug/archive", async |state: SharedState| json(state.archive())))
+        .service(web::resource("/debug/authority").route(web::post().to(crate::authority::change)))
         .service(get_resource("/debug/faults", faults).route(web::post().to(set_faults)))
         .service(get_resource("/debug/disk", disk).route(web::post().to(fill_disk)))
         .service(get_resource("/metrics", metrics))
@@ -284,16 +285,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
                     crash an actor instead, with POST /debug/actors/{name}/crash";
         return Err(Refusal::new(StatusCode::CONFLICT, text));
     };
-    let read = timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await;
-    let read = read.map_err(|_| {
-        let text = format!("the body did not arrive within {BODY_TIMEOUT:?}; send it again");
-        Refusal::new(StatusCode::REQUEST_TIMEOUT, text)
-    })?;
-    let read = read.map_err(|_| {
-        let text = format!("a body of more than {BODY_BYTES_MAX} bytes; send fewer links");
-        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
-    })?;
-    let read = read.map_err(|error| bad(format!("the body cannot be read: {error}")))?;
+    let read = read_body(body).await?;
     let faults: Faults = serde_json::from_slice(&read).map_err(|error| {
         bad(format!("invalid faults: {error}. Write {FAULTS_EXAMPLE}; {{}} heals everything"))
     })?;
@@ -301,6 +293,19 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
     state.change_faults(|former| *former = faults.clone());
     tracing::warn!(?faults, "faults were set from the debug endpoints");
     Ok(json(faults))
+}
+
+pub(crate) async fn read_body(body: web::Payload) -> Result<web::Bytes, Refusal> {
+    let read = timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await;
+    let read = read.map_err(|_| {
+        let text = format!("the body did not arrive within {BODY_TIMEOUT:?}; send it again");
+        Refusal::new(StatusCode::REQUEST_TIMEOUT, text)
+    })?;
+    let read = read.map_err(|_| {
+        let text = format!("a body of more than {BODY_BYTES_MAX} bytes; send less");
+        Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+    })?;
+    read.map_err(|error| bad(format!("the body cannot be read: {error}")))
 }
 
 fn bad(text: String) -> Refusal {
@@ -362,16 +367,17 @@ async fn healthz(state: SharedState) -> HttpResponse {
     json(json!({ "alive": true, "node": node, "version": version, "uptime_s": uptime_s }))
 }
 
-async fn readyz(state: SharedState) -> Answer {
+async fn readyz(request: HttpRequest, state: SharedState) -> Answer {
+    let is_for_any = request.query_string().split('&').any(|pair| pair == "keys=any");
+    let keys = if is_for_any { readiness::Keys::Any } else { readiness::Keys::All };
     let (status, placement) = tokio::join!(state.status(), state.placement.ask());
     let (status, me) = (status?, state.sources.node.id());
-    // An unsharded store has no placement, and a node serves without its placement actor.
-    let placement = placement.ok().and_then(|json| serde_json::from_value(json).ok());
+    let placement = readiness::Placement::of(placement.ok());
     let links = state.sources.cluster.as_ref().map(ClusterHandle::counters);
     let reaches = |node| {
         node == me || links.as_ref().is_some_and(|links| links.of(node).protocol().is_some())
     };
-    readiness::check(&status, &placement.unwrap_or_default(), reaches)
+    readiness::check(&status, &placement, (keys, reaches))
         .and_then(|()| {
             crate::inspect::hanging(&state).map(readiness::NotReady::Stuck).map_or(Ok(()), Err)
         })

@@ -115,4 +115,7 @@ pub struct Extras {
     pub values_on_disk: bool,
     /// Describes the store's archive.
     pub archive: Option<Arc<dyn Fn() -> quorate_archive::Status + Send + Sync>>,
+    /// Reads or replaces the files of the node's CA.
+    #[doc(hidden)]
+    pub authority: Option<crate::authority::ChangeAuthority>,
 }

@@ -83,6 +83,13 @@ pub struct MovingShard {
     pub total: Option<u64>,
 }
 
+impl GroupStatus {
+    /// Whether the node's own disk is too full for more data.
+    pub fn is_disk_full(&self) -> bool {
+        self.status.figures.contains_key("disk_lacking_bytes")
+    }
+}
+
 impl NodeStatus {
     /// Aggregates the status of these replicas.
     pub fn of(groups: Vec<GroupStatus>) -> Self {

@@ -8,7 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, NodeId};
 
-use crate::{messages::MemoryReport, overview::Overview};
+use crate::{
+    messages::{MemoryReport, ReplicaReport},
+    overview::Overview,
+};
 
 /// The amount of memory that clients may fill between two idle surveys.
 const TIGHT_BYTES: u64 = 256 * 1024 * 1024;
@@ -26,7 +29,7 @@ struct Shard {
     nodes: BTreeSet<NodeId>,
 }
 
-/// The shards on each node, as the reports show them. It is empty without a limit.
+/// The shards on each node, as the reports show them. It is empty without a limit or a full disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     /// The limit of each node; 0 means unlimited.
@@ -36,6 +39,8 @@ pub(crate) struct Memory {
     shards: Vec<Shard>,
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     used: BTreeMap<NodeId, u64>,
+    /// The nodes whose disks are full. They get no further data.
+    full: BTreeSet<NodeId>,
 }
 
 fn sum(bytes: impl IntoIterator<Item = u64>) -> u64 {
@@ -51,7 +56,16 @@ impl Memory {
             view.plan.groups.keys().filter_map(reported).collect();
         // A group without shards may have an older limit.
         let holders = || reports.iter().map(|(_, one)| one).filter(|one| !one.shards.is_empty());
-        let Some(limit) = holders().map(|one| one.limit).max() else { return Memory::default() };
+        let is_full = |one: &ReplicaReport| {
+            one.shards.iter().flat_map(|it| &it.memory).any(|it| it.is_disk_full)
+        };
+        let full =
+            view.nodes.iter().filter(|(_, heard)| heard.report.replicas.values().any(is_full));
+        let full: BTreeSet<NodeId> = full.map(|(node, _)| *node).collect();
+        let limit = holders().map(|one| one.limit).max().unwrap_or(0);
+        if limit == 0 && full.is_empty() {
+            return Memory::default();
+        }
         let has_lost_node = view.plan.leaving.iter().any(|node| !view.is_live(*node));
         let hosts = view.plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
         let mut memory = Memory {
@@ -60,6 +74,7 @@ impl Memory {
             shards: vec![Shard::default(); view.configuration.owners.len()],
             hosts: hosts.collect(),
             used: BTreeMap::new(),
+            full,
         };
         let mut holdings: Vec<(usize, GroupId)> =
             view.configuration.owners.iter().copied().enumerate().collect();
@@ -83,7 +98,7 @@ impl Memory {
     /// Whether a node may fill up before the next idle survey.
     pub(crate) fn is_tight(&self) -> bool {
         let is_near = |used: &u64| used.saturating_add(TIGHT_BYTES) > self.limit;
-        self.hosts.len() > 1 && self.used.values().any(is_near)
+        self.limit > 0 && self.hosts.len() > 1 && self.used.values().any(is_near)
     }
 
     /// Whether the nodes are more than half full on average.
@@ -104,7 +119,9 @@ impl Memory {
         let used = self.used.get(&node).copied().unwrap_or_default();
         // An empty node accepts any size, because the write that fills a node may exceed the limit,
         // and so may a single key.
-        bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit
+        let fits =
+            bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit;
+        fits && !self.full.contains(&node)
     }
 
     /// Whether a shard fits on the nodes of a group.

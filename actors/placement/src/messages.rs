@@ -154,6 +154,9 @@ pub struct MemoryReport {
     /// The last update that the group received: its neighbours' bytes, and how many of them cannot
     /// be evicted.
     pub neighbours: Option<(u64, u64)>,
+    /// Whether the node's disk is full. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_full: bool,
 }
 
 /// The bytes or the load of a shard.

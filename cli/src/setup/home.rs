@@ -118,7 +118,16 @@ impl Home {
             return Ok(());
         }
         write_file(path, bytes, mode, self.owner.map(|(_, group)| group))
-            .map_err(|error| disk(path, &error))
+            .map_err(|error| disk(path, &error))?;
+        // The node replaces the files of its CA when that is rotated.
+        let user = self
+            .owner
+            .filter(|_| path == self.dir.join(CERTS).join("ca.key"))
+            .map(|(user, _)| user);
+        user.map_or(Ok(()), |_| {
+            std::os::unix::fs::chown(&self.certs, user, None)
+                .map_err(|error| disk(&self.certs, &error))
+        })
     }
 
     /// Removes a file that is never read again, so that a failure is harmless.

@@ -117,6 +117,7 @@ fn found_alone(args: &Args, home: &Home, former: Option<NodeConfig>) -> Result<F
     }
     file.config.engine = engine.unwrap_or(file.config.engine);
     file.extras.zone.clone_from(&place.zone);
+    file.extras.values_on_disk |= place.values_on_disk;
     if let (Some(authority), Some(seconds)) = (&mut file.extras.authority, certificate_seconds) {
         authority.lifetime_s = (*seconds).into();
     }
@@ -191,9 +192,14 @@ fn authority(home: &Home, file: &NodeFile, host: &str) -> Result<Fingerprint, Fa
     };
     let tls =
         Tls::from_credentials(node, Credentials { authorities: read(&tls.ca)?, certificate, key });
-    tls.map_err(Failure::usage)?
-        .authority()
-        .ok_or(Failure::usage("the node's certificate has expired"))
+    let tls = tls.map_err(Failure::usage)?;
+    if tls.authority_expires().is_some_and(|until| until <= clock::wall_ms() / 1000) {
+        return Err(Failure::usage(format!(
+            "the CA in {} has expired, so clients would refuse the node",
+            home.certs.display()
+        )));
+    }
+    tls.authority().ok_or(Failure::usage("the node's certificate has expired"))
 }
 
 /// Founds the cluster of `file`, and saves that. `users` are further ones, each as the words after `ACL SETUSER`.

@@ -121,6 +121,7 @@ pub(super) fn enroll(
         ..file.config
     };
     file.extras.zone.clone_from(&place.zone);
+    file.extras.values_on_disk |= place.values_on_disk;
     take_certificates(home, &mut file, &enrollment, client.rsplit_once(':').unwrap_or_default().0)?;
     file.check()
         .map_err(|error| Failure::refused(format!("{via} sent invalid settings: {error}")))?;
@@ -206,6 +207,7 @@ pub(super) fn resume(
         }
     }
     file.extras.zone = place.zone.clone().or(file.extras.zone);
+    file.extras.values_on_disk |= place.values_on_disk;
     if file != before {
         home.save(CONFIG, &file)?;
     }

@@ -4,8 +4,9 @@
 //! that their volumes are empty too. So a lost volume never founds a second cluster, whatever else is down.
 
 use std::io::{self, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -14,6 +15,7 @@ use quorate_client::Value;
 use quorate_node::config::{Engine, NodeConfig, NodeFile};
 use quorate_tools::kubernetes::Pod;
 use quorate_tools::status::ask_local;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::addresses::{Listens, everywhere, reserve};
 use super::home::{CONFIG, Home, disk};
@@ -25,13 +27,25 @@ use crate::{clock, encryption, http, may_stop, node, tcp};
 const VOLUME: &str = "/var/lib/quorate";
 /// The CA of the chart's Secret.
 const CERTS: &str = "/etc/quorate/certs";
-const LISTENS: Listens = Listens {
-    listen_resp: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 7001),
-    listen_peer: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 7201),
-    listen_debug: SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7101),
-};
+/// A pod with an IPv6 address listens on both families.
+static LISTENS: LazyLock<Listens> = LazyLock::new(|| {
+    let has_v6 = env::var("POD_IPS").is_ok_and(|ips| ips.contains(':'));
+    let any: IpAddr =
+        if has_v6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    Listens {
+        listen_resp: (any, 7001).into(),
+        listen_peer: (any, 7201).into(),
+        listen_debug: (Ipv4Addr::LOCALHOST, 7101).into(),
+    }
+});
 /// What a pod with an empty volume answers on its client port.
 const EMPTY: &[u8] = b"-LOADING this node has no data, and waits for its cluster\r\n";
+
+/// The variables with the passwords of further users, and their names and rules.
+const USERS: [(&str, &str); 2] = [
+    ("QUORATE_METRICS_PASSWORD", "metrics on +info"),
+    ("QUORATE_APP_PASSWORD", "app on ~* &* +@all -@admin"),
+];
 
 const LOOK: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(1);
@@ -96,19 +110,21 @@ fn serve(pod: &Pod, engine: Engine, running: &node::Running) -> Done {
         advertise: Some(pod.host(pod.ordinal)),
         certs: Some(PathBuf::from(CERTS)),
         zone: None,
+        values_on_disk: false,
     };
     let home = Home::take(&place)?;
     let address = |port: SocketAddr| format!("{}:{}", pod.host(pod.ordinal), port.port());
     let mut plain = init::first_file(
         &home,
-        LISTENS,
+        *LISTENS,
         (address(LISTENS.listen_peer), address(LISTENS.listen_resp)),
     )?;
     plain.extras.authority.iter_mut().for_each(|authority| authority.hosts = pod.service_names());
     let settings = env::var("QUORATE_SETTINGS").unwrap_or_default();
     let mut first = plain.with(&settings).map_err(Failure::usage)?;
     first.config.engine = engine;
-    let saved = home.read()?.map_or_else(|| enter(pod, &home, &place, first), Ok)?;
+    let saved =
+        home.read()?.map_or_else(|| unless_stopped(|| enter(pod, &home, &place, first))?, Ok)?;
     // The volume gives the node its identity, and the chart all other settings.
     let NodeConfig { cluster_id, node, engine, nodes, .. } = saved.config;
     let mut file = plain;
@@ -127,6 +143,26 @@ fn serve(pod: &Pod, engine: Engine, running: &node::Running) -> Done {
         removed.map_err(|error| disk(&dir, &error))?;
     }
     ended
+}
+
+/// Ends the process if it gets SIGTERM during `work`. The first process of a container would else ignore that.
+fn unless_stopped<T>(work: impl FnOnce() -> T) -> Result<T, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(Failure::refused)?;
+    let mut terminate =
+        runtime.block_on(async { signal(SignalKind::terminate()) }).map_err(Failure::refused)?;
+    let (_working, ended) = tokio::sync::oneshot::channel::<()>();
+    std::thread::spawn(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                _ = terminate.recv() => std::process::exit(0),
+                _ = ended => {}
+            }
+        });
+    });
+    Ok(work())
 }
 
 /// What another pod answers.
@@ -205,11 +241,17 @@ fn enter(pod: &Pod, home: &Home, place: &Place, first: NodeFile) -> Result<NodeF
         let others = while_empty(|| find_others(pod, &mut waits))?;
         if others.is_empty() {
             let (_, ports) = reserve(place, LISTENS.listen_resp.ip(), None)?;
-            let metrics = env::var("QUORATE_METRICS_PASSWORD").ok().filter(|it| !it.is_empty());
-            let user = |password| {
-                ["metrics", "on", "+info", &format!(">{password}")].map(String::from).into()
+            let user = |(variable, rules): &(&str, &str)| {
+                let password = env::var(variable).ok().filter(|it| !it.is_empty())?;
+                Some(rules.split(' ').map(String::from).chain([format!(">{password}")]).collect())
             };
-            return Ok(init::found(home, first, ports, &Vec::from_iter(metrics.map(user)))?.file);
+            return Ok(init::found(
+                home,
+                first,
+                ports,
+                &Vec::from_iter(USERS.iter().filter_map(user)),
+            )?
+            .file);
         }
         for via in others {
             match join::enroll(home, place, &via, everywhere) {
@@ -264,7 +306,8 @@ fn await_turn(pod: &Pod) {
             Err(_) => !is_leaving,
         };
         if is_next
-            && may_stop::ask(&LISTENS.listen_debug.to_string(), None).is_ok_and(|it| it.may_stop)
+            && may_stop::ask(&LISTENS.listen_debug.to_string(), None)
+                .is_ok_and(|it| it.is_harmless())
         {
             return;
         }

@@ -2,14 +2,13 @@
 
 use std::{
     fs, io,
-    num::NonZeroU16,
     path::{Path, PathBuf},
 };
 
-use quorate_archive::{ArchiveError, Key, Location, Setting};
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
+pub use super::archive::ArchiveConfig;
 use super::{ConfigError, NodeConfig, TlsConfig, is_unset};
 
 /// The maximum length of a zone's name, as for a label of Kubernetes.
@@ -51,46 +50,12 @@ pub struct Extras {
     pub archive: Option<ArchiveConfig>,
 }
 
-/// The store's archive. The credentials for S3 come from the node's environment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ArchiveConfig {
-    /// A directory, or `s3://BUCKET/PREFIX`.
-    pub place: PathBuf,
-    /// For how many days moments are kept.
-    #[serde(default = "keep_days")]
-    pub keep_days: NonZeroU16,
-    /// The URL of the S3 service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub endpoint: Option<String>,
-    /// The region of the bucket.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub region: Option<String>,
-    /// The file with the key that encrypts the archive.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub encryption_key: Option<PathBuf>,
-}
-
-fn keep_days() -> NonZeroU16 {
-    NonZeroU16::new(7).expect("it is not 0")
-}
-
-impl ArchiveConfig {
-    /// Reads the key and the credentials.
-    pub(crate) fn setting(&self) -> Result<Setting, ArchiveError> {
-        let location = Location::of(&self.place, self.endpoint.clone(), self.region.clone())?;
-        let key = self.encryption_key.as_deref().map(Key::read).transpose()?;
-        Ok(Setting::new(location, key, u64::from(self.keep_days.get()) * DAY_S * 1000))
-    }
-}
-
 /// How a node issues its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct AuthorityConfig {
-    /// The private key of the first CA in [`TlsConfig::ca`] (PEM).
+    /// The private key of a CA in [`TlsConfig::ca`] (PEM).
     pub key: PathBuf,
     /// The seconds for which a certificate is valid. The node renews it after a third of them.
     #[serde(default = "lifetime_s")]

@@ -44,8 +44,14 @@ impl PendingArchiver {
         PendingArchiver { actor, node: node.clone(), status: Publisher::default() }
     }
 
-    pub(crate) fn service(&self, links: &Links, members: &Members) -> ArchiveService {
+    pub(crate) fn service(
+        &self,
+        resources: &Resources,
+        links: &Links,
+        members: &Members,
+    ) -> ArchiveService {
         ArchiveService {
+            configured_ms: resources.extras.archive.as_ref().and_then(ArchiveConfig::keep_ms),
             mailbox: self.actor.mailbox(),
             node: self.node.clone(),
             status: self.status.reader(),
@@ -98,6 +104,8 @@ fn run(job: Job) {
 #[derive(Clone)]
 pub(crate) struct ArchiveService {
     pub(crate) mailbox: Mailbox<Message>,
+    /// The time to keep in `node.toml`.
+    configured_ms: Option<u64>,
     node: Node,
     status: Published<Status>,
     links: Links,
@@ -146,7 +154,15 @@ impl ArchiveService {
             },
             _ => None,
         };
-        self.decide(setting, replicas, me).await
+        let is_other = |ms: &u64| setting.as_ref().is_some_and(|it| it.keep_ms != *ms);
+        let warning = self.configured_ms.filter(is_other).map(|ms| {
+            let days = ms as f64 / 86_400_000.0;
+            format!("node.toml has keep_days = {days}, which applies again after a restart: change or remove it there")
+        });
+        match self.decide(setting, replicas, me).await {
+            Managed::Done(_) => Managed::Done(warning.unwrap_or_default()),
+            other => other,
+        }
     }
 
     /// Whether all nodes can read the stamps in the logs.
@@ -208,7 +224,8 @@ impl ArchiveService {
                 group.group == first.0
                     && group.status.leader.is_some_and(|it| NodeId(it).machine() == me.node)
             };
-            let outcome = match config.setting() {
+            let status = self.status();
+            let outcome = match config.setting(status.place.map(|_| status.keep_ms)) {
                 Err(error) => Managed::Refused(error.to_string()),
                 Ok(_)
                     if !status::collect(&replicas, me)

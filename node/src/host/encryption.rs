@@ -18,7 +18,7 @@ use crate::{
 
 /// The interval between checks for changed files.
 const LOOK: Duration = Duration::from_secs(60);
-/// The interval between checks of an issued certificate's age and hosts.
+/// The interval between checks of an issued certificate's age, hosts and CA.
 const LOOK_AT_ISSUED: Duration = Duration::from_secs(1);
 
 /// The TLS settings of the client and peer ports.
@@ -28,7 +28,7 @@ pub(crate) struct Encryptions {
     pub(crate) nodes: Encryption,
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, NodeError> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, NodeError> {
     fs::read(path).map_err(|error| NodeError::Unreadable { path: path.into(), error })
 }
 
@@ -43,8 +43,14 @@ fn hosts(NodeFile { config, extras, .. }: &NodeFile) -> Vec<String> {
     hosts
 }
 
+/// What an issued certificate depends on, apart from the time.
+fn sources(file: &NodeFile, tls: &TlsConfig) -> (Vec<String>, [Option<Vec<u8>>; 2]) {
+    let key = file.extras.authority.as_ref().and_then(|authority| fs::read(&authority.key).ok());
+    (hosts(file), [fs::read(&tls.ca).ok(), key])
+}
+
 /// Reads the node's certificate, or issues a new one.
-fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeError> {
+pub(super) fn credentials(file: &NodeFile, tls: &TlsConfig) -> Result<Credentials, NodeError> {
     let authorities = read(&tls.ca)?;
     let Some(AuthorityConfig { key, lifetime_s, .. }) = &file.extras.authority else {
         let (certificate, key) = (read(&tls.certificate)?, read(&tls.key)?);
@@ -98,17 +104,17 @@ async fn renew(file: NodeFile, files: TlsConfig, tls: Tls) {
     let lifetime_s = file.extras.authority.as_ref().map(|authority| authority.lifetime_s);
     let pause = lifetime_s.map_or(LOOK, |_| LOOK_AT_ISSUED);
     let Ok(mut hang_up) = signal(SignalKind::hangup()) else { return };
-    let (mut last_error, mut named) = (String::new(), hosts(&file));
+    let (mut last_error, mut named) = (String::new(), sources(&file, &files));
     loop {
         tokio::select! {
             _ = hang_up.recv() => {}
             () = sleep(pause) => {
-                if lifetime_s.is_some_and(|seconds| !is_due(&tls, seconds) && named == hosts(&file)) {
+                if lifetime_s.is_some_and(|seconds| !is_due(&tls, seconds) && named == sources(&file, &files)) {
                     continue;
                 }
             }
         }
-        named = hosts(&file);
+        named = sources(&file, &files);
         let renewed = credentials(&file, &files).and_then(|new| Ok(tls.replace_credentials(new)?));
         match renewed.map_err(|error| error.to_string()) {
             Ok(is_new) => {

@@ -1,5 +1,6 @@
 //! The node's operating system resources: directory, sockets, certificates and threads.
 
+pub(crate) mod authority;
 pub(crate) mod busy_poll;
 pub(crate) mod cold;
 pub(crate) mod consensus;

@@ -50,7 +50,9 @@ pub(crate) fn host_usage(resources: &Resources) -> Arc<dyn Fn() -> Host + Send +
     Arc::new(move || Host {
         usage: usage(),
         disk_available: disk.available_bytes(&dir).ok(),
-        certificate_expires: tls.as_ref().and_then(|tls| tls.expires()),
+        certificate_expires: tls
+            .as_ref()
+            .and_then(|tls| tls.expires().into_iter().chain(tls.authority_expires()).min()),
     })
 }
 

@@ -18,7 +18,7 @@ use quorate_protocol::{GroupId, Name, Role, families::FamilyReport};
 use quorate_rsm::{
     Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
 };
-use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender};
+use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender, internal::disk_ledger};
 use quorate_shardmaster::{Command, Reply, Setting, Site};
 use tokio::{
     sync::{
@@ -340,6 +340,9 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
         };
         survey.replicas.insert(group, report);
     }
+    let shards = survey.replicas.values_mut().flat_map(|replica| &mut replica.shards);
+    let is_disk_full = disk_ledger(&services.node).is_full();
+    shards.flat_map(|it| &mut it.memory).for_each(|it| it.is_disk_full = is_disk_full);
     survey
 }
 

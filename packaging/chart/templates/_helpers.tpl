@@ -15,7 +15,9 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if .place }}
 [archive]
 place = {{ quote .place }}
-keep_days = {{ int .keepDays }}
+{{- with .keepDays }}
+keep_days = {{ . }}
+{{- end }}
 {{- with .endpoint }}
 endpoint = {{ quote . }}
 {{- end }}

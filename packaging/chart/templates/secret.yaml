@@ -17,6 +17,7 @@ data:
   ca.crt: {{ b64enc $ca.Cert }}
   ca.key: {{ b64enc $ca.Key }}
   password: {{ randAlphaNum 32 | b64enc }}
+  app-password: {{ randAlphaNum 32 | b64enc }}
   metrics-user: {{ b64enc "metrics" }}
   metrics-password: {{ randAlphaNum 32 | b64enc }}
 {{- end }}

@@ -41,14 +41,21 @@ spec:
       {{ $key }}: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- end }}
+      # A second spread constraint would be ignored on machines without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "quorate.labels" . | nindent 20 }}
       topologySpreadConstraints:
-        {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - maxSkew: 1
-          topologyKey: {{ . }}
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: {{- include "quorate.labels" $ | nindent 14 }}
-        {{- end }}
+            matchLabels: {{- include "quorate.labels" . | nindent 14 }}
       containers:
         - name: quorate
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
@@ -62,6 +69,8 @@ spec:
           env:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: POD_NAMESPACE, valueFrom: { fieldRef: { fieldPath: metadata.namespace } } }
+            - { name: POD_IPS, valueFrom: { fieldRef: { fieldPath: status.podIPs } } }
+            - { name: TMPDIR, value: /var/tmp }
             {{- if .Values.zones }}
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             {{- end }}
@@ -70,6 +79,8 @@ spec:
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: password } }
             - name: QUORATE_METRICS_PASSWORD
               valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: metrics-password, optional: true } }
+            - name: QUORATE_APP_PASSWORD
+              valueFrom: { secretKeyRef: { name: {{ $secret | quote }}, key: app-password, optional: true } }
             {{- if .Values.archive.place }}
             {{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
             - name: {{ . }}
@@ -92,11 +103,13 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
+            - { name: tmp, mountPath: /var/tmp }
             - { name: certs, mountPath: /etc/quorate/certs, readOnly: true }
             {{- if and .Values.archive.place .Values.archive.encrypted }}
             - { name: archive, mountPath: /etc/quorate/archive, readOnly: true }
             {{- end }}
       volumes:
+        - { name: tmp, emptyDir: {} }
         {{- if and .Values.archive.place .Values.archive.encrypted }}
         - name: archive
           secret:

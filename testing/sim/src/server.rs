@@ -52,6 +52,11 @@ impl SimNode {
         self.hosted.as_ref().map(|hosted| hosted.replicas.stores()).unwrap_or_default()
     }
 
+    /// What the server reports of its replicas.
+    pub async fn report(&self) -> Option<Vec<quorate_node::internal::GroupStatus>> {
+        quorate_node::internal::status(&self.hosted.as_ref()?.replicas, self.ctx.id()).await
+    }
+
     /// The replica of the shardmaster, if it has started.
     pub fn master(&self) -> Option<Arc<Group<ShardMaster>>> {
         self.hosted.as_ref()?.replicas.master()

@@ -9,6 +9,7 @@ pub mod load;
 pub mod redis_server;
 pub mod released;
 pub mod shape;
+pub mod small_disk;
 pub mod tellers;
 
 use std::{

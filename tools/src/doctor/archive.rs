@@ -2,11 +2,10 @@
 
 use quorate_archive::{State, Status};
 
-use super::finding::Finding;
+use super::{cures, finding::Finding};
 use crate::http;
 
 const ABOUT: &str = "archive";
-const ADVICE: &str = "see `quorate archive status`";
 
 /// Examines the store of the node with this debug URL. An older version has no findings.
 pub(super) fn examine(url: &str) -> Option<Finding> {
@@ -23,20 +22,21 @@ fn judge(status: &Status) -> Finding {
     };
     let problem = status.problems.first().map(|problem| format!("; {problem}")).unwrap_or_default();
     match (status.state, status.gaps().count()) {
-        (State::Off, _) => Finding::well(
+        (State::Off, _) => Finding::well(ABOUT, format!("there is none; {}", cures::START_ARCHIVE)),
+        (State::Starting, _) if problem.is_empty() => Finding::look(
             ABOUT,
-            "there is none; `quorate archive start PLACE` lets you undo mistakes",
+            format!("its first copy is under way: {moments}"),
+            cures::AWAIT_ARCHIVE,
         ),
-        (State::Starting, _) if problem.is_empty() => {
-            Finding::look(ABOUT, format!("its first copy is under way: {moments}"), ADVICE)
-        }
         (State::Running, _) if !problem.is_empty() => {
-            Finding::look(ABOUT, format!("{moments}{problem}"), ADVICE)
+            Finding::look(ABOUT, format!("{moments}{problem}"), cures::MEND_ARCHIVE)
         }
         (State::Running, 0) => Finding::well(ABOUT, moments),
         (State::Running, gaps) => Finding::well(ABOUT, format!("{moments}; gaps: {gaps}")),
-        _ => {
-            Finding::wrong(ABOUT, format!("it lacks the latest writes: {moments}{problem}"), ADVICE)
-        }
+        _ => Finding::wrong(
+            ABOUT,
+            format!("it lacks the latest writes: {moments}{problem}"),
+            cures::MEND_ARCHIVE,
+        ),
     }
 }

@@ -6,9 +6,9 @@ use std::{fs, io};
 
 use quorate_node::config::{AuthorityConfig, NodeConfig, NodeFile, TlsConfig};
 use quorate_protocol::NodeId;
-use quorate_tls::{Authority, Credentials, Tls, TlsError, covers_host, expiry_of};
+use quorate_tls::{Authority, Credentials, Fingerprint, Tls, TlsError, covers_host, expiry_of};
 
-use super::finding::Finding;
+use super::{cures, finding::Finding};
 use crate::clock;
 
 const ABOUT: &str = "certificates";
@@ -39,15 +39,12 @@ enum Unusable {
 pub(super) fn examine(file: &NodeFile, tls: &TlsConfig) -> Vec<Finding> {
     let findings = match &file.extras.authority {
         Some(authority) => try_to_issue(NodeId(file.config.node), tls, authority),
-        None => gather(&file.config, tls).map(|facts| judge(&facts)),
+        None => gather(&file.config, tls)
+            .map(|(facts, of_ca)| judge(&facts).into_iter().chain(of_ca).collect()),
     };
     match findings {
         Ok(findings) => findings,
-        Err(why) => vec![Finding::wrong(
-            ABOUT,
-            why.to_string(),
-            "correct [tls] in the configuration, or recreate the files: `quorate certs`",
-        )],
+        Err(why) => vec![Finding::wrong(ABOUT, why.to_string(), cures::MEND_TLS)],
     }
 }
 
@@ -61,7 +58,7 @@ fn is_public(key: &Path) -> bool {
 
 fn public_key() -> Finding {
     let text = "every user of this machine can read the key";
-    Finding::look(ABOUT, text, "restrict access: run `chmod o-r` on the file")
+    Finding::look(ABOUT, text, cures::CHMOD)
 }
 
 /// Checks that the node can issue a certificate that its peers accept.
@@ -71,14 +68,33 @@ fn try_to_issue(
     own: &AuthorityConfig,
 ) -> Result<Vec<Finding>, Unusable> {
     let authorities = read(&tls.ca)?;
-    let pair = Authority::from_pem(&authorities, &read(&own.key)?)?.issue(node, &own.hosts, 1)?;
+    let authority = Authority::from_pem(&authorities, &read(&own.key)?)?;
+    let is_rotating = authority.is_successor() && Fingerprint::of_pem(&authorities)?.len() > 1;
+    let pair = authority.issue(node, &own.hosts, 1)?;
     let (certificate, key) = (pair.certificate.into(), pair.key.into());
-    Tls::from_credentials(node, Credentials { authorities, certificate, key })?;
-    let well = Finding::well(ABOUT, "the node issues and renews its certificate");
-    Ok([well].into_iter().chain(is_public(&own.key).then(public_key)).collect())
+    let tls = Tls::from_credentials(node, Credentials { authorities, certificate, key })?;
+    let mut findings = vec![Finding::well(ABOUT, "the node issues and renews its certificate")];
+    findings.extend(judge_authority(&tls, cures::ROTATE));
+    let text = "a rotation is unfinished, so the former CA still admits nodes";
+    findings.extend(is_rotating.then(|| Finding::look(ABOUT, text, cures::ROTATE)));
+    findings.extend(is_public(&own.key).then(public_key));
+    Ok(findings)
 }
 
-fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
+/// Finds a CA that expires.
+fn judge_authority(tls: &Tls, cure: &str) -> Option<Finding> {
+    match tls.authority_expires()?.checked_sub(clock::wall_ms() / 1000).map(|left| left / DAY) {
+        None => {
+            Some(Finding::wrong(ABOUT, "the CA has expired: most clients refuse the node", cure))
+        }
+        Some(days @ ..EARLY_DAYS) => {
+            Some(Finding::look(ABOUT, format!("the CA expires in {days} days"), cure))
+        }
+        Some(_) => None,
+    }
+}
+
+fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<(Facts, Option<Finding>), Unusable> {
     let credentials = Credentials {
         authorities: read(&tls.ca)?,
         certificate: read(&tls.certificate)?,
@@ -92,17 +108,18 @@ fn gather(config: &NodeConfig, tls: &TlsConfig) -> Result<Facts, Unusable> {
         Some(host) => covers_host(&credentials.certificate, host)?,
         None => true,
     };
-    Tls::from_credentials(node, credentials)?;
-    Ok(Facts {
+    let of_ca = judge_authority(&Tls::from_credentials(node, credentials)?, cures::REPLACE_CA);
+    let facts = Facts {
         now: clock::wall_ms() / 1000,
         until,
         unnamed: host.filter(|_| !is_named).map(Into::into),
         is_key_public: is_public(&tls.key),
-    })
+    };
+    Ok((facts, of_ca))
 }
 
 fn judge(facts: &Facts) -> Vec<Finding> {
-    let renew = "create a new one with `quorate certs`, and copy it here: the node loads it within a minute";
+    let renew = cures::RENEW;
     let days = facts.until.saturating_sub(facts.now) / DAY;
     let mut findings = vec![match days {
         _ if facts.until <= facts.now => {
@@ -119,7 +136,7 @@ fn judge(facts: &Facts) -> Vec<Finding> {
             format!(
                 "the node's certificate does not name {host}, where clients reach it: they may refuse it"
             ),
-            "create a certificate for that host: `quorate certs NODE=HOST`",
+            cures::NAME_HOST,
         ));
     }
     findings.extend(facts.is_key_public.then(public_key));

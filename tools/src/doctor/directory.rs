@@ -9,14 +9,14 @@ use std::time::Duration;
 use quorate_node::config::NodeConfig;
 use quorate_persistence::{Disk, Identity, RealDisk};
 
-use super::finding::Finding;
+use super::{cures, finding::Finding};
 use crate::{clock, formed_marker};
 
 const DATA: &str = "data";
 const DISK: &str = "disk";
 
-/// The free space below which a node refuses writes: eight journal segments.
-pub(super) const ROOM_MIN: u64 = 32 << 20;
+/// The free space that the journals need: eight segments.
+const ROOM_MIN: u64 = 32 << 20;
 /// The number and size of the test syncs.
 const SYNCS: usize = 9;
 const SYNC_BYTES: usize = 4096;
@@ -141,7 +141,7 @@ fn judge(facts: &Facts) -> Vec<Finding> {
         findings.push(Finding::wrong(
             DATA,
             format!("{} has a different owner than the other files", foreign.display()),
-            "make the node's user the owner: `chown -R USER DIR`. The node may have been started as root once",
+            cures::CHOWN,
         ));
     }
     findings.extend(facts.free.map(|free| judge_room(free, facts)));
@@ -162,7 +162,7 @@ fn judge_content(facts: &Facts) -> Finding {
                         "{text}, but the configuration is for node {} of {}",
                         facts.expected.0, facts.expected.1
                     ),
-                    "write the directory of this node into its configuration (`dir`)",
+                    cures::NAME_DIRECTORY,
                 ),
             };
         }
@@ -170,7 +170,7 @@ fn judge_content(facts: &Facts) -> Finding {
             return Finding::wrong(
                 DATA,
                 format!("{dir} cannot be read: {why}"),
-                "examine it as root (`sudo quorate doctor`); if that can read it, give it to the user of the node",
+                if facts.dir.is_file() { cures::NAME_DIRECTORY } else { cures::AS_ROOT },
             );
         }
         Content::Missing => format!("{dir} is not there"),
@@ -180,12 +180,12 @@ fn judge_content(facts: &Facts) -> Finding {
         (Some(false), _) => Finding::wrong(
             DATA,
             format!("{nothing}, but its data was on another disk"),
-            "mount that disk before the node starts",
+            cures::MOUNT,
         ),
         (_, false) => Finding::wrong(
             DATA,
             format!("{nothing}, though the cluster is formed"),
-            "mount its disk. If the data is lost, or the node is new, start the node: the others copy all data to it",
+            cures::MOUNT_OR_START,
         ),
         (_, true) => Finding::well(DATA, format!("{nothing}: the node founds a cluster in it")),
     }
@@ -194,16 +194,10 @@ fn judge_content(facts: &Facts) -> Finding {
 fn judge_room(free: u64, facts: &Facts) -> Finding {
     let shown = format!("{} MiB free, {} MiB used by the node", free >> 20, facts.used >> 20);
     match free {
-        ..ROOM_MIN => Finding::wrong(
-            DISK,
-            format!("{shown}: writes are refused"),
-            "free disk space, or delete keys: DEL still works",
-        ),
-        _ if free < facts.used + facts.log_bytes_max => Finding::look(
-            DISK,
-            format!("{shown}: the next snapshot may not fit"),
-            "keep as much space free as the data uses",
-        ),
+        ..ROOM_MIN => Finding::wrong(DISK, format!("{shown}: it is full"), cures::ENLARGE_DISK),
+        _ if free < ROOM_MIN + facts.log_bytes_max + facts.used / 4 => {
+            Finding::look(DISK, format!("{shown}: it is nearly full"), cures::ENLARGE_DISK)
+        }
         _ => Finding::well(DISK, shown),
     }
 }
@@ -215,15 +209,14 @@ fn judge_sync(facts: &Facts) -> Finding {
             return Finding::wrong(
                 DISK,
                 "this user cannot write to the data directory",
-                "examine as root: `sudo quorate doctor`. If this is the node's user, give it the directory: `chown -R`",
+                cures::AS_ROOT,
             );
         }
+        Err(io::ErrorKind::StorageFull) => {
+            return Finding::wrong(DISK, "nothing can be written", cures::ENLARGE_DISK);
+        }
         Err(why) => {
-            return Finding::wrong(
-                DISK,
-                format!("nothing can be written: {why}"),
-                "check that the disk is mounted read-write (`mount`), and read the kernel log (`dmesg`)",
-            );
+            return Finding::wrong(DISK, format!("nothing can be written: {why}"), cures::REMOUNT);
         }
     };
     let shown = format!("a sync takes {:.1} ms", sync.as_secs_f64() * 1000.0);
@@ -231,13 +224,11 @@ fn judge_sync(facts: &Facts) -> Finding {
         _ if sync * SYNCS_OF_A_WRITE > facts.deadline => Finding::wrong(
             DISK,
             format!("{shown}, and a write needs up to six: it may fail with -INDETERMINATE"),
-            "use a faster disk, or raise `request_deadline_ms`",
+            cures::RAISE_DEADLINE,
         ),
-        _ if sync >= SYNC_SLOW => Finding::look(
-            DISK,
-            format!("{shown}, which is slow"),
-            "see whether something else keeps the disk busy; a write waits for two syncs or more",
-        ),
+        _ if sync >= SYNC_SLOW => {
+            Finding::look(DISK, format!("{shown}, which is slow"), cures::QUIET_DISK)
+        }
         _ => Finding::well(DISK, shown),
     }
 }
@@ -285,7 +276,7 @@ mod tests {
     fn doctor_flags_a_full_or_slow_disk() {
         use State::{Look, Well, Wrong};
         assert_eq!(states(&healthy()), [Well, Well, Well]);
-        assert_eq!(states(&Facts { free: Some(1 << 30), ..healthy() }), [Well, Look, Well]);
+        assert_eq!(states(&Facts { free: Some(1 << 28), ..healthy() }), [Well, Look, Well]);
         assert_eq!(states(&Facts { free: Some(31 << 20), ..healthy() }), [Well, Wrong, Well]);
         for (ms, expected) in [(49, Well), (50, Look), (300, Look), (301, Wrong)] {
             let sync = Ok(Duration::from_millis(ms));

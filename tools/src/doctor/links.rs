@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_dashboard::{Answers, LinkState, NodeState};
 
-use super::finding::Finding;
+use super::{cures, finding::Finding};
 use crate::{clock, http};
 
 /// A node that has just started is dialled within this time.
@@ -23,7 +23,7 @@ pub(super) fn examine(url: &str) -> Vec<Finding> {
         Finding::wrong(
             "links",
             format!("n{one} and n{other} are running, but do not reach each other"),
-            "their logs say why. Check the firewall, and the addresses in `quorate members list`",
+            cures::READ_LOGS,
         )
     };
     first.intersection(&look()).map(finding).collect()

@@ -5,12 +5,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::time::Duration;
 
 use quorate_client::Value;
+use quorate_dashboard::{Ability, Health};
 use quorate_node::config::Peer;
 
 use super::cold::ColdFacts;
+use super::cures;
 use super::finding::Finding;
 use super::load::LoadFacts;
-use super::reports::{self, Report};
 use crate::members::{self, Group, content};
 use crate::placement;
 use crate::remote::{Client, RequestError};
@@ -25,8 +26,6 @@ const CONTENT: &str = "content";
 const VERSIONS: &str = "versions";
 const CLOCKS: &str = "clocks";
 const MAXMEMORY: &str = "maxmemory";
-
-const ON_ITS_MACHINE: &str = "run `quorate doctor` on its machine. If the node is running, a firewall may be blocking the port";
 
 /// How long a node may take to answer.
 const LIMIT: Duration = Duration::from_secs(2);
@@ -64,7 +63,7 @@ struct Machine {
 }
 
 /// Examines the cluster of `nodes`, and the nodes that have joined it. `own` is the node on this machine.
-pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> Vec<Finding> {
+pub(super) fn examine(own: Option<u32>, nodes: &[Peer], health: &Health) -> Vec<Finding> {
     let mut machines = look_at(own, nodes);
     let mut answers =
         nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
@@ -73,8 +72,7 @@ pub(super) fn examine(own: Option<u32>, nodes: &[Peer], reports: &[Report]) -> V
     let mut joined = peers(&groups);
     joined.retain(|peer| nodes.iter().all(|known| known.node != peer.node));
     machines.extend(look_at(own, &joined));
-    let mut findings = judge(&machines, &groups, reports);
-    findings.extend(reports::judge_disks(reports, own));
+    let mut findings = judge(&machines, &groups, health);
     let mut answers =
         nodes.iter().zip(&machines).filter(|(_, machine)| machine.answer.is_ok() && !machine.hangs);
     let placement = answers.find_map(|(peer, _)| placement::progress(&peer.resp).ok()?);
@@ -201,15 +199,18 @@ fn ahead_ms(theirs: i64, begun: i64, ended: i64) -> i64 {
     }
 }
 
-fn judge(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Vec<Finding> {
+fn judge(machines: &[Machine], groups: &[Group], health: &Health) -> Vec<Finding> {
     let mut findings = judge_reached(machines, groups);
     // Without the password, joined nodes are known only from the reports.
-    let is_unknown = |report: &&Report| machines.iter().all(|it| it.node != report.node);
-    let silent = reports.iter().filter(is_unknown).filter(|report| !report.reachable);
-    findings.extend(silent.filter(|_| groups.is_empty()).map(|report| {
-        Finding::wrong(NODES, format!("n{} does not answer its peers", report.node), ON_ITS_MACHINE)
+    let unknown = health.nodes.iter().filter(|one| machines.iter().all(|it| it.node != one.node.0));
+    findings.extend(unknown.filter(|one| !one.answers && groups.is_empty()).map(|one| {
+        Finding::wrong(
+            NODES,
+            format!("{} does not answer its peers", one.node),
+            cures::EXAMINE_THERE,
+        )
     }));
-    findings.push(judge_majority(machines, groups, reports));
+    findings.push(judge_majority(machines, groups, health));
     findings.extend(judge_lag(groups));
     findings.extend(judge_content(groups));
     findings.extend(judge_answers(machines));
@@ -227,16 +228,16 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     let lost = |machine: &Machine| {
         let Machine { node, peer, reached, .. } = machine;
         let why = reached.as_ref().err().map(ToString::to_string).unwrap_or_default();
-        Finding::wrong(NODES, format!("n{node} does not answer at {peer}: {why}"), ON_ITS_MACHINE)
+        Finding::wrong(
+            NODES,
+            format!("n{node} does not answer at {peer}: {why}"),
+            cures::EXAMINE_THERE,
+        )
     };
     let mut findings: Vec<Finding> = down.into_iter().map(lost).collect();
     findings.extend(machines.iter().filter(|it| it.is_own && it.hangs).map(|it| {
         let text = format!("n{} accepts connections, but hangs", it.node);
-        Finding::wrong(
-            NODES,
-            text,
-            "`quorate top` names an actor that is stuck. If it lasts, restart the node",
-        )
+        Finding::wrong(NODES, text, cures::RESTART)
     }));
     if !up.is_empty() {
         let names: Vec<String> = up.iter().map(|machine| format!("n{}", machine.node)).collect();
@@ -245,7 +246,7 @@ fn judge_reached(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
     findings
 }
 
-fn judge_majority(machines: &[Machine], groups: &[Group], reports: &[Report]) -> Finding {
+fn judge_majority(machines: &[Machine], groups: &[Group], health: &Health) -> Finding {
     let count = |up: &mut dyn Iterator<Item = bool>| {
         up.fold((0, 0), |(up, all), is_up| (up + usize::from(is_up), all + 1))
     };
@@ -257,23 +258,32 @@ fn judge_majority(machines: &[Machine], groups: &[Group], reports: &[Report]) ->
     };
     // The first group has all nodes, unless the store began with `[sharding]` and never ran
     // `quorate shards divide`.
-    let (up, all) = match (groups.first(), reports) {
+    let (up, all) = match (groups.first(), &health.nodes[..]) {
         (Some(group), _) => voters(group),
         (None, []) => count(&mut machines.iter().map(|machine| machine.reached.is_ok())),
-        (None, _) => count(&mut reports.iter().map(|report| report.reachable)),
+        (None, nodes) => count(&mut nodes.iter().map(|node| node.answers)),
     };
     let stopped = groups.iter().filter(|group| matches!(voters(group), (up, all) if 2 * up <= all));
     let mut stopped: BTreeSet<i64> = stopped.map(|group| group.group).collect();
-    stopped.extend(reports::without_majority(reports).map(i64::from));
+    let those = |can| {
+        health.groups.iter().filter(move |it| it.can == can && (it.has_keys || it.group == 0))
+    };
+    stopped.extend(those(Ability::Nothing).map(|it| i64::from(it.group)));
     let names: Vec<String> = stopped.iter().map(|group| format!("g{group}")).collect();
     let text = format!("{up} of {all} nodes are up");
     let text = match up * 2 > all {
-        true if stopped.is_empty() => return Finding::well(MAJORITY, text),
+        true if stopped.is_empty() => match those(Ability::Unknown).next() {
+            Some(it) => format!(
+                "{text}, and whether g{} serves is unknown: {}",
+                it.group,
+                it.why.as_deref().unwrap_or_default()
+            ),
+            None => return Finding::well(MAJORITY, text),
+        },
         true => format!("{text}, and too few of {}: their keys are not served", names.join(", ")),
         false => format!("{text}: reads and writes are not answered"),
     };
-    let advice = "start the nodes that are down. If their data is lost for good, see `quorate recover --help`";
-    Finding::wrong(MAJORITY, text, advice)
+    Finding::wrong(MAJORITY, text, cures::START_OTHERS)
 }
 
 fn judge_content(groups: &[Group]) -> Vec<Finding> {
@@ -308,7 +318,7 @@ fn judge_lag(groups: &[Group]) -> Vec<Finding> {
             findings.push(Finding::look(
                 NODES,
                 format!("{name} is not a full member: {}", member.role),
-                "a joining node becomes a voter when it has all data; `quorate members list` shows its progress",
+                cures::AWAIT_VOTE,
             ));
         }
     }
@@ -410,7 +420,7 @@ mod tests {
     }
 
     fn judge(machines: &[Machine], groups: &[Group]) -> Vec<Finding> {
-        super::judge(machines, groups, &[])
+        super::judge(machines, groups, &Health::default())
     }
 
     fn of(findings: &[Finding], about: &str) -> Vec<State> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate_node::config::NodeConfig;
 use quorate_persistence::{LayoutError, RealDisk, peek};
 
-use super::finding::Finding;
+use super::{cures, finding::Finding};
 use crate::http;
 use crate::status::{self, Status};
 use crate::tcp::reached;
@@ -48,12 +48,7 @@ pub(super) fn gather(config: &NodeConfig) -> NodeState {
 pub(super) fn judge(node: &NodeState) -> Finding {
     let process = node.process.map_or_else(String::new, |process| format!(" (process {process})"));
     match &node.status {
-        _ if !node.is_up => Finding::wrong(
-            ABOUT,
-            "it does not run",
-            "start it: `systemctl start quorate`, or `quorate node --config FILE`. If it ends at once, the last lines \
-             of its log say why: `journalctl -u quorate`",
-        ),
+        _ if !node.is_up => Finding::wrong(ABOUT, "it does not run", cures::START),
         Err(why) => Finding::look(
             ABOUT,
             format!("it runs{process}, but its debug endpoints do not answer: {why}"),
@@ -62,7 +57,7 @@ pub(super) fn judge(node: &NodeState) -> Finding {
         Ok(status) if status.full => Finding::wrong(
             ABOUT,
             format!("it runs{process}, but refuses writes: disks are full"),
-            "free disk space; DEL still works",
+            cures::FREE_SPACE,
         ),
         Ok(status) if !status.ready => Finding::look(
             ABOUT,

@@ -38,10 +38,10 @@ pub struct Stream {
     call: Option<Call<RecvBody>>,
 }
 
-/// Sends a request without a body. Returns the status and the body of the response.
+/// Sends a request with a short body. Returns the status and the body of the response.
 pub(super) fn exchange(
     connection: Box<dyn Connection>,
-    request: Request<()>,
+    request: Request<&[u8]>,
 ) -> Result<(u16, Stream), Failure> {
     let mut stream = Stream { connection, buffer: vec![0; BUFFER_BYTES], unread: 0..0, call: None };
     let (length, call) = encode(request, &mut stream.buffer).map_err(io::Error::other)?;
@@ -64,15 +64,16 @@ pub(super) fn exchange(
 
 /// Returns the length of the request, and the call if the request has fitted.
 fn encode(
-    request: Request<()>,
+    request: Request<&[u8]>,
     buffer: &mut [u8],
 ) -> Result<(usize, Option<Call<RecvResponse>>), ureq_proto::Error> {
-    let mut call = Call::new(request)?.proceed();
+    let (head, body) = request.into_parts();
+    let mut call = Call::new(Request::from_parts(head, ()))?.proceed();
     let length = call.write(buffer)?;
     Ok(match call.proceed()? {
         Some(SendRequestResult::RecvResponse(call)) => (length, Some(call)),
         Some(SendRequestResult::SendBody(mut call)) => {
-            let (_, end) = call.write(&[], &mut buffer[length..])?;
+            let (_, end) = call.write(body, &mut buffer[length..])?;
             (length + end, call.proceed())
         }
         _ => (length, None),

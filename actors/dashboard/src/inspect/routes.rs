@@ -13,13 +13,13 @@ use serde_json::json;
 
 use super::{
     faults::{Fault, LASTS_MAX},
+    health::gather as reports,
     inspector::STREAMS_MAX,
     local::Query,
-    may_stop::objection,
     queries::{Failure, ask, nodes},
     stream::{RATE_MAX, Reader},
     trace_log::Filter,
-    views::{Answers, LinkState, Located, Mailboxes, NodeAnswer, NodeState, Replicas},
+    views::{Answers, Located, Mailboxes, NodeAnswer, Replicas},
 };
 use crate::{
     access::own_page,
@@ -36,6 +36,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
     app.service(get_resource("/debug/v1/nodes", node_states))
         .service(get_resource("/debug/v1/mailboxes", mailboxes))
         .service(get_resource("/debug/v1/groups", groups))
+        .service(get_resource("/debug/v1/health", health))
         .service(get_resource("/debug/v1/may-stop", may_stop))
         .service(get_resource("/debug/v1/trace", trace))
         .service(
@@ -164,22 +165,18 @@ async fn groups(request: HttpRequest, state: SharedState) -> Answer {
 async fn may_stop(request: HttpRequest, state: SharedState) -> Answer {
     let node = Parameters::of(&request, &["node"])?.node("node", &state)?;
     let node = node.unwrap_or(state.sources.node.id());
-    let all = |query: Query| nodes(&state).into_iter().map(move |node| (node, query.clone()));
-    let (answers, states) = tokio::join!(
-        ask::<Replicas>(&state, all(Query::Replicas { group: None })),
-        ask::<NodeState>(&state, all(Query::Node))
-    );
-    let links = states.into_iter().filter_map(|(from, state)| Some((from, state.ok()?.links)));
-    let broken = links.flat_map(|(from, links)| {
-        let broken = links.into_iter().filter(|link| link.state != LinkState::Up);
-        broken.map(move |link| (from.to_string(), link.to.to_string()))
-    });
-    let answers = answers.into_values().flatten();
-    let replicas: Vec<_> = answers.flat_map(|one| one.replicas).map(|one| one.status).collect();
-    let why = objection(node, &replicas, &broken.collect());
-    let status = if why.is_none() { StatusCode::OK } else { StatusCode::CONFLICT };
-    let body = json!({ "version": VERSION, "node": node, "may_stop": why.is_none(), "why": why });
+    let verdict = reports(&state).await.without(&[node]);
+    let status = if verdict.may_stop { StatusCode::OK } else { StatusCode::CONFLICT };
+    let mut body = json!(verdict);
+    (body["version"], body["node"]) = (json!(VERSION), json!(node));
     Ok(HttpResponse::build(status).json(body))
+}
+
+async fn health(request: HttpRequest, state: SharedState) -> Answer {
+    Parameters::of(&request, &[])?;
+    let mut body = json!(reports(&state).await.judge());
+    body["version"] = json!(VERSION);
+    Ok(HttpResponse::Ok().json(body))
 }
 
 fn set_lag(nodes: &mut [NodeAnswer<Replicas>]) {

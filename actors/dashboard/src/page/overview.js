@@ -52,8 +52,8 @@ function showMachines(nodes) {
   tile("lag", lag ? count(lag.behind) : "–", lag?.behind > 0 ? `entries of the log, at node ${lag.node}` : none);
 }
 
-export function show(nodes, now) {
-  const { level, verdict, reason, led } = judge(nodes);
+export function show(nodes, health, now) {
+  const { level, verdict, reason, led } = judge(nodes, health);
   element("state").className = `panel ${level}`;
   say(element("verdict"), verdict);
   say(element("reason"), reason);

@@ -33,22 +33,29 @@ function describeLeaders(leaders) {
 }
 
 /** Returns the state of the service: a level, a verdict, its reason, and the leaders. */
-export function judge(nodes) {
+export function judge(nodes, health) {
   const answering = new Set(nodes.filter((node) => node.reachable).map((node) => node.node));
   const silent = nodes.filter((node) => !node.reachable).map((node) => node.node);
   const all = groups(nodes);
   const leaders = new Map([...all].map(([group, views]) => [group, leaderOf(views, answering)]));
-  const views = [...all.values()];
+  const only = (can) => health.groups.find((group) => group.can === can && (group.has_keys || group.group === 0));
   const are = silent.length === 1 ? "does" : "do";
   const start = `Start ${named(silent)} again, or look at the network between the nodes.`;
   const say = (level, verdict, reason) => ({ level, verdict, reason, led: describeLeaders(leaders) });
 
-  if (views.some((group) => !group.some((view) => view.majority))) {
+  if (only("nothing")) {
     const without = silent.length === 0 ? "The nodes do not reach each other." : start;
     return { ...say("bad", "No majority: commands are not answered", without), led: "" };
   }
-  if (views.some((group) => group.some((view) => view.full))) {
-    return say("bad", "Writes are refused: disks are full", "A majority of the disks are full. Free some space, or delete keys.");
+  if (only("unknown")) {
+    return say("bad", "Unknown: commands may not be answered", `g${only("unknown").group} may have no majority, since ${only("unknown").why}.`);
+  }
+  if (only("read")) {
+    return say("bad", "Writes are refused: disks are full", "Delete keys, drain queues, add nodes or enlarge the disks.");
+  }
+  const full = health.nodes.filter((node) => node.disk_full).map((node) => node.node);
+  if (full.length > 0) {
+    return say("warning", `Serving, but the disk of ${named(full)} is full`, "Enlarge it, or remove other files from it.");
   }
   if (silent.length > 0) {
     const verdict = `Serving, but ${named(silent)} ${are} not answer`;

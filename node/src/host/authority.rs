@@ -1,0 +1,124 @@
+//! Changes the files of the CA with which the node issues its certificate: for a rotation, and after the node's removal.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Write},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use quorate_dashboard::internal::{AuthorityChange, AuthorityFiles, ChangeAuthority};
+use quorate_persistence::layout::ARCHIVE_FILE;
+use quorate_protocol::NodeId;
+use quorate_tls::{Authority, Credentials, Tls, TlsError};
+use tempfile::NamedTempFile;
+
+use super::encryption::{credentials, read};
+use crate::{config::NodeFile, error::NodeError};
+
+/// What a removed node leaves in the place of the CA's key.
+const DELETED: &str =
+    "This node is no longer a member, so it has deleted the key of its cluster's CA.\n";
+/// Where the package's service has the key.
+const PACKAGED_KEY: &str = "/etc/quorate/certs/ca.key";
+
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error("this node does not issue its certificate: see docs/operate/encryption.md")]
+    NoAuthority,
+    #[error("its CA has just changed: another rotation may be under way")]
+    Changed,
+    #[error(
+        "{0} cannot be replaced: {1}. Let the node's user write that directory, or see docs/operate/encryption.md"
+    )]
+    Unwritable(PathBuf, io::Error),
+    #[error(transparent)]
+    Invalid(#[from] TlsError),
+    #[error(transparent)]
+    Unreadable(#[from] NodeError),
+}
+
+/// Replaces a file atomically and durably.
+fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = NamedTempFile::new_in(dir)?;
+    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
+    File::open(dir)?.sync_all()
+}
+
+/// Returns what the debug endpoints call in order to read or replace the files.
+pub(crate) fn changer(file: NodeFile, tls: Tls) -> ChangeAuthority {
+    let file = Mutex::new(file);
+    Arc::new(move |wanted| {
+        let file = file.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        change(&file, &tls, wanted).map_err(Into::into)
+    })
+}
+
+fn change(
+    file: &NodeFile,
+    tls: &Tls,
+    wanted: Option<AuthorityChange>,
+) -> Result<AuthorityFiles, ChangeError> {
+    let (paths, own) = file
+        .config
+        .tls
+        .as_ref()
+        .zip(file.extras.authority.as_ref())
+        .ok_or(ChangeError::NoAuthority)?;
+    let text = |path| read(path).map(|pem| String::from_utf8_lossy(&pem).into_owned());
+    let now = AuthorityFiles { ca: text(&paths.ca)?, key: text(&own.key)? };
+    let Some(AuthorityChange { former_key, next }) = wanted else { return Ok(now) };
+    if now.key != former_key && now.key != next.key {
+        return Err(ChangeError::Changed);
+    }
+    // The certificates are written first, so the node must be able to start with either key.
+    for key in [&now.key, &next.key] {
+        let node = NodeId(file.config.node);
+        let pair = Authority::from_pem(next.ca.as_bytes(), key.as_bytes())?.issue(node, &[], 1)?;
+        let (certificate, key) = (pair.certificate.into(), pair.key.into());
+        Tls::from_credentials(
+            node,
+            Credentials { authorities: next.ca.clone().into(), certificate, key },
+        )?;
+    }
+    for (path, text, mode) in [(&paths.ca, &next.ca, 0o644), (&own.key, &next.key, 0o600)] {
+        replace(path, text, mode).map_err(|error| ChangeError::Unwritable(path.clone(), error))?;
+    }
+    tls.replace_credentials(credentials(file, paths)?)?;
+    tracing::info!("the files of the CA have changed");
+    Ok(next)
+}
+
+/// Deletes the secrets that the store has given a node. A key elsewhere than `quorate join` puts it may serve others too.
+pub(crate) fn delete_secrets(NodeFile { config, extras, .. }: &NodeFile) {
+    let own = [config.dir.with_file_name("certs").join("ca.key"), PACKAGED_KEY.into()];
+    let archive = config.dir.join(ARCHIVE_FILE);
+    let mut results = vec![(&archive, fs::remove_file(&archive))];
+    if let Some(key) = extras.authority.as_ref().map(|authority| &authority.key) {
+        let other = || Err(io::Error::other("it is not in the node's own directory"));
+        results.push((key, if own.contains(key) { replace(key, DELETED, 0o600) } else { other() }));
+    }
+    for (path, error) in
+        results.into_iter().filter_map(|(path, result)| Some((path, result.err()?)))
+    {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!("{} has a secret of the cluster, and stays: {error}", path.display());
+        }
+    }
+}
+
+/// Says why the node cannot start, if it has deleted its secrets.
+pub(crate) fn removal(file: &NodeFile) -> Option<String> {
+    let key = fs::read(&file.extras.authority.as_ref()?.key).ok()?;
+    (key == DELETED.as_bytes()).then(|| {
+        format!(
+            "n{} is no longer a member of its cluster, and its directory is obsolete",
+            file.config.node
+        )
+    })
+}
