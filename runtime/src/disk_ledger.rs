@@ -72,6 +72,12 @@ impl DiskLedger {
         self.free_bytes() / 2 < self.kept_bytes()
     }
 
+    /// The space that further moves between groups may take. Half a step stays, with which checkpoints free the originals.
+    pub fn room_for_moves(&self) -> u64 {
+        let unsaved = self.sum(|it| it.changed_bytes + it.saving_bytes);
+        self.free_bytes().saturating_sub(self.kept_bytes().midpoint(unsaved))
+    }
+
     /// Whether moves between groups should wait. Their copies take space long before checkpoints free that of the originals.
     pub fn holds_moves(&self, now: Duration) -> bool {
         let is_freeing = self.accounts.values().any(|needs| now < needs.busy_until);

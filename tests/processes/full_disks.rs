@@ -21,6 +21,12 @@ struct Store {
     disks: Vec<SmallDisk>,
     /// The acknowledged values.
     count: u64,
+    /// The number of lists that they go to in turn.
+    queues: u64,
+}
+
+fn queue(number: u64) -> String {
+    if number == 0 { "queue".into() } else { format!("queue{number}") }
 }
 
 fn value(number: u64) -> Vec<u8> {
@@ -39,13 +45,16 @@ impl Store {
         }
         cluster.start_all();
         await_level(cluster.debug(0));
-        Some(Store { cluster, disks, count: 0 })
+        Some(Store { cluster, disks, count: 0, queues: 1 })
     }
 
-    /// Writes a batch of keys, or of elements of one list. Returns whether it was taken.
+    /// Writes a batch of keys, or of elements of a list. Returns whether it was taken.
     fn write(&mut self, is_queue: bool) -> bool {
         let mut command = redis::Cmd::new();
-        command.arg(if is_queue { &["RPUSH", "queue"][..] } else { &["MSET"] });
+        match is_queue {
+            true => command.arg("RPUSH").arg(queue(self.count / BATCH % self.queues)),
+            false => command.arg("MSET"),
+        };
         for number in self.count..self.count + BATCH {
             command.arg((!is_queue).then(|| format!("key{number}"))).arg(value(number));
         }
@@ -148,6 +157,25 @@ fn adding_nodes_ends_full_disks() {
         }
         store.recovers(false);
         store.keeps_its_keys();
+    }
+}
+
+/// Large lists make uneven shards, and their workers make families.
+#[test]
+fn adding_nodes_ends_disks_that_queues_have_filled() {
+    for (engine, queues, added) in
+        [(Engine::Paxos, 12, 3), (Engine::Raft, 200, 1), (Engine::Paxos, 30, 1)]
+    {
+        let Some(mut store) = Store::new(engine, DISK_MIB) else { return };
+        store.queues = queues;
+        store.fill(true);
+        let via = store.cluster.resp(0);
+        ask::<()>(&store.cluster, 0, &["SHARDS", "FAMILY", "ADD", "queue", "taken"]);
+        let names = ["four", "five", "six"];
+        let _joiners = crate::growth::join(&store.cluster, via, &names[..added]);
+        store.recovers(true);
+        let length = |at| ask::<u64>(&store.cluster, 1, &["LLEN", &queue(at)]);
+        assert_eq!((0..queues).map(length).sum::<u64>(), store.count);
     }
 }
 

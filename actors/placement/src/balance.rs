@@ -68,7 +68,7 @@ pub(crate) fn weigh(
 }
 
 /// Moves all shards to the groups in `serving`, and balances them among those groups. A shard moves
-/// only if it fits in memory. Returns the number of moved shards.
+/// only if it fits. Returns the number of moved shards.
 pub(crate) fn spread_shards(
     owners: &mut [GroupId],
     weights: &[Weight],
@@ -82,7 +82,7 @@ pub(crate) fn spread_shards(
             (*sum, *count) = (*sum + weight.share, *count + 1);
         }
     }
-    let before = owners.to_vec();
+    let (before, may_refuse) = (owners.to_vec(), memory.may_refuse());
     let (mut bytes, mut tolerance) = (0, TOLERANCE / serving.len().max(1) as f64);
     // Each move lowers the sum of squared weights. The bound guarantees termination despite
     // rounding errors.
@@ -90,8 +90,8 @@ pub(crate) fn spread_shards(
         let mut lightest: Vec<(GroupId, (f64, usize))> = sums.clone().into_iter().collect();
         lightest
             .sort_by(|(_, one), (_, other)| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
-        // Without a memory limit, only the lightest group needs to be tried as a destination.
-        lightest.truncate(if memory.limit > 0 { usize::MAX } else { 1 });
+        // If everything fits, only the lightest group needs to be tried as a destination.
+        lightest.truncate(if may_refuse { usize::MAX } else { 1 });
         let by_share =
             |one: &usize, other: &usize| weights[*one].share.total_cmp(&weights[*other].share);
         let of_heaviest = |one: &usize, other: &usize| {

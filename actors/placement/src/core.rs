@@ -296,7 +296,8 @@ impl Placer {
         self.level = of_all.map(|(_, one)| one.level).fold(self.level, FeatureLevel::max);
         for (group, own) in &mut self.survey.replicas {
             let memory = own.shards.iter_mut().flat_map(|shards| &mut shards.memory);
-            memory.for_each(|it| it.is_disk_full &= self.level >= FeatureLevel::LOW_COSTS);
+            memory
+                .for_each(|it| it.disk = it.disk.filter(|_| self.level >= FeatureLevel::LOW_COSTS));
             if self.level < FeatureLevel::ONE_STORE {
                 // An older node could not read the report.
                 own.shards.iter_mut().for_each(|shards| {

@@ -165,7 +165,9 @@ impl FamilyView {
         if !is_allowed || !view.do_all_owners_serve() {
             return None;
         }
-        let unfinished = self.unfinished();
+        // Full disks refuse a change of the families, and the shards must not wait for it.
+        let unfinished =
+            if memory.disks.refuse_writes() { BTreeMap::new() } else { self.unfinished() };
         if !self.is_agreed || plan.is_splitting || !view.have_all_adopted() {
             return (!unfinished.is_empty()).then_some(Task::Wait);
         }

@@ -31,7 +31,7 @@
 //! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of another
 //!     shard would fail halfway.
 //! PLACEMENT-7. A move begins only if it pushes no node above the memory limit. The exception is a
-//! cache that has lost a node: it may evict keys to make room.
+//! cache that has lost a node: it may evict keys to make room. The shards that move together fit on their nodes' disks.
 //! PLACEMENT-8. A group's replicas come to rest in as many zones as possible. No move for balance undoes that, and
 //! the silence of a whole zone starts no move.
 
@@ -40,6 +40,7 @@ mod actor;
 mod balance;
 mod core;
 mod deprecated;
+mod disks;
 mod families;
 mod key_report;
 mod load;
@@ -58,6 +59,7 @@ pub use crate::core::{Config, Placer, Timer};
 pub use actor::PlacementActor;
 pub use key_report::{Family, HotKey};
 pub use messages::{
-    MemoryReport, Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size, Survey,
+    DiskReport, MemoryReport, Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size,
+    Survey,
 };
 pub use progress::{GroupLoad, Move, NodeLoad, Progress};

@@ -8,10 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_protocol::{GroupId, NodeId};
 
-use crate::{
-    messages::{MemoryReport, ReplicaReport},
-    overview::Overview,
-};
+use crate::{disks::Disks, messages::MemoryReport, overview::Overview};
 
 /// The amount of memory that clients may fill between two idle surveys.
 const TIGHT_BYTES: u64 = 256 * 1024 * 1024;
@@ -29,7 +26,7 @@ struct Shard {
     nodes: BTreeSet<NodeId>,
 }
 
-/// The shards on each node, as the reports show them. It is empty without a limit or a full disk.
+/// The shards on each node, as the reports show them. Without a limit, it knows only the disks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory {
     /// The limit of each node; 0 means unlimited.
@@ -39,8 +36,7 @@ pub(crate) struct Memory {
     shards: Vec<Shard>,
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     used: BTreeMap<NodeId, u64>,
-    /// The nodes whose disks are full. They get no further data.
-    full: BTreeSet<NodeId>,
+    pub(crate) disks: Disks,
 }
 
 fn sum(bytes: impl IntoIterator<Item = u64>) -> u64 {
@@ -56,15 +52,9 @@ impl Memory {
             view.plan.groups.keys().filter_map(reported).collect();
         // A group without shards may have an older limit.
         let holders = || reports.iter().map(|(_, one)| one).filter(|one| !one.shards.is_empty());
-        let is_full = |one: &ReplicaReport| {
-            one.shards.iter().flat_map(|it| &it.memory).any(|it| it.is_disk_full)
-        };
-        let full =
-            view.nodes.iter().filter(|(_, heard)| heard.report.replicas.values().any(is_full));
-        let full: BTreeSet<NodeId> = full.map(|(node, _)| *node).collect();
-        let limit = holders().map(|one| one.limit).max().unwrap_or(0);
-        if limit == 0 && full.is_empty() {
-            return Memory::default();
+        let (limit, disks) = (holders().map(|one| one.limit).max().unwrap_or(0), Disks::of(view));
+        if limit == 0 {
+            return Memory { disks, ..Memory::default() };
         }
         let has_lost_node = view.plan.leaving.iter().any(|node| !view.is_live(*node));
         let hosts = view.plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
@@ -74,7 +64,7 @@ impl Memory {
             shards: vec![Shard::default(); view.configuration.owners.len()],
             hosts: hosts.collect(),
             used: BTreeMap::new(),
-            full,
+            disks: Disks::default(),
         };
         let mut holdings: Vec<(usize, GroupId)> =
             view.configuration.owners.iter().copied().enumerate().collect();
@@ -87,7 +77,7 @@ impl Memory {
             }
         }
         holdings.into_iter().for_each(|(shard, group)| memory.reserve(shard, group));
-        memory
+        Memory { disks, ..memory }
     }
 
     /// The bytes of the whole store.
@@ -101,9 +91,15 @@ impl Memory {
         self.limit > 0 && self.hosts.len() > 1 && self.used.values().any(is_near)
     }
 
-    /// Whether the nodes are more than half full on average.
+    /// Whether a shard may not fit somewhere.
+    pub(crate) fn may_refuse(&self) -> bool {
+        self.limit > 0 || self.disks.are_tight()
+    }
+
+    /// Whether the nodes are more than half full on average, or their disks are full.
     pub(crate) fn is_crowded(&self) -> bool {
-        sum(self.used.values().copied()) / self.used.len().max(1) as u64 > self.limit / 2
+        self.disks.refuse_writes()
+            || sum(self.used.values().copied()) / self.used.len().max(1) as u64 > self.limit / 2
     }
 
     /// Keeps a tenth of each node free. A move that only gains speed must leave room for the clients' writes.
@@ -119,26 +115,27 @@ impl Memory {
         let used = self.used.get(&node).copied().unwrap_or_default();
         // An empty node accepts any size, because the write that fills a node may exceed the limit,
         // and so may a single key.
-        let fits =
-            bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit;
-        fits && !self.full.contains(&node)
+        bytes == 0 || used == 0 || self.may_evict || used.saturating_add(bytes) <= self.limit
     }
 
     /// Whether a shard fits on the nodes of a group.
     pub(crate) fn admits_shard(&self, shard: usize, group: GroupId) -> bool {
-        self.shards.get(shard).is_none_or(|Shard { bytes, nodes, .. }| {
-            self.hosts(group).all(|node| nodes.contains(&node) || self.has_room(node, *bytes))
-        })
+        self.disks.admit(shard, group)
+            && self.shards.get(shard).is_none_or(|Shard { bytes, nodes, .. }| {
+                self.hosts(group).all(|node| nodes.contains(&node) || self.has_room(node, *bytes))
+            })
     }
 
     /// Whether a replica of a group fits on a node.
     pub(crate) fn admits_replica(&self, group: GroupId, node: NodeId) -> bool {
         let is_new = |shard: &&Shard| shard.groups.contains(&group) && !shard.nodes.contains(&node);
-        self.has_room(node, sum(self.shards.iter().filter(is_new).map(|shard| shard.bytes)))
+        !self.disks.is_full(node)
+            && self.has_room(node, sum(self.shards.iter().filter(is_new).map(|shard| shard.bytes)))
     }
 
     /// Counts a shard on the nodes of a group.
     pub(crate) fn reserve(&mut self, shard: usize, group: GroupId) {
+        self.disks.reserve(shard, group);
         let Some(shard) = self.shards.get_mut(shard) else { return };
         shard.groups.insert(group);
         for node in self.hosts.get(&group).into_iter().flatten() {

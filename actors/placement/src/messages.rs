@@ -154,9 +154,19 @@ pub struct MemoryReport {
     /// The last update that the group received: its neighbours' bytes, and how many of them cannot
     /// be evicted.
     pub neighbours: Option<(u64, u64)>,
-    /// Whether the node's disk is full. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_disk_full: bool,
+    /// The node's disk. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskReport>,
+}
+
+/// The disk of one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DiskReport {
+    /// The space that moves may take.
+    pub room_bytes: u64,
+    /// Whether its data must stop growing.
+    pub is_full: bool,
 }
 
 /// The bytes or the load of a shard.

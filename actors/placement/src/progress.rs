@@ -293,7 +293,7 @@ fn waits_for_memory(view: Overview<'_>, memory: &Memory, group: GroupId, at: &Pl
     };
     let has_to_move = at.stage == Stage::Dissolving || shrinking == Some(group);
     let is_by_hand = view.plan.is_manual && at.stage == Stage::Serving;
-    memory.limit > 0
+    memory.may_refuse()
         && has_to_move
         && shards.peek().is_some()
         && (is_by_hand || !shards.any(fits_elsewhere))

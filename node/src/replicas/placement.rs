@@ -11,8 +11,8 @@ use quorate_clerk::{CallOutcomes, Clerk, Message as ToClerk};
 use quorate_kvserver::{Command as ToStore, MemoryUse, Neighbours, Reply as OfStore};
 use quorate_membership::Message as ToMembership;
 use quorate_placement::{
-    Config, MemoryReport, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport,
-    ShardsReport, Size, Survey,
+    Config, DiskReport, MemoryReport, Message, Order, Outbound, PlacementActor, Placer,
+    ReplicaReport, ShardsReport, Size, Survey,
 };
 use quorate_protocol::{GroupId, Name, Role, families::FamilyReport};
 use quorate_rsm::{
@@ -341,8 +341,9 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
         survey.replicas.insert(group, report);
     }
     let shards = survey.replicas.values_mut().flat_map(|replica| &mut replica.shards);
-    let is_disk_full = disk_ledger(&services.node).is_full();
-    shards.flat_map(|it| &mut it.memory).for_each(|it| it.is_disk_full = is_disk_full);
+    let (mut disk, ledger) = (DiskReport::default(), disk_ledger(&services.node));
+    (disk.room_bytes, disk.is_full) = (ledger.room_for_moves(), ledger.is_full());
+    shards.flat_map(|it| &mut it.memory).for_each(|it| it.disk = Some(disk));
     survey
 }
 

@@ -1,0 +1,77 @@
+//! Accounts for each node's free disk space: which moves fit.
+
+use std::collections::BTreeMap;
+
+use quorate_protocol::{GroupId, NodeId};
+
+use crate::{messages::DiskReport, overview::Overview};
+
+/// The disks as the reports show them, less the moves that are planned.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Disks {
+    nodes: BTreeMap<NodeId, DiskReport>,
+    hosts: BTreeMap<GroupId, Vec<NodeId>>,
+    /// The group and the bytes of each shard.
+    shards: Vec<(GroupId, u64)>,
+}
+
+/// The room that a node needs for a shard. If it has the shard in another group, it then has to rewrite that group's files.
+fn charge(bytes: u64, has_shard: bool) -> u64 {
+    bytes.saturating_add(if has_shard { bytes / 2 } else { 0 })
+}
+
+impl Disks {
+    pub(crate) fn of(view: Overview<'_>) -> Disks {
+        let nodes = view.nodes.iter().filter_map(|(node, heard)| {
+            let mut replicas = heard.report.replicas.values();
+            Some((*node, replicas.find_map(|it| it.shards.as_ref()?.memory.as_ref()?.disk)?))
+        });
+        let hosts = view.plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
+        let sizes = view.sizes().into_iter().map(|size| size.total);
+        let shards = view.configuration.owners.iter().copied().zip(sizes).collect();
+        Disks { nodes: nodes.collect(), hosts: hosts.collect(), shards }
+    }
+
+    pub(crate) fn is_full(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|disk| disk.is_full)
+    }
+
+    /// Whether a majority of some group's disks is full.
+    pub(crate) fn refuse_writes(&self) -> bool {
+        let full = |nodes: &[NodeId]| nodes.iter().filter(|node| self.is_full(**node)).count();
+        self.hosts.values().any(|nodes| 2 * full(nodes) > nodes.len())
+    }
+
+    /// Whether some node has no room for a second copy of the store.
+    pub(crate) fn are_tight(&self) -> bool {
+        let bytes = self.shards.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
+        self.nodes.values().any(|disk| disk.is_full || disk.room_bytes < charge(bytes, true))
+    }
+
+    /// Each node of a group, with what it needs for a shard, and whether it has that shard.
+    fn needs(&self, shard: usize, group: GroupId) -> Vec<(NodeId, u64, bool)> {
+        let Some((owner, bytes)) = self.shards.get(shard) else { return vec![] };
+        let need = |node: &NodeId| {
+            let has_shard = self.hosts.get(owner).is_some_and(|nodes| nodes.contains(node));
+            (*node, charge(*bytes, has_shard), has_shard)
+        };
+        self.hosts.get(&group).into_iter().flatten().map(need).collect()
+    }
+
+    /// Whether a shard fits on the nodes of a group. A full disk takes only a shard that it then frees elsewhere.
+    pub(crate) fn admit(&self, shard: usize, group: GroupId) -> bool {
+        self.needs(shard, group).into_iter().all(|(node, bytes, has_shard)| {
+            let fits = |disk: &DiskReport| bytes <= disk.room_bytes && (has_shard || !disk.is_full);
+            self.nodes.get(&node).is_none_or(fits)
+        })
+    }
+
+    /// Counts a shard on the nodes of a group.
+    pub(crate) fn reserve(&mut self, shard: usize, group: GroupId) {
+        for (node, bytes, _) in self.needs(shard, group) {
+            self.nodes
+                .entry(node)
+                .and_modify(|it| it.room_bytes = it.room_bytes.saturating_sub(bytes));
+        }
+    }
+}
