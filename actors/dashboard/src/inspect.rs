@@ -25,6 +25,7 @@ mod trace_log;
 pub(crate) mod views;
 
 pub use exchange::Exchange;
+pub(crate) use health::gather as reports;
 pub use inspector::STREAMS_MAX;
 pub use local::STUCK_AFTER;
 pub(crate) use local::hanging;

@@ -89,7 +89,7 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
 }
 
 /// The state of all nodes and of the archive, and the node that reports it.
-async fn cluster(state: SharedState) -> Answer {
+async fn cluster(request: HttpRequest, state: SharedState) -> Answer {
     let nodes = state.looker.ask().await.map_err(|why| {
         let text = format!("the monitor {why}; /debug/actors shows which actor is stuck");
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
@@ -101,6 +101,9 @@ async fn cluster(state: SharedState) -> Answer {
         answer["values_on_disk"] = json!(figures);
     }
     answer["load"] = state.load();
+    if request.query_string() == "health" {
+        answer["health"] = json!(crate::inspect::reports(&state).await.judge());
+    }
     Ok(json(answer))
 }
 

@@ -16,7 +16,7 @@ use crate::{
 /// With less free space, a disk counts as full. A node of an older version tells no more than that figure.
 const OLDER_RESERVE_BYTES: u64 = 32 << 20;
 
-pub(super) async fn gather(state: &SharedState) -> Reports {
+pub(crate) async fn gather(state: &SharedState) -> Reports {
     // This comes first, because it makes each node measure its disk.
     let (views, placement) = tokio::join!(state.looker.ask(), state.placement.ask());
     let (views, placement) = (views.unwrap_or_default(), Placement::of(placement.ok()));

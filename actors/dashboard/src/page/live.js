@@ -34,10 +34,10 @@ let silentSince = null;
 const openView = () => (Object.hasOwn(VIEWS, location.hash.slice(1)) ? location.hash.slice(1) : "service");
 
 async function showCluster() {
-  const [cluster, health] = await Promise.all([ask("/debug/cluster"), ask("/debug/v1/health")]);
+  const cluster = await ask("/debug/cluster?health");
   const now = performance.now();
   past.remember(cluster.nodes, now);
-  overview.show(cluster.nodes, health, now);
+  overview.show(cluster.nodes, cluster.health, now);
   nodes.show(cluster.nodes);
   archive.show(cluster.archive);
   bottleneck.show(cluster.load);
