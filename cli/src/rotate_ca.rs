@@ -162,7 +162,8 @@ fn rotate(Args { node, now, json }: &Args) -> Done {
     url.login = login::current();
     let mut text = format!(
         "The CA is replaced, and the former one admits no node. Clients work with either until the next rotation. \
-         Give them the new ca.crt of any node, or this URL:\n\n  {url}"
+         Give them the new ca.crt of any node, or this URL:\n\n  {url}\n\n\
+         The passwords stay. If a machine that had one has left, change it: `CONFIG SET requirepass NEW`."
     );
     if !silent.is_empty() {
         text += &format!(

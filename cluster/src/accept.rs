@@ -1,6 +1,6 @@
 //! The listener: runs handshakes on incoming connections and receives envelopes from peers.
 
-use std::{io::ErrorKind, net::SocketAddr, rc::Rc, time::Duration};
+use std::{future::pending, io::ErrorKind, net::SocketAddr, rc::Rc, time::Duration};
 
 use quorate_protocol::{Member, NodeId};
 use quorate_tls::is_for;
@@ -76,7 +76,7 @@ async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketA
     tune(&stream);
     let mut decoder = Decoder::new(HELLO_BYTES_MAX);
     let limit = hub.bounds.handshake_timeout;
-    let distrust = hub.encryption.as_ref().map(|encryption| encryption.tls.distrust());
+    let trust = hub.encryption.as_ref().map(|it| (&it.tls, it.tls.trust_change()));
     let greeted = async {
         let accepted = stream::accept(hub.encryption.as_ref(), stream).await;
         let mut stream = accepted.map_err(|error| Rejection {
@@ -108,14 +108,36 @@ async fn serve(mut guest: InboundConnection, stream: TcpStream, address: SocketA
             return hub.complain(NOBODY, text);
         }
     };
-    if hub.accept_peer(guest.connection, peer.member.node) {
-        guest.peer = Some(peer.member.node);
-        decoder.allow(hub.bounds.frame_bytes_max);
-        let taken = take_envelopes(&hub, peer, &mut stream, &mut decoder);
-        match distrust {
-            Some(distrust) => tokio::select! { () = taken => {}, () = distrust => {} },
-            None => taken.await,
+    let node = peer.member.node;
+    if !hub.accept_peer(guest.connection, node) {
+        return;
+    }
+    guest.peer = Some(node);
+    decoder.allow(hub.bounds.frame_bytes_max);
+    let chain = std::mem::take(&mut stream.chain);
+    let distrust = async {
+        let Some((tls, mut change)) = trust.filter(|_| !chain.is_empty()) else {
+            return pending().await;
+        };
+        loop {
+            change.await;
+            change = tls.trust_change();
+            // A peer that has the new CA renews its connection meanwhile.
+            sleep(limit).await;
+            if !tls.admits(&chain) {
+                return;
+            }
         }
+    };
+    let has_ended = tokio::select! { biased;
+        has_ended = take_envelopes(&hub, peer, &mut stream, &mut decoder) => has_ended,
+        () = distrust => false,
+    };
+    // TLS has an end of its own, which only a peer that renews its connection sends.
+    if has_ended && !chain.is_empty() {
+        hub.await_renewal(guest.connection, node);
+        drop(stream);
+        sleep(limit).await;
     }
 }
 
@@ -136,7 +158,7 @@ struct Peer {
 /// Checks the connection's encryption and certificate against the node named in the Hello.
 fn judge_stream(hub: &Hub, stream: &Stream, hello: &Hello) -> Result<(), Refusal> {
     let (at, from) = (hub.identity.me.node, hello.from);
-    match &stream.certificate {
+    match stream.chain.first() {
         None if hub.encryption.as_ref().is_some_and(|encryption| encryption.is_required) => {
             Err(Refusal::NotEncrypted { at, from })
         }
@@ -227,8 +249,13 @@ async fn greet(hub: &Hub, stream: &mut Stream, decoder: &mut Decoder) -> Result<
     Err(Rejection { peer, text, refusal: true })
 }
 
-/// Receives envelopes until the connection ends or the peer violates the protocol.
-async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &mut Decoder) {
+/// Receives envelopes until the connection ends or the peer violates the protocol. Returns whether it has ended in good order.
+async fn take_envelopes(
+    hub: &Hub,
+    guest: Peer,
+    stream: &mut Stream,
+    decoder: &mut Decoder,
+) -> bool {
     let (peer, mut unreadable_logged) = (guest.member.node, false);
     let mut incomplete_since = None;
     loop {
@@ -246,7 +273,8 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                             "{peer} sends in the name of {from}, which is not its own: its \
                              connection is closed",
                         );
-                        return hub.alarm(peer, text);
+                        hub.alarm(peer, text);
+                        return false;
                     }
                     if let Some(stamp_ms) = frame::clock_in(to, body) {
                         hub.clock.observe(stamp_ms);
@@ -264,10 +292,12 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
                     let kind = other.kind();
                     let text =
                         format!("{peer} sent an unexpected {kind} frame; closing the connection");
-                    return hub.alarm(peer, text);
+                    hub.alarm(peer, text);
+                    return false;
                 }
                 Err(error) => {
-                    return hub.alarm(peer, format!("the connection of {peer} is closed: {error}"));
+                    hub.alarm(peer, format!("the connection of {peer} is closed: {error}"));
+                    return false;
                 }
             }
         }
@@ -278,7 +308,8 @@ async fn take_envelopes(hub: &Hub, guest: Peer, stream: &mut Stream, decoder: &m
             incomplete_since.get_or_insert_with(Instant::now);
         }
         match stream.io.read_buf(&mut decoder.room()).await {
-            Ok(0) | Err(_) => return,
+            Ok(0) => return decoder.held() == 0,
+            Err(_) => return false,
             Ok(_) => hub.on_progress(peer, incomplete_since),
         }
     }

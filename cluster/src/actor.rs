@@ -185,6 +185,7 @@ impl Actor for Cluster {
         let delays = async move { hub.delays.run(|delayed| hub.release(delayed)).await };
         self.hub.launch(&mut self.tasks, delays);
         self.hub.launch(&mut self.tasks, self.hub.clone().report_commits());
+        self.hub.launch(&mut self.tasks, self.hub.clone().renew_links());
         match self.listener() {
             Ok(listener) => {
                 let task = accept::listen(self.hub.clone(), listener);

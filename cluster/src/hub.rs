@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -61,7 +61,16 @@ struct InboundConnections {
     /// Connections with a pending handshake, oldest first.
     unidentified: BTreeMap<u64, AbortHandle>,
     /// The one connection per peer that may deliver envelopes.
-    admitted: BTreeMap<NodeId, (u64, AbortHandle)>,
+    admitted: BTreeMap<NodeId, Admitted>,
+}
+
+struct Admitted {
+    connection: u64,
+    task: AbortHandle,
+    /// The connection that the actor knows. A renewal loses no envelope, so the actor does not hear of it.
+    reported: u64,
+    /// Whether the peer has ended it in order to open another.
+    awaits_renewal: bool,
 }
 
 /// The state of one run of the actor. A crash discards it.
@@ -345,24 +354,46 @@ impl Hub {
     pub(crate) fn accept_peer(&self, connection: u64, peer: NodeId) -> bool {
         let mut inbound = self.inbound.borrow_mut();
         let Some(task) = inbound.unidentified.remove(&connection) else { return false };
-        if let Some((_, former)) = inbound.admitted.insert(peer, (connection, task)) {
-            former.abort();
-        }
+        let former = inbound.admitted.remove(&peer).inspect(|former| former.task.abort());
+        let renewed = former.filter(|former| former.awaits_renewal);
+        let reported = renewed.map_or(connection, |former| former.reported);
+        let admitted = Admitted { connection, task, reported, awaits_renewal: false };
+        inbound.admitted.insert(peer, admitted);
         drop(inbound);
         self.complaints.borrow_mut().forget(peer);
-        self.tell(Message::Connected, peer, Direction::In, connection);
+        if reported == connection {
+            self.tell(Message::Connected, peer, Direction::In, connection);
+        }
         true
+    }
+
+    /// Notes that all envelopes of a connection have arrived, and that its peer opens another.
+    pub(crate) fn await_renewal(&self, connection: u64, peer: NodeId) {
+        let mut inbound = self.inbound.borrow_mut();
+        let own = inbound.admitted.get_mut(&peer).filter(|it| it.connection == connection);
+        own.into_iter().for_each(|it| it.awaits_renewal = true);
     }
 
     /// Unregisters a closed incoming connection.
     pub(crate) fn leave(&self, connection: u64, peer: Option<NodeId>) {
         let mut inbound = self.inbound.borrow_mut();
         inbound.unidentified.remove(&connection);
-        if let Some(peer) = peer {
-            if inbound.admitted.get(&peer).is_some_and(|(admitted, _)| *admitted == connection) {
-                inbound.admitted.remove(&peer);
+        if let Some(peer) = peer
+            && let Entry::Occupied(admitted) = inbound.admitted.entry(peer)
+            && admitted.get().connection == connection
+        {
+            self.tell(Message::Disconnected, peer, Direction::In, admitted.remove().reported);
+        }
+    }
+
+    /// Has the links renewed when the node's CAs change, so that both sides check their certificates again.
+    pub(crate) async fn renew_links(self: Rc<Self>) {
+        while let Some(encryption) = &self.encryption {
+            encryption.tls.trust_change().await;
+            for queue in self.queues.borrow().values() {
+                queue.renew.set(true);
+                queue.filled.notify_one();
             }
-            self.tell(Message::Disconnected, peer, Direction::In, connection);
         }
     }
 

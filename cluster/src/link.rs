@@ -109,7 +109,7 @@ pub(crate) async fn keep(hub: Rc<Hub>, peer: NodeId) {
                 let (since, connection) = (Instant::now(), hub.next_connection());
                 queue.set_linked(Some(protocol));
                 hub.tell(Message::Connected, peer, Direction::Out, connection);
-                let end = write_all(&hub, queue, stream, protocol).await;
+                let end = carry(&hub, queue, stream, protocol).await;
                 queue.set_linked(None);
                 hub.tell(Message::Disconnected, peer, Direction::Out, connection);
                 tracing::info!(node = %hub.name.node, %peer, "link lost: {end}");
@@ -266,15 +266,45 @@ pub(crate) async fn read_opening(
     }
 }
 
-/// Writes until the connection ends, and returns the reason.
-async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol) -> String {
-    let (mut reader, mut writer) = split(stream.io);
+/// Writes until the link is lost, and returns the reason. The envelopes wait in the queue while its connection is renewed.
+async fn carry(hub: &Hub, queue: &Queue, mut stream: Stream, protocol: Protocol) -> String {
+    loop {
+        if let Some(reason) = write_all(hub, queue, &mut stream, protocol).await {
+            return reason;
+        }
+        // The peer closes once it has read everything.
+        let ended = async {
+            stream.io.shutdown().await?;
+            stream.io.read(&mut [0]).await
+        };
+        if timeout(hub.bounds.handshake_timeout, ended).await.is_err() {
+            return "the peer has not closed a connection that is renewed".into();
+        }
+        stream = match connect(hub, queue).await {
+            Ok((next, agreed)) if agreed == protocol => next,
+            Ok(_) => return "the peer has another protocol".into(),
+            Err(error) => return error.to_string(),
+        };
+    }
+}
+
+/// Writes until the connection ends, and returns the reason; or `None`, when it has to be renewed.
+async fn write_all(
+    hub: &Hub,
+    queue: &Queue,
+    stream: &mut Stream,
+    protocol: Protocol,
+) -> Option<String> {
+    let (mut reader, mut writer) = split(&mut stream.io);
     let mut out = Vec::new();
     let mut unexpected = [0; 16];
     let (mut reported, mut stamp_ms) = (0, 0);
     loop {
         if queue.hang_up.get() {
-            return "the peer may be at another address".into();
+            return Some("the peer may be at another address".into());
+        }
+        if queue.renew.get() && !stream.chain.is_empty() {
+            return None;
         }
         out.clear();
         if out.capacity() > 4 * WRITE_BYTES_MAX {
@@ -310,7 +340,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
                 },
             }
         };
-        return match came {
+        return Some(match came {
             Ok(0) => "closed by the peer".into(),
             Ok(_) => {
                 let what = answers(queue.peer);
@@ -318,7 +348,7 @@ async fn write_all(hub: &Hub, queue: &Queue, stream: Stream, protocol: Protocol)
                 what
             }
             Err(error) => error.to_string(),
-        };
+        });
     }
 }
 

@@ -36,6 +36,8 @@ pub(crate) struct Queue {
     dialled: RefCell<String>,
     /// Whether the link must close and reconnect.
     pub(crate) hang_up: Cell<bool>,
+    /// Whether the link must get another connection, without losing an envelope.
+    pub(crate) renew: Cell<bool>,
     counters: Arc<PeerCounters>,
     bounds: Bounds,
     state: RefCell<State>,
@@ -99,11 +101,12 @@ impl Queue {
         counters.set_protocol(None);
         let (addresses, removed) = (RefCell::new(peer.addresses.clone()), Cell::new(peer.removed));
         let turns = Cell::new(0);
-        let (dialled, hang_up) = Default::default();
+        let (dialled, hang_up, renew) = Default::default();
         Queue {
             peer: peer.node,
             dialled,
             hang_up,
+            renew,
             addresses,
             turns,
             removed,
@@ -136,6 +139,7 @@ impl Queue {
     /// Records and returns the address to dial now.
     pub(crate) fn dial(&self) -> String {
         self.hang_up.set(false);
+        self.renew.set(false);
         self.dialled.replace(self.address());
         self.address()
     }

@@ -32,19 +32,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
 /// A connection.
 pub(crate) struct Stream {
     pub(crate) io: Box<dyn Duplex>,
-    /// The peer's certificate, if the connection is encrypted.
-    pub(crate) certificate: Option<CertificateDer<'static>>,
+    /// The peer's certificate, and those that lead to its CA. There are none without encryption.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
 }
 
 impl Stream {
     fn plain(stream: TcpStream) -> Stream {
-        Stream { io: Box::new(stream), certificate: None }
+        Stream { io: Box::new(stream), chain: vec![] }
     }
-}
-
-/// The certificate of the other side: the first of its chain.
-fn first(chain: Option<&[CertificateDer<'_>]>) -> Option<CertificateDer<'static>> {
-    chain?.first().map(|certificate| certificate.clone().into_owned())
 }
 
 async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
@@ -73,8 +68,8 @@ pub(crate) async fn accept(
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let handshake = TlsAcceptor::from(encryption.tls.for_nodes()).accept(stream);
     let stream = encryption.handshakes.run(handshake).await?;
-    let certificate = first(stream.get_ref().1.peer_certificates());
-    Ok(Stream { io: Box::new(stream), certificate })
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    Ok(Stream { io: Box::new(stream), chain })
 }
 
 /// Connects to a node, with TLS if `encryption` is set.
@@ -89,6 +84,6 @@ pub(crate) async fn connect(
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let connector = TlsConnector::from(encryption.tls.to_nodes());
     let stream = connector.connect(server_name(peer), stream).await?;
-    let certificate = first(stream.get_ref().1.peer_certificates());
-    Ok(Stream { io: Box::new(stream), certificate })
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    Ok(Stream { io: Box::new(stream), chain })
 }

@@ -13,7 +13,7 @@ use quorate_tools::doctor::cures;
 
 use crate::{
     advice::{advice_of, old_authority},
-    common::{joiner::REMOVED, quorate, run, wait_until},
+    common::{joiner::REMOVED, pause, quorate, run, wait_until},
     setup::Store,
 };
 
@@ -141,15 +141,75 @@ fn ca_is_rotated_at_once_without_a_node_that_is_down() {
     assert_eq!(rotated["left_out"], serde_json::json!(["n3"]));
     assert!(!installed("redis-cli") || is_accepted(&store, &former.join("ca.crt")));
     store.url = rotated["url"].as_str().unwrap().into();
+    let saved = store.machines[0].dir.join("url");
+    assert!(
+        fs::read_to_string(&saved)
+            .unwrap()
+            .trim()
+            .ends_with(rotated["fingerprint"].as_str().unwrap())
+    );
+    // Its first line still starts a node.
+    let token = store.token.clone();
+    store.machines[1].process = None;
+    store.machines[1].start(&["join", &token]);
+    store.machines[2].start(&["join", &token]);
+    for i in [2, 0] {
+        wait_until("the advice", || {
+            doctor(&store, i).contains(&cures::COPY_CA.into()).then_some(())
+        });
+    }
+    assert!(!doctor(&store, 2).contains(&cures::START_OTHERS.into()));
     copy_ca(&certs(&store, 1), &certs(&store, 2));
-    restart(&mut store, 2);
     wait_until("n3 is back", || is_linked(&store, "3").then_some(()));
+    assert!([2, 0].iter().all(|i| !doctor(&store, *i).contains(&cures::COPY_CA.into())));
     store.token = store.json("token create")["url"].as_str().unwrap().into();
     store.join(&[]);
     store.url = store.json("rotate-ca")["url"].as_str().unwrap().into();
     wait_until("all have links", || {
         ["2", "3", "4"].iter().all(|it| is_linked(&store, it)).then_some(())
     });
+    store.machines[1].process = None;
+    store.machines[1].start(&["join", &token]);
+    store.ok(&format!("members remove 1 --node {}", store.machines[3].resp()));
+    assert_eq!(store.machines[0].process.take().unwrap().wait(), Some(REMOVED));
+    assert!(!saved.exists(), "it has the password");
+    assert!(!fs::read_to_string(certs(&store, 0).join("ca.key")).unwrap().contains("PRIVATE KEY"));
+}
+
+/// A lost link would start elections, and the nodes would refuse commands meanwhile.
+#[test]
+fn rotation_loses_no_link() {
+    let mut store = Store::three(&[]);
+    wait_until("all have links", || {
+        ["2", "3"].iter().all(|it| is_linked(&store, it)).then_some(())
+    });
+    let losses = |store: &Store| {
+        Vec::from_iter(store.machines.iter().map(|it| it.log().matches("link lost").count()))
+    };
+    let before = losses(&store);
+    for _ in 0..3 {
+        let (url, ends) = (store.url.clone(), AtomicBool::new(false));
+        let write = |node: &str| {
+            while !ends.load(SeqCst) {
+                let done = run(quorate()
+                    .env("QUORATE_URL", &url)
+                    .args(["append", "log", "x", "--node", node]));
+                assert_eq!(done.0, Some(0), "{done:?}");
+            }
+        };
+        let nodes = Vec::from_iter(store.machines.iter().map(|it| it.resp()));
+        let (_, rotated, _) = thread::scope(|scope| {
+            nodes.iter().for_each(|node| _ = scope.spawn(|| write(node)));
+            let rotated = run(quorate().env("QUORATE_URL", &url).args(["rotate-ca", "--json"]));
+            ends.store(true, SeqCst);
+            rotated
+        });
+        let rotated: serde_json::Value = serde_json::from_str(&rotated).unwrap();
+        store.url = rotated["url"].as_str().unwrap().into();
+    }
+    // A connection with the former CA would be closed by then.
+    pause(quorate_cluster::HANDSHAKE_TIMEOUT.as_millis() as u64 + 500);
+    assert_eq!(losses(&store), before);
 }
 
 #[test]

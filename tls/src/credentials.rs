@@ -14,7 +14,7 @@ use rustls::{
     },
     crypto::{CryptoProvider, aws_lc_rs},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::{ParsedCertificate, WebPkiClientVerifier},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
 };
 
@@ -59,8 +59,8 @@ impl Encryption {
 pub struct Tls {
     node: NodeId,
     settings: Arc<RwLock<Settings>>,
-    /// It is signalled when a CA loses the node's trust.
-    distrust: Arc<watch::Sender<()>>,
+    /// It is signalled when the node's own CA changes, or those that it trusts.
+    trust: Arc<watch::Sender<()>>,
 }
 
 struct Settings {
@@ -69,6 +69,7 @@ struct Settings {
     authority: Option<Fingerprint>,
     authority_expires: Option<u64>,
     trusted: Vec<Fingerprint>,
+    verifier: Arc<dyn ClientCertVerifier>,
     for_clients: Arc<ServerConfig>,
     for_nodes: Arc<ServerConfig>,
     to_nodes: Arc<ClientConfig>,
@@ -81,7 +82,7 @@ impl Tls {
     /// Fails if the credentials are invalid. The message includes the remedy.
     pub fn from_credentials(node: NodeId, credentials: Credentials) -> Result<Tls, TlsError> {
         let settings = Settings::new(node, credentials)?;
-        Ok(Tls { node, settings: Arc::new(RwLock::new(settings)), distrust: Arc::default() })
+        Ok(Tls { node, settings: Arc::new(RwLock::new(settings)), trust: Arc::default() })
     }
 
     /// Replaces the credentials and returns whether they changed.
@@ -93,11 +94,11 @@ impl Tls {
             return Ok(false);
         }
         let settings = Settings::new(self.node, credentials)?;
-        let trusts_fewer =
-            self.of(|former| former.trusted.iter().any(|it| !settings.trusted.contains(it)));
+        let has_other_trust =
+            self.of(|it| (it.authority, &it.trusted) != (settings.authority, &settings.trusted));
         *self.settings.write().unwrap_or_else(PoisonError::into_inner) = settings;
-        if trusts_fewer {
-            self.distrust.send_replace(());
+        if has_other_trust {
+            self.trust.send_replace(());
         }
         Ok(true)
     }
@@ -116,13 +117,20 @@ impl Tls {
         self.of(|settings| settings.authority_expires)
     }
 
-    /// Ends when the node next stops trusting a CA. The connections that it has accepted until then must go.
-    pub fn distrust(&self) -> impl Future<Output = ()> + use<> {
-        let (mut changes, kept) = (self.distrust.subscribe(), self.distrust.clone());
+    /// Ends when the node's own CA next changes, or those that it trusts.
+    pub fn trust_change(&self) -> impl Future<Output = ()> + use<> {
+        let (mut changes, kept) = (self.trust.subscribe(), self.trust.clone());
         async move {
             let _ = changes.changed().await;
             drop(kept);
         }
+    }
+
+    /// Whether a node with this chain of certificates could connect now.
+    pub fn admits(&self, chain: &[CertificateDer<'_>]) -> bool {
+        chain.split_first().is_some_and(|(own, between)| {
+            self.of(|it| it.verifier.verify_client_cert(own, between, UnixTime::now()).is_ok())
+        })
     }
 
     /// Returns the fingerprint of the CA that has signed the certificate.
@@ -172,7 +180,7 @@ impl Settings {
         let for_nodes = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(verifier.clone())
             .with_single_cert(certificates.clone(), key.clone_key())
             .map_err(unusable)?;
         let to_nodes = ClientConfig::builder_with_provider(provider)
@@ -184,6 +192,7 @@ impl Settings {
         Ok(Settings {
             trusted: Fingerprint::of_pem(authorities)?,
             authority_expires: self::expires(signer.as_slice()).ok(),
+            verifier,
             credentials,
             expires,
             authority: signer.as_ref().map(Fingerprint::of),

@@ -80,8 +80,10 @@ pub fn examine(named: Option<&Path>, local: &[String]) -> Result<Vec<Section>, N
             (own, nodes) = (Some(config.node), config.nodes.clone());
         }
     }
+    // Such a node would find all others down.
+    let sees_cluster = !sections.first().is_some_and(|own| own.advises(cures::COPY_CA));
     sections.push(Section::new("this machine", None, machine::examine(process)));
-    if !nodes.is_empty() {
+    if !nodes.is_empty() && sees_cluster {
         sections.push(examine_cluster(own, &nodes, url.as_deref()));
     }
     Ok(sections)

@@ -162,7 +162,7 @@ pub(super) fn resume(
     via: Option<&str>,
     mut file: NodeFile,
 ) -> Result<PreparedNode, Failure> {
-    via.map_or(Ok(()), |via| same_cluster(via, &file.config, &home.dir))?;
+    via.map_or(Ok(()), |via| same_cluster(via, &file, &home.dir))?;
     let (before, mut ports) = (file.clone(), Vec::new());
     let (config, next) = (&before.config, &mut file.config);
     for (flag, wanted, now) in [
@@ -237,12 +237,14 @@ fn locate(via: &str, node: u32, peer: &str, resp: &str) -> Result<(), Failure> {
 }
 
 /// Checks that the directory belongs to the cluster of the URL's CA, and of the node at the address, if that answers.
-fn same_cluster(via: &str, config: &NodeConfig, dir: &Path) -> Done {
+fn same_cluster(via: &str, NodeFile { config, extras, .. }: &NodeFile, dir: &Path) -> Done {
+    let fingerprints = |path| Fingerprint::of_pem(&fs::read(path).ok()?).ok();
+    // After a rotation, the key's file has certificates, and the URL may name any earlier CA.
+    let is_rotated = extras.authority.as_ref().is_some_and(|it| fingerprints(&it.key).is_some());
     let is_same = match NodeUrl::current().map(|url| url.trust) {
-        Some(Trust::Pinned(ca)) => config.tls.as_ref().is_some_and(|tls| {
-            let own = fs::read(&tls.ca).ok().and_then(|pem| Fingerprint::of_pem(&pem).ok());
+        Some(Trust::Pinned(ca)) if !is_rotated => config.tls.as_ref().is_some_and(|tls| {
             // The node itself reports an unusable file.
-            own.is_none_or(|own| own.contains(&ca))
+            fingerprints(&tls.ca).is_none_or(|own| own.contains(&ca))
         }),
         _ => {
             let answer = Client::connect(via, CONNECT).and_then(|mut it| it.ask_cluster("MYID"));

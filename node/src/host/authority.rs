@@ -22,6 +22,8 @@ const DELETED: &str =
     "This node is no longer a member, so it has deleted the key of its cluster's CA.\n";
 /// Where the package's service has the key.
 const PACKAGED_KEY: &str = "/etc/quorate/certs/ca.key";
+/// The file beside the data directory in which the first node has the URL with the password.
+const URL_FILE: &str = "url";
 
 #[derive(Debug, thiserror::Error)]
 enum ChangeError {
@@ -89,16 +91,33 @@ fn change(
     for (path, text, mode) in [(&paths.ca, &next.ca, 0o644), (&own.key, &next.key, 0o600)] {
         replace(path, text, mode).map_err(|error| ChangeError::Unwritable(path.clone(), error))?;
     }
+    let former = tls.authority();
     tls.replace_credentials(credentials(file, paths)?)?;
+    if let (Some((path, url)), Some(former), Some(own)) = (saved_url(file), former, tls.authority())
+        && let Err(error) =
+            replace(&path, &url.replace(&former.to_string(), &own.to_string()), 0o600)
+    {
+        tracing::warn!("{} still names the former CA: {error}", path.display());
+    }
     tracing::info!("the files of the CA have changed");
     Ok(next)
 }
 
+/// The file that `quorate init` has written, and its text.
+fn saved_url(file: &NodeFile) -> Option<(PathBuf, String)> {
+    let path = file.config.dir.with_file_name(URL_FILE);
+    let url = fs::read_to_string(&path).ok()?;
+    (url.starts_with("quorate://") && path.with_file_name("node.toml").exists())
+        .then_some((path, url))
+}
+
 /// Deletes the secrets that the store has given a node. A key elsewhere than `quorate join` puts it may serve others too.
-pub(crate) fn delete_secrets(NodeFile { config, extras, .. }: &NodeFile) {
+pub(crate) fn delete_secrets(file @ NodeFile { config, extras, .. }: &NodeFile) {
     let own = [config.dir.with_file_name("certs").join("ca.key"), PACKAGED_KEY.into()];
     let archive = config.dir.join(ARCHIVE_FILE);
     let mut results = vec![(&archive, fs::remove_file(&archive))];
+    let url = saved_url(file);
+    results.extend(url.iter().map(|(path, _)| (path, fs::remove_file(path))));
     if let Some(key) = extras.authority.as_ref().map(|authority| &authority.key) {
         let other = || Err(io::Error::other("it is not in the node's own directory"));
         results.push((key, if own.contains(key) { replace(key, DELETED, 0o600) } else { other() }));

@@ -1,18 +1,26 @@
 //! Checks the TLS files: validity, expiry and host names.
 
+use std::io::Read;
+use std::net::Shutdown;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
-use quorate_node::config::{AuthorityConfig, NodeConfig, NodeFile, TlsConfig};
+use quorate_node::config::{AuthorityConfig, NodeConfig, NodeFile, Peer, TlsConfig};
 use quorate_protocol::NodeId;
-use quorate_tls::{Authority, Credentials, Fingerprint, Tls, TlsError, covers_host, expiry_of};
+use quorate_tls::{
+    Authority, Credentials, Fingerprint, Tls, TlsError, covers_host, expiry_of, server_name,
+};
+use rustls::ClientConnection;
 
 use super::{cures, finding::Finding};
-use crate::clock;
+use crate::{clock, tcp::connect};
 
 const ABOUT: &str = "certificates";
 
+/// How long a peer may take to answer.
+const LIMIT: Duration = Duration::from_secs(1);
 const DAY: u64 = 24 * 60 * 60;
 /// How many days before expiry to warn.
 const EARLY_DAYS: u64 = 30;
@@ -38,7 +46,7 @@ enum Unusable {
 
 pub(super) fn examine(file: &NodeFile, tls: &TlsConfig) -> Vec<Finding> {
     let findings = match &file.extras.authority {
-        Some(authority) => try_to_issue(NodeId(file.config.node), tls, authority),
+        Some(authority) => try_to_issue(&file.config, tls, authority),
         None => gather(&file.config, tls)
             .map(|(facts, of_ca)| judge(&facts).into_iter().chain(of_ca).collect()),
     };
@@ -63,22 +71,61 @@ fn public_key() -> Finding {
 
 /// Checks that the node can issue a certificate that its peers accept.
 fn try_to_issue(
-    node: NodeId,
+    config: &NodeConfig,
     tls: &TlsConfig,
     own: &AuthorityConfig,
 ) -> Result<Vec<Finding>, Unusable> {
-    let authorities = read(&tls.ca)?;
+    let (node, authorities) = (NodeId(config.node), read(&tls.ca)?);
     let authority = Authority::from_pem(&authorities, &read(&own.key)?)?;
     let is_rotating = authority.is_successor() && Fingerprint::of_pem(&authorities)?.len() > 1;
     let pair = authority.issue(node, &own.hosts, 1)?;
     let (certificate, key) = (pair.certificate.into(), pair.key.into());
     let tls = Tls::from_credentials(node, Credentials { authorities, certificate, key })?;
+    let peers = config.nodes.iter().filter(|peer| peer.node != config.node);
+    let mut verdicts = peers.filter_map(|peer| is_refused(&tls, peer)).peekable();
+    if verdicts.peek().is_some() && verdicts.all(|is_refused| is_refused) {
+        return Ok(vec![Finding::wrong(
+            ABOUT,
+            "the other nodes have another CA than this one",
+            cures::COPY_CA,
+        )]);
+    }
     let mut findings = vec![Finding::well(ABOUT, "the node issues and renews its certificate")];
     findings.extend(judge_authority(&tls, cures::ROTATE));
     let text = "a rotation is unfinished, so the former CA still admits nodes";
     findings.extend(is_rotating.then(|| Finding::look(ABOUT, text, cures::ROTATE)));
     findings.extend(is_public(&own.key).then(public_key));
     Ok(findings)
+}
+
+/// Whether a handshake with a peer fails for a certificate. `None` if it gives no answer.
+fn is_refused(tls: &Tls, peer: &Peer) -> Option<bool> {
+    let mut socket = connect(&peer.peer, LIMIT).ok()?;
+    socket.set_read_timeout(Some(LIMIT)).ok()?;
+    let mut session = ClientConnection::new(tls.to_nodes(), server_name(NodeId(peer.node))).ok()?;
+    // The peer judges this node's certificate after the handshake has ended here.
+    let ended = session.complete_io(&mut socket).and_then(|_| {
+        socket.shutdown(Shutdown::Write)?;
+        rustls::Stream::new(&mut session, &mut socket).read(&mut [0])
+    });
+    match ended {
+        Err(error) if is_distrust(&error) => Some(true),
+        _ => (!session.is_handshaking()).then_some(false),
+    }
+}
+
+/// Whether a connection has failed because one side does not trust the other's CA.
+pub(super) fn is_distrust(error: &io::Error) -> bool {
+    use rustls::{AlertDescription as Alert, CertificateError as Why, Error};
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref()),
+        Some(
+            Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError)
+                | Error::InvalidCertificate(Why::UnknownIssuer | Why::BadSignature)
+                // The CA is not that of a URL's fingerprint.
+                | Error::General(_)
+        )
+    )
 }
 
 /// Finds a CA that expires.

@@ -60,6 +60,8 @@ pub const RENEW: &str =
 pub const NAME_HOST: &str = "create a certificate for that host: `quorate certs NODE=HOST`";
 /// For a CA that expires, or whose rotation is unfinished.
 pub const ROTATE: &str = "run `quorate rotate-ca` while all nodes are up";
+/// For a node that a rotation has left out.
+pub const COPY_CA: &str = "if a rotation has left it out, copy ca.crt and ca.key there from another node. It loads them within a minute";
 /// For a CA that expires, if the nodes lack its key.
 pub const REPLACE_CA: &str = "run `quorate certs` in a new directory. Append its ca.crt to that of all nodes and clients, and then copy the new \
     certificates to the nodes";

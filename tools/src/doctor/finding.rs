@@ -72,6 +72,10 @@ impl Section {
         Section { title: title.to_string(), node, findings }
     }
 
+    pub(super) fn advises(&self, cure: &str) -> bool {
+        self.findings.iter().any(|it| it.advice.as_deref() == Some(cure))
+    }
+
     /// Whether a finding is an error.
     pub fn is_wrong(&self) -> bool {
         self.count(State::Wrong) > 0

@@ -8,13 +8,14 @@ use quorate_client::Value;
 use quorate_dashboard::{Ability, Health};
 use quorate_node::config::Peer;
 
+use super::certificates::is_distrust;
 use super::cold::ColdFacts;
 use super::cures;
 use super::finding::Finding;
 use super::load::LoadFacts;
 use crate::members::{self, Group, content};
 use crate::placement;
-use crate::remote::{Client, RequestError};
+use crate::remote::{Client, LinkError, RequestError};
 use crate::tcp::connect;
 use crate::{clock, http, output};
 
@@ -335,11 +336,22 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
     // Unreachable nodes are already reported.
     let mut reached = machines.iter().filter(|machine| machine.reached.is_ok());
     if let Some((node, why)) = reached.find_map(|it| Some((it.node, it.answer.as_ref().err()?))) {
-        findings.push(Finding::look(
-            VERSIONS,
-            format!("n{node} does not answer client requests: {why}"),
-            "set QUORATE_PASSWORD, and QUORATE_USER if needed, to run more checks",
-        ));
+        findings.push(match why {
+            RequestError::Unreachable(LinkError::Encrypt(_, error))
+                if is_distrust(error) && answers().next().is_some() =>
+            {
+                Finding::wrong(
+                    NODES,
+                    format!("n{node} has another CA than the other nodes"),
+                    cures::COPY_CA,
+                )
+            }
+            _ => Finding::look(
+                VERSIONS,
+                format!("n{node} does not answer client requests: {why}"),
+                "set QUORATE_PASSWORD, and QUORATE_USER if needed, to run more checks",
+            ),
+        });
     }
     findings.extend(answers().filter_map(|(node, answer)| {
         let limit = output::thousands(answer.reached_limit?);
