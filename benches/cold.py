@@ -194,7 +194,7 @@ def survive(stack: contextlib.ExitStack, args: argparse.Namespace, folder: Path)
         join = [args.binary, "node", "--join", servers[0].address, f"--dir={folder}/n4", f"--listen-resp={address}"]
         servers.append(Server(stack, args, join, address))
         servers[3].client()
-        shards(args.binary, servers[0].address, "status", "--wait")
+        shards(args.binary, servers[0].address, "divide")
     for name, data in parts.items():
         with step(f"compare the {name}"):
             send(servers[2], data(), checks=True)

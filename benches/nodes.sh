@@ -36,7 +36,7 @@ for engine in ${ENGINES:-paxos raft}; do
       until grep -q '"member"' "$log"; do kill -0 $!; sleep 0.1; done
       clients+=,$(grep -o '"resp":"[^"]*"' "$log" | head -1 | cut -d'"' -f4)
     done
-    ((count == 3)) || { sleep 2; $quorate shards status --wait --node "$first" &>>"$work/joined.log"; }
+    ((count == 3)) || { sleep 2; $quorate shards divide --node "$first" &>>"$work/joined.log"; }
     before=$(times_ms "${nodes[@]}")
     sleep 5
     idle=$(times_ms "${nodes[@]}")

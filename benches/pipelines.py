@@ -62,14 +62,14 @@ def start(stack: contextlib.ExitStack, binary: str, engine: str, count: int, key
     return nodes
 
 
-def grow(stack: contextlib.ExitStack, binary: str, nodes: list[str], count: int) -> None:
-    """Lets nodes join until there are `count`, and waits until nothing moves."""
+def grow(stack: contextlib.ExitStack, binary: str, nodes: list[str], count: int, spreads: bool = True) -> None:
+    """Lets nodes join until there are `count`, and waits until nothing moves. A store that `spreads` gets a group for each."""
     while len(nodes) < count:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-bench-"))
         joined = events(stack, [binary, "node", "--join", nodes[0], "--dir", f"{folder}/node"])
         nodes.append(next(one["resp"] for one in joined if "resp" in one))
         next(one for one in joined if one["event"] == "member")
-    shards(binary, nodes[0], "status", "--wait")
+    shards(binary, nodes[0], *(["divide"] if spreads else ["status", "--wait"]))
 
 
 def shards(binary: str, node: str, *words: str) -> Any:

@@ -31,7 +31,7 @@ def start(stack: contextlib.ExitStack, binary: str, args: argparse.Namespace) ->
         nodes.append(next(one for one in joined if "debug" in one))
         next(one for one in joined if one["event"] == "member")
     if args.nodes > 3:
-        shards(binary, nodes[0]["resp"], "status", "--wait")
+        shards(binary, nodes[0]["resp"], "divide")
     return nodes
 
 

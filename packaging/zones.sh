@@ -116,6 +116,7 @@ for round in '2 3 1' '1 3 2'; do
 done
 
 join 4
+at_desk 'quorate shards divide' >/dev/null 2>&1
 settle
 ok 'a fourth machine has joined'
 

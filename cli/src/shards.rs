@@ -59,7 +59,7 @@ enum Action {
         #[arg(long)]
         wait: bool,
     },
-    /// Let the store make and place its groups by itself. A fourth node that joins does this too
+    /// Shard the store now, with a group for each node once it has more nodes than replicas
     Divide,
     /// Let the moves under way end, and begin no others
     Pause,
@@ -115,7 +115,7 @@ enum Action {
 enum Setting {
     /// How many nodes hold each key
     Replicas,
-    /// The number of groups; 0 lets it follow the number of nodes
+    /// The number of groups; 0 lets the store choose
     Groups,
     /// The seconds after which a silent node is removed, if the others can take its replicas
     LostAfter,

@@ -50,7 +50,7 @@ use crate::{
     },
     group::{
         actors::{Directories, Facilities, Services},
-        settings::{SHARDS, first_groups, first_stage, group_config},
+        settings::{first_groups, first_stage, group_config},
         watchdog,
     },
     host::{
@@ -248,7 +248,7 @@ impl<'a> Wiring<'a> {
             dir: resources.config.dir.clone(),
             is_founder: resources.dir.identity().founder,
             groups: first_groups(&resources.config),
-            shards: SHARDS,
+            shards: 0,
             threads: gateway_threads::for_groups(
                 resources.config.group_threads,
                 gateway_threads::count()?,

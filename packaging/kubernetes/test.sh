@@ -164,7 +164,7 @@ check 3 'installed'
 
 follow operate/kubernetes.md 'helm upgrade quorate packaging/chart --reuse-values --set replicas'
 wait_for 'six nodes' is_whole 6
-ask shards status --wait >/dev/null 2>&1
+ask shards divide >/dev/null 2>&1
 [ "$(ask shards --json | field '{len({it["zones"][str(node)] for node in group["nodes"]}) for group in it["groups"]}' 2>&1)" = '{3}' ] ||
   die "replicas share a zone: $(ask shards)"
 check 6 'grown to six, in three zones'

@@ -109,6 +109,7 @@ fn values_on_disk_survive_the_death_of_all_nodes_a_lost_disk_and_a_fourth_node()
         let mut fourth = Joiner::new(&cluster, "fourth");
         fourth.start(cluster.resp(0));
         fourth.wait_member(cluster.debug(0));
+        crate::growth::ask_for_groups(cluster.resp(0));
         wait_until("cold values at the fourth node", || {
             http_post(fourth.debug, "/debug/checkpoint")?;
             (figure(fourth.debug, "cold_bytes") > MEMORY_BYTES).then_some(())

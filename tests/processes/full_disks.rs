@@ -172,7 +172,7 @@ fn adding_nodes_ends_disks_that_queues_have_filled() {
         let via = store.cluster.resp(0);
         ask::<()>(&store.cluster, 0, &["SHARDS", "FAMILY", "ADD", "queue", "taken"]);
         let names = ["four", "five", "six"];
-        let _joiners = crate::growth::join(&store.cluster, via, &names[..added]);
+        let _joiners = crate::growth::only_join(&store.cluster, via, &names[..added]);
         store.recovers(true);
         let length = |at| ask::<u64>(&store.cluster, 1, &["LLEN", &queue(at)]);
         assert_eq!((0..queues).map(length).sum::<u64>(), store.count);

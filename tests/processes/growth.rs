@@ -29,8 +29,23 @@ pub(crate) fn progress(via: SocketAddr) -> Option<Progress> {
     serde_json::from_str(&json).ok()
 }
 
-/// Waits until the store has this many nodes, all live, and its placement has settled.
+/// Like [`at_rest`], for a test of several groups.
 pub(crate) fn settled(via: SocketAddr, nodes: usize) -> Progress {
+    let now = at_rest(via, nodes);
+    assert!(now.shards > 1, "the test has not asked for its groups");
+    now
+}
+
+/// Gives the store a group for each node, once a joining node has begun its placement.
+pub(crate) fn ask_for_groups(via: SocketAddr) {
+    wait_until("the store is divided", || {
+        progress(via)?;
+        redis::cmd("SHARDS").arg("DIVIDE").exec(&mut connect(via).ok()?).ok()
+    });
+}
+
+/// Waits until the store has this many nodes, all live, and its placement has settled.
+pub(crate) fn at_rest(via: SocketAddr, nodes: usize) -> Progress {
     let begun = now();
     loop {
         let seen = progress(via);
@@ -65,8 +80,15 @@ pub(crate) fn await_level(debug: SocketAddr) {
     });
 }
 
-/// Starts nodes that join through `via`.
+/// Starts nodes that join through `via`, and asks for a group for each node.
 pub(crate) fn join(cluster: &Cluster, via: SocketAddr, names: &[&str]) -> Vec<Joiner> {
+    let joiners = only_join(cluster, via, names);
+    ask_for_groups(via);
+    joiners
+}
+
+/// Starts nodes that join through `via`.
+pub(crate) fn only_join(cluster: &Cluster, via: SocketAddr, names: &[&str]) -> Vec<Joiner> {
     let start = |name: &&str| {
         let mut joiner = Joiner::new(cluster, name);
         joiner.start(via);

@@ -18,6 +18,7 @@ mod connections;
 mod copies;
 mod costs;
 mod deltas;
+mod demand;
 mod descriptors;
 mod differential;
 mod diskv;

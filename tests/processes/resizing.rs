@@ -163,6 +163,7 @@ fn story(engine: Engine) {
         let threads: Vec<_> =
             own.map(|(id, own)| scope.spawn(move || clients.run(id, *own))).collect();
         joiners.iter_mut().for_each(|joiner| joiner.start(home));
+        crate::growth::ask_for_groups(home);
         assert_eq!(settled(home, 6).groups.len(), 6);
         operate(home, &["shards", "set", "groups", "12"]);
         let now = settled(home, 6);

@@ -43,6 +43,7 @@ fn backup_and_doctor_reach_all_groups_through_one_node() {
         joiner.start(cluster.resp(0));
         joiner.wait_member(cluster.debug(0));
     }
+    crate::growth::ask_for_groups(cluster.resp(0));
     let plan = wait_until("the store has spread", || {
         let plan = placement(cluster.debug(0))?;
         (plan["settled"] == true && plan["groups"].as_array()?.len() == 6).then_some(plan)

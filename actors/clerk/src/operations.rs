@@ -182,14 +182,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         let shards = routes.shards().unwrap_or(1);
         self.shards = shards;
         let only = if shards == 1 {
+            if !routes.is_unsharded() {
+                self.count_in_whole(&submission);
+            }
             Some(ShardId(0))
         } else {
             let (slot, shard) = spanning::only_shard(&submission.op, &self.families, shards);
-            self.load.resize(HASH_SLOT_COUNT.into(), 0);
-            let mut count = |slot: u16| {
-                let count = &mut self.load[usize::from(slot)];
-                *count = count.wrapping_add(1);
-            };
+            let mut count = |slot: u16| count(&mut self.load, slot, 1);
             match submission.op.bundled().is_some() {
                 true => submission
                     .op
@@ -208,6 +207,15 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
         let Submission { op, header } = submission;
         self.follow(self.spanning.begin((op, header.may_bundle), routes, shards), header, None);
+    }
+
+    /// Counts an operation of a store that has one shard. Further groups would slow down one that is on several hash slots or in a
+    /// pipeline, so all those count as one hot slot.
+    fn count_in_whole(&mut self, Submission { op, header }: &Submission<U>) {
+        let (slot, only) = spanning::only_shard(op, &self.families, HASH_SLOT_COUNT);
+        let is_alone = only.is_some() && header.position == 0;
+        let commands = op.bundled().map_or(1, <[Op]>::len);
+        count(&mut self.load, if is_alone { slot } else { 0 }, commands);
     }
 
     /// Whether the groups are known to take operations on several shards as a whole.
@@ -692,4 +700,11 @@ pub(crate) fn too_long(op: &Op) -> bool {
         op => is_long(op),
     };
     has_long || op.is_too_long() || op.keys().any(|key| key.len() > KEY_BYTES_MAX)
+}
+
+/// Adds operations to the wrapping counter of a hash slot.
+fn count(load: &mut Vec<u32>, slot: u16, operations: usize) {
+    load.resize(HASH_SLOT_COUNT.into(), 0);
+    let count = &mut load[usize::from(slot)];
+    *count = count.wrapping_add(operations as u32);
 }

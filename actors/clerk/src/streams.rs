@@ -28,7 +28,7 @@ use crate::{
 const WAVES_MIN: usize = 4;
 /// Borrowing the keys of this many operations costs about as much as a wave.
 const OPERATIONS_PER_WAVE: usize = 16;
-/// The length from which an unsharded store bundles a pipeline, to save each operation's overhead.
+/// The length from which a store of one shard bundles a pipeline, to save each operation's overhead.
 const PIPELINE_MIN: usize = 4;
 
 /// What decides whether and how an operation starts.
@@ -206,7 +206,7 @@ impl<U: Clone + PartialEq> Queue<U> {
     /// The length of the bundle that is worth sending now, and the number of waves that it replaces.
     fn plan_bundle(&self, conditions: &Conditions<'_>) -> Option<(usize, usize)> {
         let waiting = &self.waiting;
-        if conditions.routes.is_unsharded() {
+        if conditions.routes.shards() == Some(1) {
             // Later operations wait for a bundle, so a stream that keeps sending gets none.
             let is_pipeline = self.started_at.is_none() && waiting.len() >= PIPELINE_MIN;
             let is_worthwhile = is_pipeline

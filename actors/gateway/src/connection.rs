@@ -224,7 +224,7 @@ impl Connection {
             }
         }
         // Joined reads of several groups would lock their keys.
-        if !node.is_sharded() && self.replies.long_replies.may_join() {
+        if node.has_one_shard() && self.replies.long_replies.may_join() {
             self.replies.join_reads(&mut submissions);
         }
         self.replies.flush();
@@ -680,6 +680,7 @@ fn demand(op: &Op, bytes: usize, node: &NodeInfo) -> Demand {
     let shards = node.shards().filter(|_| is_about_all).map_or(0, usize::from);
     let scripts = op.calls().filter(|call| call.is_script()).count();
     let demand = Demand::new(bytes, op.items() + shards, scripts);
-    let borrows = node.is_sharded() && op.keys().nth(1).is_some() && node.only_group(op).is_none();
+    let borrows =
+        !node.has_one_shard() && op.keys().nth(1).is_some() && node.only_group(op).is_none();
     if borrows { demand.with_loans() } else { demand }
 }

@@ -115,6 +115,11 @@ impl NodeInfo {
         self.topology.is_sharded()
     }
 
+    /// Whether all keys are in one shard, so that any commands may share an operation.
+    pub(crate) fn has_one_shard(&self) -> bool {
+        self.shards().is_none_or(|shards| shards == 1)
+    }
+
     /// The former name of [`Self::is_sharded`].
     #[deprecated(note = "use `is_sharded`")]
     pub fn is_divided(&self) -> bool {
@@ -169,7 +174,7 @@ impl NodeInfo {
     }
 
     /// Whether a read may follow earlier writes through the log. Its group must have the required
-    /// feature level. In a sharded store, its keys must share a hash slot.
+    /// feature level. With several shards, its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
         if !self.is_sharded() {
             return self.replicas.have_level(Op::ATOMIC) && read.keys().next().is_some();
@@ -184,7 +189,9 @@ impl NodeInfo {
             Some(None) => self.replicas.have_level(FeatureLevel::GROWTH),
             None => false,
         };
-        has_level && slots.all(|slot| slot == first)
+        has_level
+            && (self.has_one_shard() && read.keys().next().is_some()
+                || slots.all(|slot| slot == first))
     }
 
     /// The number of shards, or `None` if the store is unsharded. It is 0 until the configuration is known.

@@ -46,7 +46,7 @@ pub struct Config {
     pub groups: BTreeMap<GroupId, Vec<NodeId>>,
     /// Whether the store began with shards. Otherwise its one group has all keys.
     pub is_sharded: bool,
-    /// The number of shards that an unsharded store is split into.
+    /// The number of shards that an unsharded store is split into. With 0, it stays in one until it needs more groups.
     pub shards: u16,
 }
 
@@ -226,6 +226,10 @@ impl Placer {
             (survey.plan, survey.configuration) =
                 (self.survey.plan.clone(), self.survey.configuration.clone());
         }
+        if self.survey.configuration.shards() == 1 && survey.configuration.shards() > 1 {
+            // The clerk has counted the commands on several hash slots at the first one.
+            self.load.forget();
+        }
         self.survey = survey;
         self.follow_cluster(&division, elapsed);
         self.follow_level(out);
@@ -246,17 +250,12 @@ impl Placer {
             elapsed,
         );
         let view = self.view();
-        // The plan waits only briefly for a joining node that has a number but sends no reports.
-        let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !view.is_absent(*node);
-        let has_members = self.cluster.learners.is_empty()
-            && !self.cluster.is_joint()
-            && !self.cluster.lives.keys().any(is_joining);
         self.is_settled = is_current
             && step.is_none()
             && !has_family_task
             && moves.is_empty()
             && members::have_leaders(view)
-            && has_members
+            && view.has_all_members()
             && view.have_all_adopted()
             && view.plan.number > 0;
         if is_current {
@@ -296,8 +295,9 @@ impl Placer {
         self.level = of_all.map(|(_, one)| one.level).fold(self.level, FeatureLevel::max);
         for (group, own) in &mut self.survey.replicas {
             let memory = own.shards.iter_mut().flat_map(|shards| &mut shards.memory);
-            memory
-                .for_each(|it| it.disk = it.disk.filter(|_| self.level >= FeatureLevel::LOW_COSTS));
+            memory.for_each(|it| {
+                it.resources = it.resources.filter(|_| self.level >= FeatureLevel::LOW_COSTS)
+            });
             if self.level < FeatureLevel::ONE_STORE {
                 // An older node could not read the report.
                 own.shards.iter_mut().for_each(|shards| {

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use quorate_protocol::{GroupId, NodeId};
 
-use crate::{messages::DiskReport, overview::Overview};
+use crate::{messages::Resources, overview::Overview};
 
 /// The disks as the reports show them, less the moves that are planned.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disks {
-    nodes: BTreeMap<NodeId, DiskReport>,
+    nodes: BTreeMap<NodeId, Resources>,
     hosts: BTreeMap<GroupId, Vec<NodeId>>,
     /// The group and the bytes of each shard.
     shards: Vec<(GroupId, u64)>,
@@ -22,10 +22,7 @@ fn charge(bytes: u64, has_shard: bool) -> u64 {
 
 impl Disks {
     pub(crate) fn of(view: Overview<'_>) -> Disks {
-        let nodes = view.nodes.iter().filter_map(|(node, heard)| {
-            let mut replicas = heard.report.replicas.values();
-            Some((*node, replicas.find_map(|it| it.shards.as_ref()?.memory.as_ref()?.disk)?))
-        });
+        let nodes = view.nodes.keys().filter_map(|node| Some((*node, view.resources(*node)?)));
         let hosts = view.plan.groups.iter().map(|(group, at)| (*group, at.hosts().collect()));
         let sizes = view.sizes().into_iter().map(|size| size.total);
         let shards = view.configuration.owners.iter().copied().zip(sizes).collect();
@@ -61,7 +58,7 @@ impl Disks {
     /// Whether a shard fits on the nodes of a group. A full disk takes only a shard that it then frees elsewhere.
     pub(crate) fn admit(&self, shard: usize, group: GroupId) -> bool {
         self.needs(shard, group).into_iter().all(|(node, bytes, has_shard)| {
-            let fits = |disk: &DiskReport| bytes <= disk.room_bytes && (has_shard || !disk.is_full);
+            let fits = |disk: &Resources| bytes <= disk.room_bytes && (has_shard || !disk.is_full);
             self.nodes.get(&node).is_none_or(fits)
         })
     }

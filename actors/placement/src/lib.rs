@@ -8,6 +8,7 @@
 //!   on a group's leader      admit and remove members until they are those of the plan                  members.rs
 //!                            tell the group how much memory its neighbours use                         memory.rs
 //!   on the leader of g0      compute the plan's next step from the reports, and submit it               planner.rs
+//!                            spread the store when one group is not enough                              demand.rs
 //! ```
 //!
 //! A replica moves in four steps. The plan names the new node. The group admits that node as a
@@ -39,6 +40,7 @@
 mod actor;
 mod balance;
 mod core;
+mod demand;
 mod deprecated;
 mod disks;
 mod families;
@@ -57,9 +59,10 @@ mod tests;
 pub use crate::core::{Config, Placer, Timer};
 #[cfg(feature = "actor")]
 pub use actor::PlacementActor;
+pub use demand::SHARDS;
 pub use key_report::{Family, HotKey};
 pub use messages::{
-    DiskReport, MemoryReport, Message, Order, Outbound, ReplicaReport, Report, ShardsReport, Size,
+    MemoryReport, Message, Order, Outbound, ReplicaReport, Report, Resources, ShardsReport, Size,
     Survey,
 };
 pub use progress::{GroupLoad, Move, NodeLoad, Progress};

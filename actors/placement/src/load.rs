@@ -31,6 +31,10 @@ impl Load {
         (self.counters, self.counted_at) = (counters, now);
     }
 
+    pub(crate) fn forget(&mut self) {
+        self.rates.fill(0.0);
+    }
+
     /// Operations per second, by shard.
     pub(crate) fn by_shard(&self, shards: u16) -> Vec<Size> {
         let size = |shard| {

@@ -154,19 +154,21 @@ pub struct MemoryReport {
     /// The last update that the group received: its neighbours' bytes, and how many of them cannot
     /// be evicted.
     pub neighbours: Option<(u64, u64)>,
-    /// The node's disk. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
+    /// What the node has left. Reports omit it until all nodes support [`FeatureLevel::LOW_COSTS`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub disk: Option<DiskReport>,
+    pub resources: Option<Resources>,
 }
 
-/// The disk of one node.
+/// The disk and the processor of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct DiskReport {
-    /// The space that moves may take.
+pub struct Resources {
+    /// The disk space that moves may take.
     pub room_bytes: u64,
-    /// Whether its data must stop growing.
+    /// Whether the data on the disk must stop growing.
     pub is_full: bool,
+    /// How much of a core the replicas of keys have taken in about the last minute.
+    pub busy_percent: u8,
 }
 
 /// The bytes or the load of a shard.

@@ -7,7 +7,7 @@ use quorate_shardmaster::{Configuration, Placement, Plan, ShardId, Stage};
 
 use crate::{
     memory::Memory,
-    messages::{ReplicaReport, Report, Size},
+    messages::{ReplicaReport, Report, Resources, Size},
 };
 
 /// The shardmaster's group. Its members are the cluster's nodes.
@@ -71,6 +71,20 @@ impl<'a> Overview<'a> {
         nodes.sort_unstable();
         nodes.retain(|node| self.stays(*node));
         nodes
+    }
+
+    /// Whether no node is joining. The plan waits only briefly for one that has a number but sends no reports.
+    pub(crate) fn has_all_members(self) -> bool {
+        let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !self.is_absent(*node);
+        self.cluster.learners.is_empty()
+            && !self.cluster.is_joint()
+            && !self.cluster.lives.keys().any(is_joining)
+    }
+
+    /// What a node has left. Only one with a replica of keys reports that.
+    pub(crate) fn resources(self, node: NodeId) -> Option<Resources> {
+        let mut replicas = self.nodes.get(&node)?.report.replicas.values();
+        replicas.find_map(|own| own.shards.as_ref()?.memory.as_ref()?.resources)
     }
 
     /// How many replicas each group should have.

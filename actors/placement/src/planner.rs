@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate_protocol::{
-    Configuration as Members, Division, GroupId, NodeId,
+    Configuration as Members, Division, FeatureLevel, GroupId, NodeId,
     planted_bugs::{Bug, is_planted},
 };
 use quorate_shardmaster::{
@@ -17,6 +17,7 @@ use quorate_shardmaster::{
 use crate::{
     balance::{self, Weight},
     core::Config,
+    demand,
     families::{FamilyView, Task},
     memory::Memory,
     overview::Overview,
@@ -79,6 +80,7 @@ impl Planner<'_> {
             return finishing;
         }
         (self.give_up_lost())
+            .or_else(|| self.begin_spreading())
             .or_else(|| self.count_groups())
             .or_else(|| self.repair_replicas())
             .or_else(|| self.spread_shards())
@@ -129,6 +131,12 @@ impl Planner<'_> {
             false => (voters.len() + expected).max(REPLICAS_MIN),
         };
         let (first, last) = (*groups.first_key_value()?.0, *groups.last_key_value()?.0);
+        let shards = match *shards {
+            0 if self.view.level >= FeatureLevel::LOW_COSTS => 1,
+            // An older node would make a group for each node.
+            0 => demand::SHARDS,
+            shards => shards,
+        };
         Some(self.step("the store is divided".into(), |plan, next| {
             *plan = Plan {
                 groups: groups.iter().map(|(group, nodes)| (*group, placement(nodes))).collect(),
@@ -140,8 +148,7 @@ impl Planner<'_> {
                 ..Plan::default()
             };
             if !is_sharded {
-                (next.owners, next.groups) =
-                    (vec![first; (*shards).into()], [(first, vec![])].into());
+                (next.owners, next.groups) = (vec![first; shards.into()], [(first, vec![])].into());
             }
         }))
     }
@@ -277,18 +284,47 @@ impl Planner<'_> {
         able.min_by_key(|node| self.view.zone_mates(*node, kept))
     }
 
-    /// Creates or dissolves a group, aiming for one group per node. A store with no more nodes than
-    /// replicas has a single group.
+    /// Splits the only shard of a store that needs further groups.
+    fn begin_spreading(&self) -> Option<Step> {
+        let Overview { plan, configuration, .. } = self.view;
+        let is_whole = self.config.is_on_demand(configuration) && configuration.shards() == 1;
+        if !is_whole || plan.is_manual || !self.view.have_all_adopted() {
+            return None;
+        }
+        let why = demand::of(self.view, self.memory)?;
+        Some(self.step(format!("the store spreads, since {why}"), |plan, next| {
+            *next = demand::split(std::mem::take(next));
+            (plan.is_splitting, plan.reason) = (true, why.to_string());
+        }))
+    }
+
+    /// The number of groups that the store should have, if it `has` so many now.
+    fn groups_wanted(&self, has: usize) -> usize {
+        let (view, nodes) = (self.view, self.view.staying().len());
+        let is_on_demand = self.config.is_on_demand(view.configuration);
+        match view.plan.groups_wanted {
+            _ if is_on_demand && view.configuration.shards() == 1 => 1,
+            0 if nodes <= view.replicas() => 1,
+            0 if is_on_demand && self.shares().are_equal() => {
+                // The other groups' nodes may have no room for the shards of one that dissolves.
+                let is_tight = self.memory.is_crowded() || self.memory.disks.are_tight();
+                let least = if is_tight { has } else { 1 };
+                demand::even_groups(nodes, view.replicas(), least).min(GROUPS_MAX.into())
+            }
+            0 => nodes.min(GROUPS_MAX.into()),
+            wanted => wanted.into(),
+        }
+    }
+
+    /// Creates or dissolves a group.
     fn count_groups(&self) -> Option<Step> {
         let (view, staying) = (self.view, self.view.staying());
-        let wanted = match view.plan.groups_wanted {
-            _ if view.plan.is_manual => return None,
-            0 if staying.len() <= view.replicas() => 1,
-            0 => staying.len().min(GROUPS_MAX.into()),
-            wanted => wanted.into(),
-        };
-        let why = format!("{} nodes should have {wanted}", staying.len());
+        if view.plan.is_manual {
+            return None;
+        }
         let groups = view.plan.groups.iter().filter(|(_, at)| at.stage != Stage::Dissolving);
+        let wanted = self.groups_wanted(groups.clone().count());
+        let why = format!("{} nodes should have {wanted}", staying.len());
         if groups.clone().count() > wanted {
             // Small groups fit into the remaining room more easily, so their replicas move first.
             let is_tight = self.memory.total() > self.memory.limit;

@@ -226,11 +226,11 @@ pub(crate) fn moves(view: Overview<'_>, memory: &Memory) -> Vec<Move> {
         moves.push(Move { what, why: why.into(), bytes_left })
     };
     if plan.is_splitting {
-        add(
-            format!("the keys split into {} shards", view.configuration.shards()),
-            "shards are the unit that moves",
-            0,
-        );
+        let what = match view.configuration.shards() {
+            1 => "the store begins to place its replicas".into(),
+            shards => format!("the keys split into {shards} shards"),
+        };
+        add(what, "shards are the unit that moves", 0);
     }
     for node in &plan.leaving {
         add(format!("{node} gives away its replicas"), "it was removed, or was lost", 0);

@@ -84,6 +84,10 @@ impl Shares {
         Shares { weights: counts.keys().map(weight).collect(), counts }
     }
 
+    pub(crate) fn are_equal(&self) -> bool {
+        self.weights.values().all(|weight| *weight == WEIGHT_MIN)
+    }
+
     pub(crate) fn count(&self, node: NodeId) -> usize {
         self.counts.get(&node).copied().unwrap_or_default()
     }

@@ -14,7 +14,7 @@ use quorate_shardmaster::{Configuration, Plan, Site, Stage};
 use quorate_test_support::size::sized;
 
 use crate::{
-    Config, MemoryReport, ReplicaReport, Report, ShardsReport, Size,
+    Config, MemoryReport, ReplicaReport, Report, Resources, ShardsReport, Size,
     families::{FamilyView, Task},
     members,
     memory::Memory,
@@ -41,6 +41,12 @@ struct Cluster {
     families: FamilyReport,
     sites: BTreeMap<NodeId, Site>,
     nodes: BTreeMap<NodeId, Heard>,
+    /// [`Config::shards`].
+    shards: u16,
+    level: FeatureLevel,
+    /// What every node has left, and the load of its clients on the first shard.
+    resources: Option<Resources>,
+    load: Size,
 }
 
 fn nodes(numbers: impl IntoIterator<Item = u32>) -> Vec<NodeId> {
@@ -51,6 +57,15 @@ impl Cluster {
     /// Builds a cluster of three founders that have sharded their store, plus nodes that joined
     /// later.
     fn of(count: u32, bytes: fn(u16) -> u64) -> Cluster {
+        Cluster::with((64, FeatureLevel::ONE_STORE), count, bytes)
+    }
+
+    /// The same for a store that makes groups on demand.
+    fn on_demand(count: u32, bytes: fn(u16) -> u64) -> Cluster {
+        Cluster::with((0, FeatureLevel::NEWEST), count, bytes)
+    }
+
+    fn with((shards, level): (u16, FeatureLevel), count: u32, bytes: fn(u16) -> u64) -> Cluster {
         let (plan, configuration, down, impatient, unable, heard) = Default::default();
         let members = Members::of(nodes(1..=count));
         let mut cluster = Cluster {
@@ -65,6 +80,10 @@ impl Cluster {
             families: FamilyReport::default(),
             sites: BTreeMap::new(),
             nodes: heard,
+            shards,
+            level,
+            resources: None,
+            load: Size::default(),
         };
         cluster.settle();
         cluster
@@ -72,7 +91,7 @@ impl Cluster {
 
     fn view(&self) -> Overview<'_> {
         let Cluster { plan, configuration, members, nodes, .. } = self;
-        Overview { plan, configuration, cluster: members, nodes, level: FeatureLevel::ONE_STORE }
+        Overview { plan, configuration, cluster: members, nodes, level: self.level }
     }
 
     /// Makes every node report that it has carried out the plan.
@@ -85,7 +104,7 @@ impl Cluster {
             name: Some(node),
             members,
             is_ready: true,
-            level: FeatureLevel::ONE_STORE,
+            level: self.level,
             ..ReplicaReport::default()
         };
         let heard = |node: NodeId| {
@@ -97,6 +116,7 @@ impl Cluster {
                     limit: self.limit,
                     shards: limited.map(|(shard, size)| (*shard, size.total)).collect(),
                     neighbours: Some((0, 0)),
+                    resources: self.resources,
                     ..MemoryReport::default()
                 };
                 let shards = ShardsReport {
@@ -120,7 +140,13 @@ impl Cluster {
             let lost =
                 self.down.iter().copied().filter(|_| self.impatient.contains(&node)).collect();
             let site = Some(self.sites.get(&node).cloned().unwrap_or_default());
-            let report = Arc::new(Report { replicas, lost, site, ..Report::default() });
+            let report = Arc::new(Report {
+                replicas,
+                lost,
+                site,
+                load: vec![self.load],
+                ..Report::default()
+            });
             let silence = Duration::from_secs(if self.down.contains(&node) { 60 } else { 0 });
             (
                 node,
@@ -141,7 +167,7 @@ impl Cluster {
             me: NodeId(1),
             groups: [(GroupId(1), nodes(1..=3))].into(),
             is_sharded: false,
-            shards: 64,
+            shards: self.shards,
         };
         let unused = self.view().groups_in(Stage::Dissolving).collect();
         let division =
@@ -557,4 +583,94 @@ fn nodes_get_replicas_in_proportion_to_their_memory_up_to_the_limit() {
     cluster.limit = 900 * MIB;
     cluster.settle();
     assert_eq!(cluster.replica_counts(), [3; 6]);
+}
+
+/// A store of 8 GiB.
+const LARGE: fn(u16) -> u64 = |_| MIB / 2;
+
+#[test]
+fn small_store_stays_in_one_group_and_a_further_node_replaces_a_lost_one() {
+    let mut cluster = Cluster::on_demand(9, |_| 1000);
+    assert_eq!(cluster.replica_counts(), [1, 1, 1, 0, 0, 0, 0, 0, 0]);
+    (cluster.down, cluster.impatient) = ([NodeId(2)].into(), nodes(1..=9).into_iter().collect());
+    cluster.settle();
+    assert_eq!(cluster.replica_counts(), [1, 1, 1, 0, 0, 0, 0, 0]);
+    assert_eq!(cluster.configuration.shards(), 1);
+}
+
+#[test]
+fn large_store_has_the_fewest_groups_that_even_out_its_nodes() {
+    let mut cluster = Cluster::on_demand(3, LARGE);
+    assert_eq!(cluster.configuration.shards(), 1);
+    for (node, groups) in nodes(4..=9).into_iter().zip([4, 5, 2, 7, 8, 3]) {
+        cluster.members.voters.insert(node);
+        cluster.settle();
+        let (least, most) = cluster.range(|node| node.bytes);
+        assert!(cluster.plan.groups.len() == groups && most * 4 <= least * 5, "{:?}", cluster.plan);
+    }
+}
+
+#[test]
+fn store_spreads_by_memory_by_disk_and_by_load_that_groups_can_share() {
+    let groups = |change: &dyn Fn(&mut Cluster)| {
+        let mut cluster = Cluster::on_demand(6, |_| 1024);
+        change(&mut cluster);
+        cluster.settle();
+        cluster.plan.groups.len()
+    };
+    assert_eq!([64, 63].map(|limit| groups(&|it| it.limit = limit * MIB)), [1, 2]);
+    let machines =
+        |memory| nodes(1..=6).into_iter().map(move |it| (it, Site::new(None, memory * MIB)));
+    assert_eq!([64, 63].map(|memory| groups(&|it| it.sites = machines(memory).collect())), [1, 2]);
+    let left = |room, busy_percent| {
+        Some(Resources { room_bytes: room * MIB, is_full: false, busy_percent })
+    };
+    assert_eq!([24, 23].map(|room| groups(&|it| it.resources = left(room, 0))), [1, 2]);
+    let loaded = |(busy, heaviest)| {
+        groups(&|it| (it.resources, it.load) = (left(99, busy), Size { total: 9000, heaviest }))
+    };
+    assert_eq!([(49, 10), (90, 3000), (50, 10)].map(loaded), [1, 1, 2]);
+}
+
+#[test]
+fn operator_sets_the_groups_of_a_small_store() {
+    let mut cluster = Cluster::on_demand(6, |_| 1000);
+    for (wanted, groups) in [(1, 1), (5, 5), (0, 2)] {
+        cluster.plan.groups_wanted = wanted;
+        cluster.settle();
+        assert_eq!(cluster.plan.groups.len(), groups);
+    }
+}
+
+#[test]
+fn crowded_store_dissolves_no_group_when_it_grows() {
+    let mut cluster = Cluster::on_demand(5, LARGE);
+    cluster.limit = cluster.fullest() * 21 / 20;
+    cluster.members.voters.insert(NodeId(6));
+    cluster.settle();
+    assert_eq!(cluster.replica_counts(), [3; 6]);
+}
+
+#[test]
+fn store_that_was_divided_by_an_operator_or_below_level_7_has_a_group_for_each_node() {
+    Cluster::with((0, FeatureLevel::ONE_STORE), 6, |_| 1000).check_even();
+    let mut cluster = Cluster::on_demand(6, |_| 1000);
+    cluster.configuration = cluster.configuration.split(crate::SHARDS);
+    cluster.settle();
+    cluster.check_even();
+}
+
+#[test]
+fn shards_that_move_together_fit_on_the_disks() {
+    let mut cluster = Cluster::of(4, |_| 4096);
+    let first = *cluster.plan.groups.keys().next().expect("it has four");
+    cluster.configuration.owners.fill(first);
+    // A shard has 1 MiB, and half as much again is rewritten.
+    cluster.resources = Some(Resources { room_bytes: 3 * MIB, ..Resources::default() });
+    cluster.report();
+    let next = cluster.next().expect("the groups are uneven").configuration;
+    for node in &cluster.plan.groups[&first].nodes {
+        let arrives = |owner: &&GroupId| **owner != first && next.groups[owner].contains(node);
+        assert!((1..=2).contains(&next.owners.iter().filter(arrives).count()), "{next:?}");
+    }
 }

@@ -87,6 +87,21 @@ fn describe_keys(now: &Progress) -> String {
     ) + &section(&["hottest key", "requests/s"], now.hot_keys.iter().map(key).collect())
 }
 
+/// Says why a store stays in one group although it has further nodes.
+fn describe_standby(now: &Progress) -> String {
+    let (nodes, replicas) = (now.nodes.len(), usize::from(now.replicas));
+    if now.shards != 1 || now.groups_wanted != 0 || now.manual || nodes <= replicas {
+        return String::new();
+    }
+    let groups =
+        (2..nodes).find(|groups| (groups * replicas).is_multiple_of(nodes)).unwrap_or(nodes);
+    format!(
+        "One group carries this store easily, and one is fastest. The other nodes serve clients, and stand by.\n\
+         It spreads when it takes a quarter of a node's memory, 4 GiB or much of a disk, or under lasting load on single keys.\n\
+         `quorate shards set groups {groups}` spreads it now.\n"
+    )
+}
+
 /// Describes the placement in tables.
 pub(crate) fn describe(now: &Progress) -> String {
     let list = |letter: char, of: &[u32]| {
@@ -125,8 +140,10 @@ pub(crate) fn describe(now: &Progress) -> String {
     let groups: Vec<Vec<String>> = now.groups.iter().map(group).collect();
     let lost = humanized(Duration::from_secs(now.lost_after_s.into()));
     let mut text = format!(
-        "{} shards, {} replicas of each; a node is lost after {lost}\n\n",
-        now.shards, now.replicas
+        "{} {}, {} replicas of each; a node is lost after {lost}\n\n",
+        now.shards,
+        if now.shards == 1 { "shard" } else { "shards" },
+        now.replicas
     );
     let head = ["node", "state", "groups", "leads", "bytes", "requests/s", "zone"];
     text += &table(&head[..head.len() - usize::from(now.zones.is_empty())], &nodes);
@@ -138,6 +155,7 @@ pub(crate) fn describe(now: &Progress) -> String {
     for one in &now.moves {
         text += &format!("- {}, since {}\n", one.what, one.why);
     }
+    text += &describe_standby(now);
     for NodeLoad { node, .. } in now.nodes.iter().filter(|one| !one.live && !one.leaving) {
         text += &format!(
             "n{node} is silent, so the load is not spread: start it, or run `quorate members remove {node}`\n"

@@ -5,22 +5,22 @@
 //!                          `-- Manage --> membership --> ... chosen --> the reply
 //! ```
 //!
-//! If a join would give the cluster more nodes than a group has replicas, the store is sharded
-//! first. From then on, the placement actor removes nodes after moving their replicas.
+//! If a join would give the cluster more nodes than a group has replicas, the store is divided
+//! first. From then on, the placement actor makes its groups, and removes nodes after moving their replicas.
 
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use quorate_clerk::{CallOutcomes, Message as ToClerk, Outcome};
 use quorate_gateway::{ArchiveCall, GroupMembers, Manage, Managed, MemberView};
 use quorate_kvserver::Op;
 use quorate_membership::{ChangeOutcome, Message as ToMembership};
-use quorate_placement::{Message as ToPlacement, Placer, Progress};
+use quorate_placement::{Message as ToPlacement, Placer, Progress, SHARDS};
 use quorate_protocol::{
     Address, Change, Configuration, FeatureLevel, GroupId, Name, NodeId, Protocol,
 };
 use quorate_rsm::Status;
 use quorate_runtime::{Directory, Mailbox, Sender};
-use quorate_shardmaster::{Command, Plan, Refusal, Reply};
+use quorate_shardmaster::{Command, Configuration as Assignment, Plan, Refusal, Reply};
 use quorate_tls::Tls;
 use tokio::{
     sync::{
@@ -216,8 +216,9 @@ impl AdminService {
         }
         self.planned().await;
         if *call == Manage::Divide {
+            let has_split = self.split_whole().await?;
             let members = self.members.peer_directory().newest().to_string();
-            return Ok(if was_placed {
+            return Ok(if was_placed && !has_split {
                 Managed::AlreadySo(members)
             } else {
                 Managed::Done(members)
@@ -328,6 +329,25 @@ impl AdminService {
         self.make(group, &Change::Divide(machines)).await.map(|_| ())
     }
 
+    /// Splits a store that has stayed in one shard. It then gets a group for each node. Returns whether it had one shard.
+    async fn split_whole(&self) -> Result<bool, Managed> {
+        loop {
+            let (plan, configuration) = self.plan().await?;
+            if configuration.shards() != 1 || first_stage(&self.file.config).is_sharded() {
+                return Ok(false);
+            }
+            let next = Plan { number: plan.number + 1, is_splitting: true, ..Plan::clone(&plan) };
+            let mut split = Arc::unwrap_or_clone(configuration).split(SHARDS);
+            split.number += 1;
+            // The groups adopt one split at a time.
+            if !plan.is_splitting && self.replace(next, split.into()).await? {
+                self.placement.send(self.me, ToPlacement::Revised);
+                return Ok(true);
+            }
+            sleep(LOOK).await;
+        }
+    }
+
     /// Moves the replicas away from a node. Waits for its removal, unless it is this node.
     async fn drain(&self, node: NodeId) -> Result<Managed, Managed> {
         self.revise(|plan, progress| {
@@ -385,11 +405,7 @@ impl AdminService {
         change: impl Fn(&mut Plan, &Progress) -> Result<(), Managed>,
     ) -> Result<bool, Managed> {
         loop {
-            let Some(Outcome::Done(Reply::Plan(before, configuration))) =
-                self.administer(Command::Plan).await
-            else {
-                return Err(Managed::NoQuorum);
-            };
+            let (before, configuration) = self.plan().await?;
             let (mut plan, mut progress) =
                 (Plan::clone(&before), self.progress().await.unwrap_or_default());
             for one in &mut progress.nodes {
@@ -400,14 +416,26 @@ impl AdminService {
                 return Ok(false);
             }
             plan.number += 1;
-            match self.administer(Command::Revise { plan: plan.into(), configuration }).await {
-                Some(Outcome::Done(Reply::Done { .. })) => return Ok(true),
-                Some(Outcome::Done(Reply::Refused(Refusal::Outdated))) => {}
-                Some(Outcome::Done(Reply::Refused(why))) => {
-                    return Err(Managed::Refused(why.to_string()));
-                }
-                _ => return Err(Managed::Unknown),
+            if self.replace(plan, configuration).await? {
+                return Ok(true);
             }
+        }
+    }
+
+    async fn plan(&self) -> Result<(Arc<Plan>, Arc<Assignment>), Managed> {
+        match self.administer(Command::Plan).await {
+            Some(Outcome::Done(Reply::Plan(plan, configuration))) => Ok((plan, configuration)),
+            _ => Err(Managed::NoQuorum),
+        }
+    }
+
+    /// Replaces the plan. Returns false if it has changed since it was read.
+    async fn replace(&self, plan: Plan, configuration: Arc<Assignment>) -> Result<bool, Managed> {
+        match self.administer(Command::Revise { plan: plan.into(), configuration }).await {
+            Some(Outcome::Done(Reply::Done { .. })) => Ok(true),
+            Some(Outcome::Done(Reply::Refused(Refusal::Outdated))) => Ok(false),
+            Some(Outcome::Done(Reply::Refused(why))) => Err(Managed::Refused(why.to_string())),
+            _ => Err(Managed::Unknown),
         }
     }
 

@@ -37,9 +37,6 @@ pub(crate) fn masters(config: &NodeConfig) -> Vec<NodeId> {
     nodes.copied().map(NodeId).collect()
 }
 
-/// The number of shards that an unsharded store is split into. They split further when needed.
-pub(crate) const SHARDS: u16 = 64;
-
 /// Returns the store's initial groups and their founders. In a sharded store, they include the
 /// shardmaster's group.
 pub(crate) fn first_groups(config: &NodeConfig) -> BTreeMap<GroupId, Vec<NodeId>> {

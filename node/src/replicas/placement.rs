@@ -11,14 +11,17 @@ use quorate_clerk::{CallOutcomes, Clerk, Message as ToClerk};
 use quorate_kvserver::{Command as ToStore, MemoryUse, Neighbours, Reply as OfStore};
 use quorate_membership::Message as ToMembership;
 use quorate_placement::{
-    Config, DiskReport, MemoryReport, Message, Order, Outbound, PlacementActor, Placer,
-    ReplicaReport, ShardsReport, Size, Survey,
+    Config, MemoryReport, Message, Order, Outbound, PlacementActor, Placer, ReplicaReport,
+    Resources, ShardsReport, Size, Survey,
 };
 use quorate_protocol::{GroupId, Name, Role, families::FamilyReport};
 use quorate_rsm::{
     Answers, Changed, Message as ToRsm, Outcome, Placing, Request, StateMachine, Status, Submit,
 };
-use quorate_runtime::{Effects, Mailbox, Peers, PendingActor, Sender, internal::disk_ledger};
+use quorate_runtime::{
+    Effects, Mailbox, Node, Peers, PendingActor, Sender,
+    internal::{disk_ledger, run_time},
+};
 use quorate_shardmaster::{Command, Reply, Setting, Site};
 use tokio::{
     sync::{
@@ -248,14 +251,17 @@ async fn survey_all(
     placement: Mailbox<Message>,
     mut asked: UnboundedReceiver<BTreeSet<GroupId>>,
 ) {
-    let me = placement.name();
+    let (me, mut busy) = (placement.name(), Busy::default());
     let mut reads: BTreeMap<GroupId, Receiver<()>> = BTreeMap::new();
     while let Some(lagging) = asked.recv().await {
         reads.retain(|_, read| read.try_recv() == Err(TryRecvError::Empty));
         for group in lagging {
             reads.entry(group).or_insert_with(|| read(&replicas, group, me));
         }
-        placement.send(me, Message::Surveyed(Box::new(survey(&services, &replicas, me).await)));
+        placement.send(
+            me,
+            Message::Surveyed(Box::new(survey(&services, &replicas, &mut busy, me).await)),
+        );
     }
 }
 
@@ -282,7 +288,34 @@ fn request<A: Send + 'static>(
     async move { timeout_at(deadline, receiver).await.ok()?.ok() }
 }
 
-async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
+/// The part of a core that the replicas of keys take.
+#[derive(Default)]
+struct Busy {
+    share: f64,
+    /// Their time so far, and the uptime at which that was measured.
+    last: (Duration, Duration),
+}
+
+impl Busy {
+    /// About how long the share is averaged. A burst must not spread a store.
+    const WINDOW: Duration = Duration::from_secs(60);
+
+    /// Returns the share in percent.
+    fn measure(&mut self, node: &Node) -> u8 {
+        // The actors that write files mostly wait.
+        let computes = |Name { group, role, .. }| {
+            group != MASTERS && !matches!(role, Role::Journal | Role::Files)
+        };
+        let actors = node.mailboxes().into_iter().filter(|actor| computes(actor.name()));
+        let now: (Duration, _) = (actors.map(|actor| run_time(&actor)).sum(), node.uptime());
+        let (spent, at) = std::mem::replace(&mut self.last, now);
+        let part = |time: Duration| time.div_duration_f64(Self::WINDOW);
+        self.share = (self.share + part(now.0.saturating_sub(spent))) / (1.0 + part(now.1 - at));
+        (100.0 * self.share) as u8
+    }
+}
+
+async fn survey(services: &Services, replicas: &Replicas, busy: &mut Busy, me: Name) -> Survey {
     let (deadline, mut survey) = (Instant::now() + SURVEY, Survey::default());
     let mut states: BTreeMap<GroupId, (Status, Option<ShardsReport>)> = BTreeMap::new();
     let set = replicas.set();
@@ -341,9 +374,11 @@ async fn survey(services: &Services, replicas: &Replicas, me: Name) -> Survey {
         survey.replicas.insert(group, report);
     }
     let shards = survey.replicas.values_mut().flat_map(|replica| &mut replica.shards);
-    let (mut disk, ledger) = (DiskReport::default(), disk_ledger(&services.node));
-    (disk.room_bytes, disk.is_full) = (ledger.room_for_moves(), ledger.is_full());
-    shards.flat_map(|it| &mut it.memory).for_each(|it| it.disk = Some(disk));
+    let mut own = Resources::default();
+    own.busy_percent = busy.measure(&services.node);
+    let disk = disk_ledger(&services.node);
+    (own.room_bytes, own.is_full) = (disk.room_for_moves(), disk.is_full());
+    shards.flat_map(|it| &mut it.memory).for_each(|it| it.resources = Some(own));
     survey
 }
 

@@ -55,7 +55,7 @@ pub(crate) const FOUNDERS: u32 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Growth {
-    /// The initial number of shards, once the store is sharded.
+    /// The initial number of shards, once the store is sharded. With 0, it makes shards and groups as it needs them, as a real node does.
     pub shards: u16,
 }
 

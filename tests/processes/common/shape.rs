@@ -161,6 +161,11 @@ impl Operator {
     fn settle(&mut self, nodes: usize, groups: usize) -> Option<()> {
         self.poll(&format!("{nodes} nodes settle"), |operator| {
             let now = operator.progress()?;
+            if now.shards == 1 {
+                let mut connection = connect(operator.founders[0].0).ok()?;
+                redis::cmd("SHARDS").arg("DIVIDE").exec(&mut connection).ok()?;
+                return None;
+            }
             operator.shared.is_sharded.store(true, SeqCst);
             let serving = now.groups.iter().filter(|group| group.shards > 0).count();
             (now.settled && now.nodes.len() == nodes && serving == groups).then_some(())

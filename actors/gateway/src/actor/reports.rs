@@ -139,7 +139,7 @@ impl Reports {
         let waiting = clients.values().filter(|client| client.waits_since.is_some());
         let waiters = Vec::from_iter(waiting.filter_map(|Client { connection, .. }| {
             let ((command, op), session) = (connection.held_operation()?, connection.session());
-            let keys = op.keys().take(if node.is_sharded() { KEYS_MAX } else { 0 }).collect();
+            let keys = op.keys().take(if node.has_one_shard() { 0 } else { KEYS_MAX }).collect();
             Some(Waiter { name: &session.name, peer: &session.peer, command, keys })
         }));
         let spent = spent.since(std::mem::replace(&mut self.spent, spent));

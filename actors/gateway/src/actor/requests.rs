@@ -169,7 +169,7 @@ impl Requests {
 
 /// The lane of a turn that begins with this operation. The rest of a pipeline may go to any group.
 fn lane(op: &Op, is_large: bool, is_pipelined: bool, node: &NodeInfo) -> Lane {
-    let group = (node.is_sharded() && !is_pipelined).then(|| node.only_group(op)).flatten();
+    let group = (!node.has_one_shard() && !is_pipelined).then(|| node.only_group(op)).flatten();
     Lane { scope: group.map_or(Scope::Store, Scope::Group), is_read: op.is_read(), is_large }
 }
 

@@ -61,7 +61,7 @@ impl Connection {
         let is_plain = self.session.tracking.is_none()
             && self.session.replies == Replies::On
             && node.monitors.is_empty();
-        let may_chain = !node.is_sharded() && node.replicas.have_level(FeatureLevel::LOW_COSTS);
+        let may_chain = node.has_one_shard() && node.replicas.have_level(FeatureLevel::LOW_COSTS);
         let Op::Redis(first) = &*op else { return None };
         let (own, is_of_users) = (self.session.identity.name(), changes_users(op));
         let joins = |args: &[Bytes]| match is_of_users {

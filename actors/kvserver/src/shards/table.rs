@@ -219,11 +219,15 @@ impl Table {
     }
 
     pub(crate) fn serves_key(&self, key: &Key) -> bool {
-        self.serves(self.shard_of(key)).is_ok()
+        // One shard spares the hash.
+        self.serves(if self.shards() == 1 { ShardId(0) } else { self.shard_of(key) }).is_ok()
     }
 
     /// Whether all keys and hash slots that an operation names are in one shard.
     pub(crate) fn is_in_one_shard(&self, op: &Op) -> bool {
+        if self.shards() == 1 {
+            return true;
+        }
         let mut shards = op
             .hash_slots_among(&self.families)
             .map(|slot| ShardId::of_slot(slot.number(), self.shards()));

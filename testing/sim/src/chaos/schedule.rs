@@ -256,7 +256,7 @@ impl Schedule {
                 groups: plan.groups,
                 shards: pick(rng, &[2, 4, 10, 64]) as u16,
             }),
-            growth: plan.grows.then(|| Growth { shards: pick(rng, &[1, 4, 16]) as u16 }),
+            growth: plan.grows.then(|| Growth { shards: pick(rng, &[0, 1, 4, 16]) as u16 }),
             sites: vec![],
             budgets: vec![],
             load: None,
@@ -495,7 +495,7 @@ impl Schedule {
             within("shards", shards.into(), 1, 1024)?;
         }
         if let Some(Growth { shards }) = self.growth {
-            within("shards", shards.into(), 1, 1024)?;
+            within("shards", shards.into(), 0, 1024)?;
             if self.divided.is_some() || !self.newest {
                 return Err(Flaw::Growth);
             }
