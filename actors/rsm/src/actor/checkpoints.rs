@@ -384,7 +384,7 @@ impl Checkpoints {
     pub(crate) fn on_full(&mut self, index: Index, ports: &Ports) -> bool {
         let was_saving = self.saving.take_if(|saving| saving.index == index).is_some();
         if was_saving {
-            self.is_repeated = true;
+            self.is_repeated = !is_planted(Bug::DeltaAfterLostDelta);
             self.discard_log(ports);
         }
         was_saving
