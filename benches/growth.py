@@ -3,7 +3,8 @@
 
 A store is NODES, or NODES/GROUPS. Without GROUPS it has default settings, and its clients are at the first three nodes. With
 them it has no families, and twice the clients, at all nodes. A cell has the rate a second, its ratio to the first store's, and the
-busiest node's CPU for one, in µs. The stores take turns, and all figures are medians.
+busiest node's CPU for one, in µs. The stores take turns in random order. All figures are means, since snapshots fall
+into only some of the turns.
 """
 
 import argparse
@@ -99,10 +100,10 @@ class Store:
         return [(int(one[11]) + int(one[12])) / os.sysconf("SC_CLK_TCK") for one in fields]
 
     def run(self, load: Load, requests: list[bytes], seconds: float) -> tuple[float, float]:
-        """Returns the rate, and the busiest node's µs for an operation."""
+        """Returns the rate, and the share of a core that the busiest node takes."""
         before = self.seconds()
         rate = load.operations * measure(self.targets, self.crowd * load.clients, requests, len(load.replies), seconds)
-        return rate, 1e6 * max(now - then for now, then in zip(self.seconds(), before, strict=True)) / (rate * seconds)
+        return rate, max(now - then for now, then in zip(self.seconds(), before, strict=True)) / seconds
 
 
 def main() -> None:
@@ -110,6 +111,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
     parser.add_argument("--stores", default="3,4,6")
+    parser.add_argument("--loads", default="", help="only those whose names have this text")
     parser.add_argument("--engine", default="paxos")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1)
@@ -118,14 +120,14 @@ def main() -> None:
     with contextlib.ExitStack() as stack:
         stores = [Store(stack, args.binary, args.engine, shape) for shape in shapes]
         print("| load |", " | ".join(shapes), "|\n|---|" + "--:|" * len(stores))
-        for load in LOADS:
+        for load in (one for one in LOADS if args.loads in one.name):
             requests = [load.draw() for _ in range(20_000 // load.operations)]
-            rounds = [[store.run(load, requests, args.seconds) for store in stores] for _ in range(args.rounds)]
-            cells = []
-            for at in range(len(stores)):
-                rate, cost = (statistics.median(one[at][part] for one in rounds) for part in (0, 1))
-                ratio = statistics.median(one[at][0] / one[0][0] for one in rounds)
-                cells.append(f"{rate:,.0f}; {f'{ratio:.2f}; ' if at else ''}{cost:.1f}")
+            turns: dict[Store, list[tuple[float, float]]] = {store: [] for store in stores}
+            for _ in range(args.rounds):
+                for store in random.sample(stores, len(stores)):
+                    turns[store].append(store.run(load, requests, args.seconds))
+            means = [[statistics.mean(part) for part in zip(*turns[store], strict=True)] for store in stores]
+            cells = [f"{rate:,.0f}; {rate / means[0][0]:.2f}; {cpu * 1e6 / rate:.1f}" for rate, cpu in means]
             print(f"| {load.name}, {load.clients} clients |", " | ".join(cells), "|", flush=True)
 
 
