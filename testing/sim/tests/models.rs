@@ -7,6 +7,7 @@
 
 mod exactly_once;
 mod explore;
+mod sequencer;
 mod transcripts;
 
 use std::collections::BTreeSet;
