@@ -201,11 +201,11 @@ impl Actor for Clerk {
             busy_nodes(ctx.node()).note(from.node.machine(), ctx.uptime());
         }
         // The archive needs a moment that has all acknowledged writes, and nothing of a flush.
-        if let (Inbound::Submit { ops, .. }, node) = (&message, ctx.node())
+        if let (Inbound::SubmitInStreams { ops, .. }, node) = (&message, ctx.node())
             && node.hybrid_clock().latest_ms() > 0
             && ops
                 .iter()
-                .flat_map(|(_, op)| op.calls())
+                .flat_map(|(.., op)| op.calls())
                 .any(|call| !call.is_read && call.is_about_keyspace())
         {
             node.hybrid_clock().step(node.stamp_ms(), node.wall_ms());

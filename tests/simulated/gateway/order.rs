@@ -2,6 +2,7 @@
 
 use std::env;
 
+use quorate_protocol::NodeId;
 use quorate_sim::Options;
 use quorate_test_support::size::sized;
 
@@ -93,5 +94,23 @@ fn pipelines_keep_their_order_across_groups_while_a_node_stalls() {
             .await;
         all(world, (0..pairs).map(|id| Box::pin(sort_by_own_writes(pair(id), id, each)) as Task))
             .await;
+    });
+}
+
+/// Otherwise no moment of an archive has the last write without the flush.
+#[test]
+fn flush_gets_a_later_stamp_than_a_write_of_the_same_millisecond() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut client, node) = (Redis::at(world, 1), world.node(NodeId(1)).ctx.clone());
+        client.run("SET a 1").await;
+        node.hybrid_clock().set_on(true);
+        node.hybrid_clock().observe(node.wall_ms());
+        let (stamp_ms, wall_ms) = (node.stamp_ms(), node.wall_ms());
+        client.send("FLUSHALL").await;
+        // The actors run, and virtual time stands still.
+        for _ in 0..1000 {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!((node.stamp_ms(), node.wall_ms()), (stamp_ms + 1, wall_ms));
     });
 }
