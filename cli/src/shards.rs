@@ -59,7 +59,7 @@ enum Action {
         #[arg(long)]
         wait: bool,
     },
-    /// Shard the store now, with a group for each node once it has more nodes than replicas
+    /// Shard a store that is in one piece. It gets a group for each node once it has more nodes than replicas
     Divide,
     /// Let the moves under way end, and begin no others
     Pause,
@@ -115,7 +115,7 @@ enum Action {
 enum Setting {
     /// How many nodes hold each key
     Replicas,
-    /// The number of groups; 0 lets the store choose
+    /// The number of groups; 0 returns to the store's own rule
     Groups,
     /// The seconds after which a silent node is removed, if the others can take its replicas
     LostAfter,

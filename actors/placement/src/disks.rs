@@ -39,10 +39,31 @@ impl Disks {
         self.hosts.values().any(|nodes| 2 * full(nodes) > nodes.len())
     }
 
+    /// Whether some node is full, or has less room than `wanted` makes of the store's bytes.
+    fn lack(&self, wanted: fn(u64) -> u64) -> bool {
+        let bytes = self.shards.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
+        self.nodes.values().any(|disk| disk.is_full || disk.room_bytes < wanted(bytes))
+    }
+
     /// Whether some node has no room for a second copy of the store.
     pub(crate) fn are_tight(&self) -> bool {
-        let bytes = self.shards.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));
-        self.nodes.values().any(|disk| disk.is_full || disk.room_bytes < charge(bytes, true))
+        self.lack(|bytes| charge(bytes, true))
+    }
+
+    /// Whether making room is more urgent than any other move.
+    pub(crate) fn are_nearly_full(&self) -> bool {
+        self.lack(|bytes| bytes / 4)
+    }
+
+    /// The bytes of a group's shards.
+    pub(crate) fn bytes_of(&self, group: GroupId) -> u64 {
+        let own = self.shards.iter().filter(|(owner, _)| *owner == group);
+        own.fold(0, |sum, (_, bytes)| sum.saturating_add(*bytes))
+    }
+
+    /// Whether a replica fits on a node with ease. Its files may change while they are copied.
+    pub(crate) fn have_room_for(&self, group: GroupId, node: NodeId) -> bool {
+        self.nodes.get(&node).is_none_or(|disk| self.bytes_of(group) <= disk.room_bytes / 2)
     }
 
     /// Each node of a group, with what it needs for a shard, and whether it has that shard.

@@ -45,7 +45,7 @@ pub(crate) fn families(view: Overview<'_>, now: &FamilyView, is_blocked: bool) -
             "; it waits for `quorate shards resume`"
         }
         () if !view.do_all_owners_serve() => "; it waits until all groups serve",
-        () => "; it waits for memory: raise maxmemory, delete keys or add a node",
+        () => "; it waits for memory or disk space: raise maxmemory, delete keys or add a node",
     };
     let (unfinished, mut rows) =
         (now.unfinished(), BTreeMap::<(&str, Option<u16>, &str), Vec<String>>::new());

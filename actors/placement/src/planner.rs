@@ -83,6 +83,8 @@ impl Planner<'_> {
             .or_else(|| self.begin_spreading())
             .or_else(|| self.count_groups())
             .or_else(|| self.repair_replicas())
+            // Each shard that then goes to such a group frees more.
+            .or_else(|| self.spread_replicas().filter(|_| self.memory.disks.are_nearly_full()))
             .or_else(|| self.spread_shards())
             .or_else(|| self.spread_over_zones())
             .or_else(|| self.spread_replicas())
@@ -415,20 +417,27 @@ impl Planner<'_> {
         if !view.have_all_adopted() || view.groups_in(Stage::Forming).next().is_some() {
             return None;
         }
+        let Some(task) = self.families.task(view, self.memory) else {
+            return self.even_out_shards();
+        };
         // Families gather first, which moves no data while the store has only one group.
-        if let Some(task) = self.families.task(view, self.memory) {
-            let Task::Move(shards, group, why) = task else { return None };
-            let names = Vec::from_iter(shards.iter().map(ToString::to_string)).join(", ");
-            let verb = if shards.len() == 1 { "moves" } else { "move" };
-            return Some(self.step(
-                format!("{names} {verb} to {group}, since {why}"),
-                |plan, next| {
-                    next.groups.entry(group).or_default();
-                    shards.iter().for_each(|shard| next.owners[usize::from(shard.0)] = group);
-                    plan.reason = why.into();
-                },
-            ));
-        }
+        let urgent = self.memory.disks.are_nearly_full().then(|| self.even_out_shards());
+        urgent.flatten().or_else(|| self.move_family(task))
+    }
+
+    fn move_family(&self, task: Task) -> Option<Step> {
+        let Task::Move(shards, group, why) = task else { return None };
+        let names = Vec::from_iter(shards.iter().map(ToString::to_string)).join(", ");
+        let verb = if shards.len() == 1 { "moves" } else { "move" };
+        Some(self.step(format!("{names} {verb} to {group}, since {why}"), |plan, next| {
+            next.groups.entry(group).or_default();
+            shards.iter().for_each(|shard| next.owners[usize::from(shard.0)] = group);
+            plan.reason = why.into();
+        }))
+    }
+
+    fn even_out_shards(&self) -> Option<Step> {
+        let view = self.view;
         let is_manual = view.plan.is_manual;
         let mut emptying = view.groups_in(Stage::Dissolving);
         let dissolving = emptying.find(|group| view.configuration.owners.contains(group));
@@ -523,7 +532,7 @@ impl Planner<'_> {
         let pairs = fullest.iter().flat_map(|from| emptiest.iter().map(|to| (*from, *to)));
         let mut uneven = pairs.filter(|(from, to)| shares.fill(*to, 1) < shares.fill(*from, 0));
         let (group, from, to) = uneven.find_map(|(from, to)| {
-            let (group, _) = view.plan.groups.iter().find(|(group, at)| {
+            let movable = view.plan.groups.iter().filter(|(group, at)| {
                 let kept = without(&at.nodes, from);
                 at.stage == Stage::Serving
                     && at.nodes.contains(&from)
@@ -531,7 +540,10 @@ impl Planner<'_> {
                     && self.can_take(to, at)
                     && view.is_placed(**group)
                     && self.memory.admits_replica(**group, to)
-            })?;
+                    && self.memory.disks.have_room_for(**group, to)
+            });
+            let (group, _) =
+                movable.min_by_key(|(group, _)| self.memory.disks.bytes_of(**group))?;
             Some((*group, from, to))
         })?;
         let (least, most) = (shares.count(to), shares.count(from));

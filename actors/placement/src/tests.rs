@@ -674,3 +674,18 @@ fn shards_that_move_together_fit_on_the_disks() {
         assert!((1..=2).contains(&next.owners.iter().filter(arrives).count()), "{next:?}");
     }
 }
+
+#[test]
+fn small_replicas_leave_full_disks_before_any_shard_does() {
+    let mut cluster = Cluster::of(4, |_| 4096);
+    let first = *cluster.plan.groups.keys().next().expect("it has four");
+    cluster.configuration.owners.fill(first);
+    cluster.resources = Some(Resources { room_bytes: 3 * MIB, ..Resources::default() });
+    cluster.plan.groups_wanted = 4;
+    cluster.members.voters.insert(NodeId(5));
+    cluster.report();
+    let Step { plan, configuration, .. } = cluster.next().expect("n5 has nothing");
+    let moving = plan.groups.iter().find(|(_, at)| at.moving.is_some());
+    assert!(moving.is_some_and(|(group, _)| *group != first), "{plan:?}");
+    assert_eq!(configuration, cluster.configuration);
+}
