@@ -169,7 +169,8 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
         Ok(Some(quorate_clerk::Outcome::Done(Reply::Configuration(newest)))) => newest,
         answer => return stuck(format!("the shardmaster does not answer: {answer:?}")),
     };
-    let begun = Instant::now();
+    // The groups may have a queue of configurations, and each takes its time. So the deadline measures the lack of progress.
+    let (mut adopted, mut begun) = (0, Instant::now());
     let groups: Vec<GroupId> =
         world.options.sharding.iter().flat_map(|sharding| sharding.groups()).collect();
     loop {
@@ -194,10 +195,14 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
             // Every replica must learn the last steps.
             return learn(world).await;
         }
+        let slowest = views.values().map(|view| view.number).min().unwrap_or_default();
+        if slowest > adopted {
+            (adopted, begun) = (slowest, Instant::now());
+        }
         if begun.elapsed() > CONVERGE_MAX {
             let late = views.into_iter().find(|(group, view)| !there((group, view)));
             return stuck(format!(
-                "{CONVERGE_MAX:?} after healing, configuration {}: {late:?}",
+                "no progress for {CONVERGE_MAX:?} after healing, towards configuration {}: {late:?}",
                 newest.number
             ));
         }
