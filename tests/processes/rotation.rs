@@ -61,7 +61,7 @@ fn is_linked(store: &Store, node: &str) -> bool {
         .as_array()
         .unwrap()
         .iter()
-        .any(|it| it["node"].to_string() == node && it["answers"] == true)
+        .any(|it| it["node"].as_u64() == node.parse().ok() && it["answers"] == true)
 }
 
 #[test]

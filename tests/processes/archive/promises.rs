@@ -15,7 +15,6 @@ use super::Place;
 use crate::{
     chosen_keys::call,
     common::{Cluster, pause, quorate, run, small_disk::SmallDisk, wait_until},
-    growth::await_level,
 };
 
 const WRITERS: usize = 4;
