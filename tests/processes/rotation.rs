@@ -107,7 +107,8 @@ fn ca_is_rotated_under_load_while_a_node_is_down() {
         let (code, rotated, said) = rotating.join().unwrap();
         ends.store(true, SeqCst);
         assert!(code == Some(0) && said.contains("waiting for n3"), "{rotated}{said}");
-        assert_eq!(store.ok("get log").trim().len(), load.join().unwrap());
+        let appended = load.join().unwrap();
+        assert_eq!(store.ok("get log").trim().len(), appended);
         serde_json::from_str::<serde_json::Value>(&rotated).unwrap()
     });
     assert!(!doctor(&store, 1).contains(&cures::ROTATE.into()));
