@@ -194,7 +194,8 @@ impl Admission {
                 let all = demand.cost.saturating_mul(1 + followers as u64);
                 let cost = all.min(TURN_COST).max(demand.cost);
                 let Some(first) = self.begin_turn(id, lane(), cost) else { return Verdict::Waits };
-                (first, cost)
+                // The followers may be a little dearer. A pipeline that is cut in two takes twice the rounds.
+                (first, (2 * cost - demand.cost).min(TURN_COST).max(cost))
             }
         };
         let bytes = demand.bytes.max(self.room.bytes_max / OPERATIONS_MAX as u64);

@@ -185,6 +185,9 @@ impl Connection {
                             0
                         };
                         let followers = self.decoder.buffered().div_ceil(pending.bytes.max(1));
+                        // A guess for a whole pipeline would put a new connection far back in the queue.
+                        let is_guess = reply > 0 && self.replies.long_replies.is_guess();
+                        let followers = if is_guess { followers.min(1) } else { followers };
                         admits(op, demand(op, pending.bytes + reply, node), followers)
                     }
                     _ => true,

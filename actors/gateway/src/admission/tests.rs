@@ -213,3 +213,15 @@ fn place_in_the_queue_follows_the_waiting_commands_and_not_the_earlier_ones() {
     node.admission.release(ticket, Ending::Answered);
     assert_eq!((node.admission.bytes, node.admission.next()), (0, Some(ConnectionId(0))));
 }
+
+#[test]
+fn turn_takes_a_whole_pipeline_whose_later_commands_are_a_little_longer() {
+    let mut node = Node::default();
+    node.add(1..=2000, WRITES, script());
+    let mut admit = |at: usize| {
+        let verdict =
+            node.admission.admit(ConnectionId(0), Demand::new(300 + at, 3, 0), 15 - at, || WRITES);
+        matches!(verdict, Verdict::Admitted(_))
+    };
+    assert!((0..16).all(&mut admit));
+}

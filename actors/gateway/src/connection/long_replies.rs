@@ -36,6 +36,11 @@ impl LongReplies {
         self.bytes.unwrap_or(JOINED_BYTES_MAX)
     }
 
+    /// Whether no reply has shown its size yet.
+    pub(super) fn is_guess(&self) -> bool {
+        self.bytes.is_none()
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.in_flight.saturating_mul(self.estimate()) < self.memory.replies
     }
