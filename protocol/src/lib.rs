@@ -49,3 +49,9 @@ pub type Life = Generation;
 
 /// The former name of [`ChangeError`].
 pub type Unchanged = ChangeError;
+
+/// What only Quorate's own crates need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::planted_bugs::flaws::*;
+}

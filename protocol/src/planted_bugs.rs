@@ -429,6 +429,45 @@ mod switch {
     }
 }
 
+/// Further planted bugs. [`Bug`] is released, and cannot grow.
+pub(crate) mod flaws {
+    /// A planted bug in the batches of a sequencer.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Flaw {
+        /// A group runs its parts in another order than the others do.
+        PartsReversed,
+        /// A group runs the parts of a repeated dispatch.
+        PartsRunTwice,
+        /// Other commands get their replies while only some parts have run.
+        KeysNotHeld,
+    }
+
+    #[cfg(debug_assertions)]
+    thread_local! {
+        static PLANTED: std::cell::Cell<Option<Flaw>> = const { std::cell::Cell::new(None) };
+    }
+
+    /// Enables `flaw` on this thread and disables all others.
+    #[cfg(debug_assertions)]
+    pub fn plant_flaw(flaw: Option<Flaw>) {
+        PLANTED.set(flaw);
+    }
+
+    /// Whether this bug is enabled.
+    #[cfg(debug_assertions)]
+    #[inline]
+    pub fn has_flaw(flaw: Flaw) -> bool {
+        PLANTED.get() == Some(flaw)
+    }
+
+    /// Whether this bug is enabled.
+    #[cfg(not(debug_assertions))]
+    #[inline(always)]
+    pub const fn has_flaw(_: Flaw) -> bool {
+        false
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

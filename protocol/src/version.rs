@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 /// | 17 | 64d3c8d | spools |
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
+/// | 20 | 69d216f6 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -34,7 +35,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(19);
+    pub const NEWEST: Protocol = Protocol(20);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -76,6 +77,7 @@ impl fmt::Display for Protocol {
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
+/// | 8 | 69d216f6 | a sequencer runs operations on several groups in batches |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -86,7 +88,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(7);
+    pub const NEWEST: FeatureLevel = FeatureLevel(8);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -95,6 +97,8 @@ impl FeatureLevel {
     pub const REPLY_BUDGET: FeatureLevel = FeatureLevel(6);
     /// The first level at which commands on long strings, whole databases and long scripts cost only what they touch.
     pub const LOW_COSTS: FeatureLevel = FeatureLevel(7);
+    /// The first level at which operations on several groups run in batches.
+    pub const SEQUENCER: FeatureLevel = FeatureLevel(8);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

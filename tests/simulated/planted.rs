@@ -16,7 +16,10 @@ use std::{
 };
 
 use quorate_node::config::Engine;
-use quorate_protocol::planted_bugs::{Bug, plant};
+use quorate_protocol::{
+    internal::{Flaw, plant_flaw},
+    planted_bugs::{Bug, plant},
+};
 use quorate_sim::{
     ENGINES,
     chaos::{Failed, Plan, Profile, Schedule, play, play_traced, shrink, transcript},
@@ -268,6 +271,24 @@ fn simulator_finds_every_planted_bug() {
         workers.into_iter().flat_map(|worker| worker.join().expect("no search panics")).collect()
     });
     assert_eq!(missed, [], "not found");
+}
+
+#[test]
+#[ignore = "long"]
+fn simulator_finds_the_bugs_that_are_planted_in_batches() {
+    for flaw in [Flaw::PartsReversed, Flaw::PartsRunTwice, Flaw::KeysNotHeld] {
+        let schedules = (0..DRAWS).map(|turn| {
+            draw(ENGINES[turn as usize % 2], turn, (3, false), "newest,loss,delays,partitions")
+        });
+        plant_flaw(Some(flaw));
+        let found =
+            schedules.zip(1..).find_map(|(run, runs)| Some((finding(&run, None)?, run, runs)));
+        plant_flaw(None);
+        let (failed, schedule, runs) = found.unwrap_or_else(|| panic!("{flaw:?} was not found"));
+        println!("{flaw:?}: {} after {runs} runs", failed.violation.rule);
+        assert_eq!(failed.violation.rule, "transfers-are-serializable", "{flaw:?}");
+        assert_clean(&schedule);
+    }
 }
 
 /// A shrunk schedule still exposes the bug: directly, after a JSON round trip, and in its

@@ -3,39 +3,28 @@
 //! Redis may also run a pipeline without another client's command in between, so programs expect it. A bundle of
 //! several groups takes a few rounds, where its operations would take one round for each change of group.
 
-use quorate_kvserver::{Op, RedisCall, Reply};
+use quorate_kvserver::{Op, RedisCall, Reply, internal::runs_in_parts};
 
 use crate::{
     messages::{Outbound, Outcome, Refusal},
     submission::{Header, Submission},
 };
 
-/// The maximum number of keys in a bundle. Its groups may copy the value of each, up to 16 KiB.
+/// The maximum number of keys in a bundle. If it borrows them, its groups may copy the value of each, up to 16 KiB.
 const KEYS_MAX: usize = 256;
 /// A script counts as this many keys, since its work is unknown.
 const SCRIPT_KEYS: usize = 16;
 /// The maximum size of a bundle. The memory limit is checked only once for all of it.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// Whether a command does the same on a borrowed key, and needs no copy of a large collection.
-fn works_on_loan(call: &RedisCall) -> bool {
-    let Some(command) = call.command().filter(|command| !command.may_wait) else { return false };
-    match command.name {
-        "del" | "exists" | "mget" | "mset" | "unlink" => true,
-        "eval" | "evalsha" | "fcall" => call.keys().count() == 1,
-        // The last three can use far more memory than their size shows.
-        "move" | "bitfield" | "setbit" | "setrange" => false,
-        // Only a collection that comes in one part: others leave a key incomplete, or change its whole shard.
-        "vrestore" => {
-            call.args.get(4..8).is_some_and(|it| it[0] == "PART" && it[2] == "0" && it[3] == "1")
-                && !call.args[8..].iter().any(|option| option.eq_ignore_ascii_case(b"DB"))
-        }
-        _ => call.only_key().is_some() && !call.may_stray(),
-    }
+/// Whether a command is a script that names one key.
+fn is_small_script(call: &RedisCall) -> bool {
+    matches!(call.command().map_or("", |command| command.name), "eval" | "evalsha" | "fcall")
+        && call.keys().count() == 1
 }
 
 /// The commands of a bundle, or those that an operation would add to one.
-fn commands(op: &Op) -> &[Op] {
+pub(crate) fn commands(op: &Op) -> &[Op] {
     match op {
         Op::Atomic { conditions, ops } if conditions.is_empty() && !ops.is_empty() => {
             op.bundled().unwrap_or(ops)
@@ -55,7 +44,10 @@ pub(crate) fn calls(op: &Op) -> impl Iterator<Item = &RedisCall> {
 }
 
 /// How many of the first submissions fit into one bundle.
-pub(crate) fn fitting<'a, U: 'a>(submissions: impl Iterator<Item = &'a Submission<U>>) -> usize {
+pub(crate) fn fitting<'a, U: 'a>(
+    submissions: impl Iterator<Item = &'a Submission<U>>,
+    takes_scripts: bool,
+) -> usize {
     let (mut keys, mut bytes) = (0, 0);
     let mut fits = |op: &Op| {
         let Op::Redis(call) = op else { return false };
@@ -65,7 +57,9 @@ pub(crate) fn fitting<'a, U: 'a>(submissions: impl Iterator<Item = &'a Submissio
             None => call.keys().count(),
         };
         bytes += call.weight();
-        keys <= KEYS_MAX && bytes <= BYTES_MAX && works_on_loan(call)
+        keys <= KEYS_MAX
+            && bytes <= BYTES_MAX
+            && (runs_in_parts(call) || takes_scripts && is_small_script(call))
     };
     submissions
         .take_while(|one| one.header.may_bundle && commands(&one.op).iter().all(&mut fits))

@@ -186,6 +186,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                 position: 0,
                 since,
                 may_bundle,
+                is_alone: false,
                 first_serial: 0,
                 is_receipt: false,
             };
@@ -220,7 +221,8 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         self.routes.expire_hints(out.now);
         while self.streams.has_changed() {
             let (routes, may_span) = (&self.routes, self.operations.may_span());
-            let conditions = Conditions { routes, may_span, now: out.now, limit };
+            let is_sequencing = self.operations.is_sequencing();
+            let conditions = Conditions { routes, may_span, is_sequencing, now: out.now, limit };
             for submission in self.streams.start(&conditions, &mut out.sends) {
                 match self.is_full() {
                     true => self.refuse(submission, Refusal::Busy, out),
@@ -361,7 +363,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     fn give_up(&mut self, time: Duration, reason: Refusal, out: &mut Out<Self>) {
         let limit = self.operations.limit();
         let is_over = |since| since + limit <= time;
-        self.operations.give_up(time, reason);
+        self.operations.give_up(time, reason, &self.routes);
         self.want_fresh_sent(out);
         for submission in
             Vec::from_iter(self.unplaced.extract_if(.., |op| is_over(op.header.since)))

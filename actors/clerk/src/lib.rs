@@ -38,8 +38,8 @@
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.
-//! A write on several shards goes to the group of its first key, which borrows the others. A read of several groups
-//! compares versions (`compare.rs`). A group that lacks the shard names another group. The operation goes there
+//! A write on several shards goes to the sequencer, or to the group of its first key, which borrows the others
+//! (`spanning.rs`). A read of several groups compares versions (`compare.rs`). A group that lacks the shard names another group. The operation goes there
 //! under the same serial, since sessions move with the shard. A shardmaster on the clerk's node reports every
 //! configuration. The clerk asks other shardmasters when a group is silent or reports a newer configuration. An
 //! unreachable group delays only its own operations, and those behind them in their streams.

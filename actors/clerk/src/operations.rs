@@ -1,5 +1,6 @@
 //! Pending operations: their serials, retries, deadlines and outcomes.
 
+mod joint_reads;
 mod ordering;
 mod put_off;
 
@@ -11,7 +12,9 @@ use std::{
 
 use quorate_kvserver::{
     HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX,
-    Value, translated,
+    Value,
+    internal::{anchor, has_anchor, is_glance},
+    translated,
 };
 use quorate_protocol::{
     AdaptiveTimeout, GroupId, NodeId,
@@ -22,7 +25,10 @@ use quorate_protocol::{
 use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
 use quorate_shardmaster::ShardId;
 
-use self::put_off::{Kept, PutOff, SHORT_BYTES_MAX};
+use self::{
+    joint_reads::JointReads,
+    put_off::{Kept, PutOff, SHORT_BYTES_MAX},
+};
 use crate::{
     config::Config,
     gather,
@@ -71,6 +77,10 @@ struct Pending<U> {
 }
 
 impl<U> Pending<U> {
+    fn lane(&self) -> Lane {
+        if has_anchor(&self.op) { Lane::Sequencer } else { Lane::Operations }
+    }
+
     fn cost(&self) -> usize {
         self.op.weight() + ITEM_COST * self.op.items()
     }
@@ -104,6 +114,8 @@ pub(crate) struct Operations<U> {
     /// The lowest serial that each recent message has answered, with its server and its time.
     answered: Vec<(u64, Server, Duration)>,
     messages_sent: u64,
+    /// It begins at a random number.
+    last_anchor: u64,
     /// Boxed, because the map moves its values whenever one is removed.
     pending: BTreeMap<u64, Box<Pending<U>>>,
     /// The sum of their costs.
@@ -115,6 +127,7 @@ pub(crate) struct Operations<U> {
     /// The operations that have ended in this turn.
     completed: Vec<Completion<U>>,
     spanning: Spanning,
+    joint: JointReads<U>,
     /// What decides the shards of the pending operations.
     families: Arc<Families>,
     shards: u16,
@@ -137,12 +150,14 @@ impl<U: Clone + PartialEq> Operations<U> {
             order: Order::default(),
             answered: vec![],
             messages_sent: 0,
+            last_anchor: client_id,
             pending: BTreeMap::new(),
             cost: 0,
             parts: 0,
             fresh: vec![],
             completed: vec![],
             spanning: Spanning::default(),
+            joint: JointReads::new(),
             families: Arc::default(),
             shards: 1,
             split: None,
@@ -163,7 +178,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Their number. An operation on several shards counts once.
     pub(crate) fn len(&self) -> usize {
-        self.pending.len() - self.parts + self.spanning.len()
+        self.pending.len() - self.parts + self.spanning.len() + self.joint.len()
     }
 
     /// Returns the error for a request that the node's memory cannot take.
@@ -205,8 +220,20 @@ impl<U: Clone + PartialEq> Operations<U> {
         if let Some(shard) = only {
             return self.add_part(submission, stream, shard, None);
         }
-        let Submission { op, header } = submission;
-        self.follow(self.spanning.begin((op, header.may_bundle), routes, shards), header, None);
+        let Header { may_bundle, is_alone, .. } = submission.header;
+        let own = spanning::shards_of(&submission.op, &self.families, shards);
+        let tag = (may_bundle && is_alone).then(|| routes.sequencer_tag(own, shards)).flatten();
+        let anchor = tag.map(|tag| {
+            self.last_anchor = self.last_anchor.wrapping_add(1);
+            anchor(&tag, self.last_anchor)
+        });
+        let rest = match &anchor {
+            Some(anchor) => self.join_read(submission, anchor, routes),
+            None => Some(submission),
+        };
+        let Some(Submission { op, header }) = rest else { return };
+        let next = self.spanning.begin((op, header.may_bundle), anchor, (routes, shards));
+        self.follow(next, header, None);
     }
 
     /// Counts an operation of a store that has one shard. Further groups would slow down one that is on several hash slots or in a
@@ -221,6 +248,11 @@ impl<U: Clone + PartialEq> Operations<U> {
     /// Whether the groups are known to take operations on several shards as a whole.
     pub(crate) fn may_span(&self) -> bool {
         self.spanning.is_supported()
+    }
+
+    /// See [`Spanning::is_sequencing`].
+    pub(crate) fn is_sequencing(&self) -> bool {
+        self.spanning.is_sequencing()
     }
 
     /// Takes the operations that have ended.
@@ -279,7 +311,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             self.order.on_write(shard, serial);
         }
         let mut pending = Box::new(Pending {
-            asks_size: first_part.is_some() && matches!(op, Op::Fetch { .. }),
+            asks_size: first_part.is_some() && matches!(op, Op::Fetch { .. }) && !is_glance(&op),
             op,
             shard,
             scope,
@@ -301,11 +333,12 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty() || self.order.has_advances()
+        !self.fresh.is_empty() || self.joint.is_forming() || self.order.has_advances()
     }
 
     /// Takes the serials of the unparked and the unsent operations.
     pub(crate) fn take_fresh(&mut self, routes: &Routes) -> Vec<u64> {
+        self.close_joint_reads();
         let mut fresh = std::mem::take(&mut self.fresh);
         // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
@@ -343,7 +376,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             self.order.unpark((stream, serial));
             let Some(pending) = self.pending.get_mut(&serial) else { continue };
             pending.retry_at = now + pending.timeout.time(retry, cost);
-            pending.server = routes.find(Lane::Operations, shard, now);
+            pending.server = routes.find(pending.lane(), shard, now);
             let Some(server) = pending.server else { continue };
             if pending.attempts.is_last_in_doubt() {
                 pending.timeout.grow();
@@ -403,7 +436,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             if let (true, Answer::Done(reply)) = (token & ASKS_SIZE != 0, &answer)
                 && let Some(bytes) = reply.noticed_size()
             {
-                self.on_size(serial, token, bytes.into(), &mut next);
+                self.on_size((serial, token), bytes.into(), routes, &mut next);
                 continue;
             }
             let (op, age) = (&pending.op, now - pending.header.since);
@@ -469,8 +502,16 @@ impl<U: Clone + PartialEq> Operations<U> {
                     pause
                 }
                 Decision::Finish(outcome) => {
-                    if let Outcome::Done(_) = outcome {
+                    if let Outcome::Done(reply) = &outcome {
                         self.retry.on_answer(age, !pending.attempts.is_last(token));
+                        // A replica answers a glance without its majority.
+                        if !matches!(reply, Reply::Error(_)) && !is_glance(&pending.op) {
+                            routes.hear_of(spanning::shards_of(
+                                &pending.op,
+                                &self.families,
+                                self.shards,
+                            ));
+                        }
                         routes.confirm_hint(pending.shard, pending.server, now);
                         let answer = pending.server.map(|server| (serial, server, now));
                         let is_covered = |last: &(u64, Server, Duration)| {
@@ -482,7 +523,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
-                    self.finish(serial, outcome, server);
+                    self.finish(serial, (outcome, server), routes);
                     continue;
                 }
             };
@@ -498,7 +539,13 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Asks again for values whose size is known now, unless they are too large.
-    fn on_size(&mut self, serial: u64, token: u64, bytes: u64, next: &mut FollowUp) {
+    fn on_size(
+        &mut self,
+        (serial, token): (u64, u64),
+        bytes: u64,
+        routes: &Routes,
+        next: &mut FollowUp,
+    ) {
         let Some(pending) = self.pending.get_mut(&serial).filter(|it| it.attempts.is_last(token))
         else {
             return;
@@ -506,14 +553,19 @@ impl<U: Clone + PartialEq> Operations<U> {
         // The size counts the keys too.
         let values = bytes.saturating_sub(pending.op.weight() as u64);
         if pending.first_part.is_some_and(|first| !self.spanning.accepts(first, values)) {
-            return self.finish(serial, gather::too_many_values(), None);
+            return self.finish(serial, (gather::too_many_values(), None), routes);
         }
         pending.asks_size = false;
         pending.attempts.on_refusal(Duration::ZERO);
         next.redirects.push(serial);
     }
 
-    fn finish(&mut self, serial: u64, outcome: Outcome, server: Option<Server>) {
+    fn finish(
+        &mut self,
+        serial: u64,
+        (outcome, server): (Outcome, Option<Server>),
+        routes: &Routes,
+    ) {
         let Some(pending) = self.remove(serial) else { return };
         let Pending { op, header, stream, first_part, .. } = *pending;
         if let (false, true, Outcome::Done(reply)) = (op.is_read(), self.config.sessions, &outcome)
@@ -527,6 +579,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         let Some(first) = first_part else {
             return self.follow(Next::Finish(op, outcome), header, server);
         };
+        if self.joint.has(first) {
+            return self.on_glance(first, (serial - first) as usize, outcome, routes);
+        }
         let server = server.filter(|_| self.spanning.is_whole(first));
         if let Some(next) = self.spanning.take(first, (serial - first) as usize, outcome) {
             self.follow(next, header, server);
@@ -595,7 +650,8 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Gives up the operations whose deadline is at or before `time`.
-    pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal) {
+    pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal, routes: &Routes) {
+        self.close_joint_reads();
         self.follow_progress();
         let limit = self.limit();
         for serial in
@@ -608,7 +664,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Refusal::NoQuorum if is_later_round => Refusal::KeysUnavailable,
                 reason => reason,
             };
-            self.finish(serial, pending.attempts.give_up(&pending.op, reason), None);
+            self.finish(serial, (pending.attempts.give_up(&pending.op, reason), None), routes);
         }
     }
 
@@ -632,12 +688,15 @@ impl<U: Clone + PartialEq> Operations<U> {
         for pending in serials.iter().map(|serial| &self.pending[serial]) {
             if let Some(server) = pending.server.filter(|_| pending.attempts.doubts_server()) {
                 routes.drop_hint(pending.shard);
-                silent.insert(server);
+                silent.insert((pending.lane(), server));
             }
         }
         // Ignore timeouts at a server that the clerk has already switched away from.
-        silent.retain(|(group, node)| routes.asks(Lane::Operations, *group) == Some(*node));
-        silent.into_iter().for_each(|(group, _)| routes.turn(Lane::Operations, group, now));
+        silent.retain(|(lane, (group, node))| routes.asks(*lane, *group) == Some(*node));
+        for (lane, (group, _)) in silent {
+            routes.turn(lane, group, now);
+            routes.suspect(group);
+        }
         serials
     }
 

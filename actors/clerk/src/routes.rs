@@ -6,8 +6,8 @@ use std::{
     time::Duration,
 };
 
+use quorate_kvserver::{HashSlot, internal::gatherer};
 use quorate_protocol::{GroupId, NodeId, families::Families};
-
 use quorate_shardmaster::{Configuration, ShardId};
 
 /// How long a clerk avoids its local server after a timeout there. Repeated timeouts double this
@@ -20,10 +20,12 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 const HINT: Duration = Duration::from_secs(1);
 
 /// A class of requests with its own choice of server.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Operations,
     Waits,
+    /// Operations with an anchor.
+    Sequencer,
 }
 
 /// A group's nodes, and the one that currently gets the requests.
@@ -40,7 +42,8 @@ struct Turn {
 impl Turn {
     fn of(nodes: &[NodeId], me: NodeId) -> Turn {
         let local = nodes.iter().position(|node| *node == me);
-        let now = local.unwrap_or_default();
+        // The clerks without a replica spread over all.
+        let now = local.unwrap_or(me.0.saturating_sub(1) as usize % nodes.len().max(1));
         Turn { nodes: nodes.to_vec(), now, local, since: None, away: AWAY }
     }
 
@@ -74,9 +77,11 @@ pub(crate) struct Routes {
     /// The only group of an unsharded store.
     whole: Option<GroupId>,
     /// The nodes of every known group, for each lane.
-    groups: BTreeMap<GroupId, [Turn; 2]>,
+    groups: BTreeMap<GroupId, [Turn; 3]>,
     /// Nodes whose link is down.
     down: BTreeSet<NodeId>,
+    /// Groups that have left an operation unanswered, and have not been heard of since.
+    silent: BTreeSet<GroupId>,
     /// Redirections that override the configuration, each with the time at which it expires.
     hints: BTreeMap<ShardId, (GroupId, Duration)>,
 }
@@ -84,14 +89,15 @@ pub(crate) struct Routes {
 impl Routes {
     /// `whole` is the only group of an unsharded store.
     pub(crate) fn new(me: NodeId, whole: Option<GroupId>) -> Self {
-        let (families, groups, down, hints) = Default::default();
-        Routes { me, configuration: None, families, whole, groups, down, hints }
+        let (families, groups, down, silent, hints) = Default::default();
+        Routes { me, configuration: None, families, whole, groups, down, silent, hints }
     }
 
     /// Records the nodes of a group.
     pub(crate) fn learn_group(&mut self, group: GroupId, nodes: &[NodeId]) {
-        if self.groups.get(&group).is_none_or(|[turn, _]| turn.nodes != nodes) {
-            self.groups.insert(group, std::array::from_fn(|_| Turn::of(nodes, self.me)));
+        if self.groups.get(&group).is_none_or(|[turn, ..]| turn.nodes != nodes) {
+            let gatherer = gatherer(nodes).map_or(self.me, |at| nodes[at]);
+            self.groups.insert(group, [self.me, self.me, gatherer].map(|it| Turn::of(nodes, it)));
         }
     }
 
@@ -186,6 +192,40 @@ impl Routes {
         self.whole.or_else(hinted).or_else(|| self.owner(shard))
     }
 
+    /// Notes that a group has not answered.
+    pub(crate) fn suspect(&mut self, group: GroupId) {
+        self.silent.insert(group);
+    }
+
+    /// Notes that the groups of these shards have answered.
+    pub(crate) fn hear_of(&mut self, shards: impl Iterator<Item = ShardId>) {
+        if !self.silent.is_empty() {
+            let groups = BTreeSet::from_iter(shards.filter_map(|shard| self.group(shard)));
+            self.silent.retain(|group| !groups.contains(group));
+        }
+    }
+
+    /// The hash tag whose group is to be the sequencer of an operation on the shards `own`. All clerks choose the same one while
+    /// it answers. Its substitute is a group that the operation needs anyway, so a wrong suspicion only costs speed.
+    pub(crate) fn sequencer_tag(
+        &self,
+        own: impl Iterator<Item = ShardId>,
+        shards: u16,
+    ) -> Option<[u8; 1]> {
+        let group = |tag: &[u8; 1]| {
+            self.group(ShardId::of_slot(HashSlot::among(&self.families, tag).number(), shards))
+        };
+        let has_majority = |[Turn { nodes, .. }, ..]: &[Turn; 3]| {
+            2 * nodes.iter().filter(|node| self.down.contains(node)).count() < nodes.len()
+        };
+        let usual = group(b"0").filter(|group| !self.silent.contains(group));
+        if usual.and_then(|group| self.groups.get(&group)).is_some_and(has_majority) {
+            return Some(*b"0");
+        }
+        let own = BTreeSet::from_iter(own.map(|shard| self.group(shard)));
+        (b'0'..=b'z').map(|tag| [tag]).find(|tag| own.contains(&group(tag)))
+    }
+
     /// The group of a shard, and the node to ask there.
     pub(crate) fn find(
         &mut self,
@@ -217,7 +257,7 @@ impl Routes {
 
     /// How many nodes a group has.
     pub(crate) fn nodes(&self, group: GroupId) -> usize {
-        self.groups.get(&group).map_or(0, |[turn, _]| turn.nodes.len())
+        self.groups.get(&group).map_or(0, |[turn, ..]| turn.nodes.len())
     }
 
     /// Switches to the next node of a group. Leaving the local node is only temporary.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_kvserver::{Form, HashSlot, KvError, Op, RedisCall, Reply, Store};
+use quorate_kvserver::{
+    Form, HashSlot, KvError, Op, RedisCall, Reply, Store, Watched, internal::are_divisible,
+};
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
 
@@ -10,7 +12,7 @@ use crate::{
     bundle,
     compare::{Comparison, Step},
     gather::{self, Gather},
-    messages::Outcome,
+    messages::{Outcome, Refusal},
     routes::Routes,
 };
 
@@ -28,6 +30,9 @@ enum Support {
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
+    /// The only part is the operation as a transaction with an anchor, which leads it to the sequencer.
+    /// The flag tells whether its keys are in several groups.
+    Sequenced(bool),
     Gather(Box<Gather>),
     Compare(Comparison),
 }
@@ -37,7 +42,12 @@ pub(crate) struct Round {
     op: Op,
     shards: u16,
     method: Method,
+    /// For a read that may need the sequencer.
+    anchor: Option<Anchor>,
 }
+
+/// An anchor, and whether its operation has keys in several groups.
+type Anchor = (Watched, bool);
 
 /// What the clerk does next for an operation.
 pub(crate) enum Next {
@@ -52,6 +62,8 @@ pub(crate) struct Spanning {
     /// The rounds in progress, by the serial of their first part.
     rounds: BTreeMap<u64, Box<Round>>,
     support: Support,
+    /// How many of them are at a sequencer, and have keys in several groups.
+    sequenced: usize,
     /// An empty store that executes reads on copies.
     scratch: Option<Box<Store>>,
 }
@@ -93,20 +105,49 @@ pub(crate) fn name_commands(op: &mut Op) {
     }
 }
 
-fn whole(op: Op, shards: u16) -> Next {
-    let part = op.clone();
-    Next::Send(Round { op, shards, method: Method::Whole }.into(), vec![part])
+/// Sends an operation to the sequencer if it can, or else to the group of its first key.
+pub(crate) fn whole(op: Op, shards: u16, anchor: Option<Anchor>) -> Next {
+    let (method, part) = match anchor.filter(|_| are_divisible(bundle::commands(&op))) {
+        Some((anchor, spans)) => {
+            let ops = match &op {
+                Op::Atomic { ops, .. } => ops.clone(),
+                command => vec![command.clone()],
+            };
+            let mut part = Op::Atomic { conditions: vec![anchor], ops };
+            name_commands(&mut part);
+            (Method::Sequenced(spans), part)
+        }
+        None => (Method::Whole, op.clone()),
+    };
+    Next::Send(Round { op, shards, method, anchor: None }.into(), vec![part])
+}
+
+/// Converts the outcome of the transaction that [`whole`] has made for the sequencer.
+fn unwrapped(op: &Op, outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Done(Reply::Each(mut only)) if op.call().is_some() && only.len() == 1 => {
+            Outcome::Done(only.remove(0))
+        }
+        Outcome::Unknown if op.is_read() => Outcome::Refused(Refusal::NoQuorum),
+        outcome => outcome,
+    }
 }
 
 fn in_parts(op: Op, shards: u16) -> Next {
     let parts = gather::parts(&op, shards);
     let method = Method::Gather(Box::new(Gather::new(&parts)));
-    Next::Send(Round { op, shards, method }.into(), parts.into_iter().map(|part| part.op).collect())
+    let parts = parts.into_iter().map(|part| part.op).collect();
+    Next::Send(Round { op, shards, method, anchor: None }.into(), parts)
 }
 
-fn fetch(op: Op, shards: u16, mut comparison: Comparison) -> Next {
+pub(crate) fn fetch(
+    op: Op,
+    shards: u16,
+    mut comparison: Comparison,
+    anchor: Option<Anchor>,
+) -> Next {
     let parts = comparison.fetches(&op);
-    Next::Send(Round { op, shards, method: Method::Compare(comparison) }.into(), parts)
+    Next::Send(Round { op, shards, method: Method::Compare(comparison), anchor }.into(), parts)
 }
 
 impl Spanning {
@@ -114,34 +155,36 @@ impl Spanning {
     pub(crate) fn begin(
         &self,
         (op, is_one_store): (Op, bool),
-        routes: &Routes,
-        shards: u16,
+        anchor: Option<Watched>,
+        (routes, shards): (&Routes, u16),
     ) -> Next {
-        if bundle::only_reads(&op) {
-            let comparison = Comparison::new(&op, routes, shards);
-            return fetch(op, shards, comparison);
-        }
-        let Some(call) = op.call() else { return whole(op, shards) };
-        if !call.slots.is_empty() && !op.changes_all_keys() && !op.changes_shared_state() {
-            return in_parts(op, shards);
+        if op.call().is_some_and(|call| !call.slots.is_empty()) {
+            let is_atomic = op.changes_all_keys() || op.changes_shared_state();
+            return if is_atomic { whole(op, shards, None) } else { in_parts(op, shards) };
         }
         let mut groups = shards_of(&op, &routes.families, shards).map(|shard| routes.owner(shard));
         let first = groups.next().flatten();
-        if op.is_read()
-            && (is_one_store || self.is_supported())
-            && groups.any(|group| group != first)
+        let spans = groups.any(|group| group != first);
+        drop(groups);
+        let anchor = anchor.filter(|_| spans || self.is_sequencing() && !op.is_read());
+        let anchor = anchor.map(|anchor| (anchor, spans));
+        if bundle::only_reads(&op) || op.is_read() && spans && (is_one_store || self.is_supported())
         {
             let comparison = Comparison::new(&op, routes, shards);
-            drop(groups);
-            return fetch(op, shards, comparison);
+            return fetch(op, shards, comparison, anchor);
         }
-        drop(groups);
-        whole(op, shards)
+        whole(op, shards, anchor)
     }
 
     /// Waits for the parts of a round, which have consecutive serials from `first`.
     pub(crate) fn insert(&mut self, first: u64, round: Box<Round>) {
+        self.sequenced += usize::from(matches!(round.method, Method::Sequenced(true)));
         self.rounds.insert(first, round);
+    }
+
+    /// Whether batches are under way. A write on several shards of one group then costs less in a batch than by itself.
+    pub(crate) fn is_sequencing(&self) -> bool {
+        self.sequenced > 1
     }
 
     /// Whether the groups are expected to refuse multi-shard operations, so that a retry is
@@ -185,6 +228,7 @@ impl Spanning {
         let round = self.rounds.get_mut(&first)?;
         let step = match &mut round.method {
             Method::Whole => Step::Finish(outcome),
+            Method::Sequenced(_) => Step::Finish(unwrapped(&round.op, outcome)),
             Method::Gather(gather) => match gather.take(part, outcome)? {
                 _ if gather.has_mixed_epochs() => Step::Check,
                 outcome => Step::Finish(outcome),
@@ -193,7 +237,8 @@ impl Spanning {
                 comparison.take(part, outcome, &round.op, self.scratch.get_or_insert_default())?
             }
         };
-        let Round { op, shards, method } = *self.rounds.remove(&first)?;
+        let Round { op, shards, method, anchor } = *self.rounds.remove(&first)?;
+        self.sequenced -= usize::from(matches!(method, Method::Sequenced(true)));
         Some(match (step, method) {
             (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
                 if gather::is_divisible(&op) =>
@@ -207,15 +252,18 @@ impl Spanning {
             (Step::Finish(outcome), method) => {
                 if matches!(
                     (&outcome, method),
-                    (Outcome::Done(Reply::Redis(_) | Reply::Each(_)), Method::Whole)
+                    (
+                        Outcome::Done(Reply::Redis(_) | Reply::Each(_)),
+                        Method::Whole | Method::Sequenced(_)
+                    )
                 ) {
                     self.support = Support::Present;
                 }
                 Next::Finish(op, outcome)
             }
-            (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison),
+            (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison, anchor),
             (Step::Check, Method::Gather(_)) => in_parts(op, shards),
-            (Step::Check | Step::Borrow, _) => whole(op, shards),
+            (Step::Check | Step::Borrow, _) => whole(op, shards, anchor),
         })
     }
 }

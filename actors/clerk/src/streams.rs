@@ -3,7 +3,6 @@
 //! A stream has one *wave* in flight: writes to one group, reads of one group, or one other operation. The next wave
 //! starts when that one has ended. A [`Bundle`] replaces many short waves.
 
-mod pacing;
 mod wave;
 
 use std::{
@@ -13,10 +12,7 @@ use std::{
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use self::{
-    pacing::Pacing,
-    wave::{Target, Wave},
-};
+use self::wave::{Target, Wave};
 use crate::{
     bundle::{self, Bundle},
     messages::{Outbound, Outcome, Refusal, Stream},
@@ -26,8 +22,8 @@ use crate::{
 
 /// A bundle of several groups costs about as much as this many waves.
 const WAVES_MIN: usize = 4;
-/// Borrowing the keys of this many operations costs about as much as a wave.
-const OPERATIONS_PER_WAVE: usize = 16;
+/// The most bundles with scripts that are in flight. They borrow their keys, so those that overlap wait for each other.
+const SCRIPT_BUNDLES_MAX: usize = 8;
 /// The length from which a store of one shard bundles a pipeline, to save each operation's overhead.
 const PIPELINE_MIN: usize = 4;
 
@@ -36,6 +32,8 @@ pub(crate) struct Conditions<'a> {
     pub(crate) routes: &'a Routes,
     /// Whether the groups are known to take operations on several shards as a whole.
     pub(crate) may_span: bool,
+    /// Whether all writes on several shards go to the sequencer.
+    pub(crate) is_sequencing: bool,
     pub(crate) now: Duration,
     /// How long an operation may wait without any progress of its stream, and its refusal after that.
     pub(crate) limit: (Duration, Refusal),
@@ -44,16 +42,15 @@ pub(crate) struct Conditions<'a> {
 enum Flight<U> {
     Idle,
     Wave(Wave<U>),
-    /// A bundle, and the number of waves that it replaces.
-    Bundle(Bundle<U>, usize),
+    /// A bundle, and whether it has scripts on several groups.
+    Bundle(Bundle<U>, bool),
 }
 
 /// A stream that has operations without an outcome.
 struct Queue<U> {
     waiting: VecDeque<Submission<U>>,
     flight: Flight<U>,
-    /// When the latest flight began.
-    started_at: Option<Duration>,
+    has_started: bool,
     /// When a server last answered. Deadlines count from here, so a long pipeline does not time out.
     served_at: Duration,
     /// The maximum number of operations in a wave.
@@ -67,12 +64,12 @@ pub(crate) struct Streams<U> {
     changed: Vec<Stream>,
     /// The number of operations that wait or are bundled.
     held: usize,
-    pacing: Pacing,
+    script_bundles: usize,
 }
 
 impl<U: Clone + PartialEq> Streams<U> {
     pub(crate) fn new() -> Self {
-        Streams { queues: BTreeMap::new(), changed: vec![], held: 0, pacing: Pacing::default() }
+        Streams { queues: BTreeMap::new(), changed: vec![], held: 0, script_bundles: 0 }
     }
 
     pub(crate) fn held(&self) -> usize {
@@ -108,16 +105,11 @@ impl<U: Clone + PartialEq> Streams<U> {
         let Some(queue) = self.queues.get_mut(&stream) else {
             return completion.submission.header.report(completion.outcome, sends);
         };
-        let took = now - queue.started_at.unwrap_or(now);
-        let is_served = matches!(completion.outcome, Outcome::Done(_));
-        if is_served {
+        if let Outcome::Done(_) = completion.outcome {
             queue.served_at = now;
         }
         let mut again = vec![];
         if let Flight::Wave(wave) = &mut queue.flight {
-            if is_served && completion.submission.header.position == 0 {
-                self.pacing.on_wave(completion.submission.op.is_read(), took);
-            }
             queue.window = queue.window.saturating_add(1);
             if let Some(repeats) = wave.complete(completion, sends) {
                 if !repeats.is_empty() {
@@ -125,22 +117,15 @@ impl<U: Clone + PartialEq> Streams<U> {
                 }
                 (queue.flight, again) = (Flight::Idle, repeats);
             }
-        } else if let Flight::Bundle(members, waves) =
+        } else if let Flight::Bundle(members, has_scripts) =
             std::mem::replace(&mut queue.flight, Flight::Idle)
         {
             let Completion { submission: Submission { op, .. }, outcome, .. } = completion;
             self.held -= members.len();
-            if waves > 1 {
-                self.pacing.on_bundle_ended(members.len(), bundle::only_reads(&op));
-            }
+            self.script_bundles -= usize::from(has_scripts);
             if bundle::is_rejected(&outcome) {
-                self.pacing.on_waste(stream, took, now);
                 (queue.served_at, again) = (now, members.unpack(&op));
             } else {
-                if waves > 1 {
-                    let expected = self.pacing.time_of(waves, bundle::only_reads(&op));
-                    self.pacing.on_waste(stream, took.saturating_sub(expected), now);
-                }
                 members.report(outcome, sends);
             }
         }
@@ -170,10 +155,7 @@ impl<U: Clone + PartialEq> Streams<U> {
                 for Submission { header, .. } in queue.waiting.drain(..over) {
                     header.report(Outcome::Refused(refusal), sends);
                 }
-                let is_read = queue.waiting.front().is_some_and(|next| next.op.is_read());
-                if self.pacing.allows_bundle(stream, is_read, now) {
-                    started.extend(queue.start_bundle(conditions, &mut self.pacing));
-                }
+                started.extend(queue.start_bundle(conditions, &mut self.script_bundles));
             }
             started.extend(std::iter::from_fn(|| queue.start_next(conditions)));
             self.held -= before - queue.held();
@@ -190,7 +172,7 @@ impl<U: Clone + PartialEq> Queue<U> {
         Box::new(Queue {
             waiting: VecDeque::with_capacity(1),
             flight: Flight::Idle,
-            started_at: None,
+            has_started: false,
             served_at: Duration::ZERO,
             window: usize::MAX,
         })
@@ -203,51 +185,50 @@ impl<U: Clone + PartialEq> Queue<U> {
         }
     }
 
-    /// The length of the bundle that is worth sending now, and the number of waves that it replaces.
-    fn plan_bundle(&self, conditions: &Conditions<'_>) -> Option<(usize, usize)> {
+    /// The length of the bundle that is worth sending now.
+    fn plan_bundle(&self, conditions: &Conditions<'_>, takes_scripts: bool) -> Option<usize> {
         let waiting = &self.waiting;
-        if conditions.routes.shards() == Some(1) {
+        if conditions.routes.shards()? == 1 {
             // Later operations wait for a bundle, so a stream that keeps sending gets none.
-            let is_pipeline = self.started_at.is_none() && waiting.len() >= PIPELINE_MIN;
-            let is_worthwhile = is_pipeline
+            let is_worthwhile = !self.has_started
+                && waiting.len() >= PIPELINE_MIN
                 && !waiting.iter().all(|one| one.op.is_read())
-                && bundle::fitting(waiting.iter()) == waiting.len();
-            return is_worthwhile.then_some((waiting.len(), 1));
+                && bundle::fitting(waiting.iter(), true) == waiting.len();
+            return is_worthwhile.then_some(waiting.len());
         }
-        if waiting.len() < WAVES_MIN || conditions.routes.shards().is_none() {
-            return None;
-        }
-        let length = bundle::fitting(waiting.iter());
-        let waves = wave::count(waiting.range(..length).map(|one| Target::of(&one.op, conditions)));
-        (waves >= WAVES_MIN + length / OPERATIONS_PER_WAVE).then_some((length, waves))
+        waiting.get(1)?;
+        let length = bundle::fitting(waiting.iter(), takes_scripts);
+        let targets = waiting.range(..length).map(|one| Target::of(&one.op, conditions));
+        wave::rounds(targets).nth(WAVES_MIN - 1).map(|()| length)
     }
 
     fn start_bundle(
         &mut self,
         conditions: &Conditions<'_>,
-        pacing: &mut Pacing,
+        script_bundles: &mut usize,
     ) -> Option<Submission<U>> {
-        let (length, waves) = self.plan_bundle(conditions)?;
-        let (members, mut submission) = Bundle::pack(self.waiting.drain(..length));
-        if waves > 1 {
-            pacing.on_bundle_started(length, bundle::only_reads(&submission.op));
-        }
-        submission.header.since = submission.header.since.max(self.served_at);
-        (self.flight, self.started_at) = (Flight::Bundle(members, waves), Some(conditions.now));
-        Some(submission)
+        let length = self.plan_bundle(conditions, *script_bundles < SCRIPT_BUNDLES_MAX)?;
+        let (members, Submission { op, mut header }) = Bundle::pack(self.waiting.drain(..length));
+        let has_scripts =
+            conditions.routes.shards() != Some(1) && op.calls().any(|it| it.is_script());
+        *script_bundles += usize::from(has_scripts);
+        (header.since, header.is_alone) = (header.since.max(self.served_at), true);
+        (self.flight, self.has_started) = (Flight::Bundle(members, has_scripts), true);
+        Some(Submission { op, header })
     }
 
     /// Takes the next operation if it can begin a wave, or join the one in flight.
     fn start_next(&mut self, conditions: &Conditions<'_>) -> Option<Submission<U>> {
         let target = Target::of(&self.waiting.front()?.op, conditions);
         if let Flight::Idle = self.flight {
-            (self.flight, self.started_at) = (Flight::Wave(Wave::new()), Some(conditions.now));
+            (self.flight, self.has_started) = (Flight::Wave(Wave::new()), true);
         }
         let Flight::Wave(wave) = &mut self.flight else { return None };
         let position = wave.admit(target, self.window)?;
         let mut next = self.waiting.pop_front()?;
         (next.header.position, next.header.since) =
             (position, next.header.since.max(self.served_at));
+        next.header.is_alone = target.is_none();
         Some(next)
     }
 }

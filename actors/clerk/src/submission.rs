@@ -30,6 +30,8 @@ pub(crate) struct Header<U> {
     /// The time from which its deadline counts.
     pub(crate) since: Duration,
     pub(crate) may_bundle: bool,
+    /// Whether its stream has nothing else in flight until it ends.
+    pub(crate) is_alone: bool,
     /// The serial of its first part, once it has one.
     pub(crate) first_serial: u64,
     /// Whether it only acknowledges a reply, so nobody waits for it.

@@ -134,7 +134,7 @@ pub struct Feed {
 /// The status of this node's replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Each group with a local replica. An unsharded store has only g1.
+    /// Each group with a local replica. An unsharded store has only g1. Of g0, the shardmaster, only the feature level counts.
     pub groups: BTreeMap<GroupId, GroupSummary>,
 }
 

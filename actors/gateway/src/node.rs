@@ -75,7 +75,10 @@ pub struct NodeInfo {
 impl NodeInfo {
     /// Updates the status of the local replicas. An unreachable leader is ignored as stale.
     pub fn on_status(&mut self, status: &ClusterStatus) {
-        self.replicas.on_status(status, self.now_us);
+        let mut status = status.clone();
+        self.replicas.shardmaster_level =
+            status.groups.remove(&GroupId(0)).map(|it| it.feature_level);
+        self.replicas.on_status(&status, self.now_us);
         let leaders = status.groups.iter().filter_map(|(id, group)| Some((*id, group.leader?)));
         self.topology.note_led(self.now_us);
         self.topology.on_leaders(leaders.collect());
@@ -138,6 +141,18 @@ impl NodeInfo {
         let mut groups = slots.map(|slot| self.group_of(slot));
         let first = groups.next()?;
         first.filter(|_| groups.all(|other| other == first))
+    }
+
+    /// Whether a pipeline may run as one operation. On several groups, that takes a sequencer.
+    pub(crate) fn may_bundle(&self) -> bool {
+        let replicas = &self.replicas;
+        match replicas.groups().next() {
+            Some(_) => {
+                replicas.are_one_store()
+                    && (self.has_one_shard() || replicas.have_level(FeatureLevel::SEQUENCER))
+            }
+            None => replicas.shardmaster_level >= Some(FeatureLevel::SEQUENCER),
+        }
     }
 
     /// The local groups that have no known leader.

@@ -14,7 +14,9 @@ use quorate_runtime::{
 };
 
 use crate::{
-    loans::{Deliveries, LoanMessage, Peer, Relay, RelayConfig},
+    divisible::has_anchor,
+    glance,
+    loans::{Boarding, Deliveries, LoanMessage, Peer, Relay, RelayConfig},
     messages::Reply,
     op::Op,
     replay_window::Window,
@@ -39,6 +41,9 @@ const SWEEP: Duration = Duration::from_secs(10);
 /// How long an operation pauses while one of its shards is migrating.
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// How long an operation may wait for the reports with which it would share a log entry.
+const BOARDING_MAX: Duration = Duration::from_millis(20);
+
 /// The kvserver's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
@@ -48,6 +53,8 @@ pub enum Timer {
     Poll,
     /// Resume the operations that have paused.
     Pause,
+    /// Submit the operations that have waited for reports.
+    Boarding,
 }
 
 /// Per-clerk state.
@@ -76,6 +83,7 @@ pub struct KvServer {
     sessionless: SessionlessOps,
     own: Sender<Answers<Reply>>,
     relaying: Option<Relaying>,
+    boarding: Boarding<Submit<Machine>>,
 }
 
 impl KvServer {
@@ -100,6 +108,7 @@ impl KvServer {
             sessionless: SessionlessOps::new(session),
             own,
             relaying: None,
+            boarding: Boarding::new(),
         }
     }
 
@@ -153,12 +162,48 @@ impl KvServer {
         }
     }
 
-    fn on_loans(&mut self, from: &Peer, messages: Vec<LoanMessage>, me: Name) {
+    fn on_loans(&mut self, from: &Peer, messages: Vec<LoanMessage>, ctx: &mut Context<Self>) {
         let Some(Relaying { relay, reply, .. }) = &mut self.relaying else { return };
+        let may_wait = self.boarding.on_messages(from.group, &messages);
         let requests = messages.into_iter().map(|message| relay.submit(from, message));
         let requests = requests.map(|request| (request.serial, request)).collect();
         let (placing, reply) = (Placing::UntilApplied, reply.clone());
-        self.rsm.send(me, ToRsm::Submit(Submit { requests, placing, reply }));
+        self.submit(Submit { requests, placing, reply }, may_wait, ctx);
+    }
+
+    fn serve(
+        &mut self,
+        requests: Vec<(u64, Request<Op>)>,
+        reply: &Sender<Answers<Reply>>,
+        ctx: &mut Context<Self>,
+    ) {
+        let unix_us = ctx.node().wall_ms() * 1000;
+        let (mut plain, mut anchored, mut glances) =
+            (Vec::with_capacity(requests.len()), vec![], vec![]);
+        for (copy, request) in requests {
+            match &request.command {
+                op if glance::may_be_stale(op) => {
+                    glances.push((copy, in_log(request, unix_us).command))
+                }
+                op if has_anchor(op) => anchored.push((copy, in_log(request, unix_us))),
+                _ => plain.push((copy, in_log(request, unix_us))),
+            }
+        }
+        if !glances.is_empty() {
+            self.rsm.send(ctx.name(), ToRsm::Peek { commands: glances, reply: reply.clone() });
+        }
+        for (requests, may_wait) in [(plain, false), (anchored, true)] {
+            let submit = Submit { requests, placing: Placing::UntilApplied, reply: reply.clone() };
+            self.submit(submit, may_wait, ctx);
+        }
+    }
+
+    fn submit(&mut self, submit: Submit<Machine>, may_wait: bool, ctx: &mut Context<Self>) {
+        match may_wait {
+            _ if submit.requests.is_empty() => {}
+            true => self.boarding.hold(submit),
+            false => self.rsm.send(ctx.name(), ToRsm::Submit(submit)),
+        }
     }
 
     fn poll(&mut self, ctx: &mut Context<Self>) {
@@ -245,12 +290,7 @@ impl Actor for KvServer {
                 let Some(reply) = self.reply_to((from.node, client_id, number), ctx) else {
                     return;
                 };
-                let (requests, unix_us) = (requests.into_iter(), ctx.node().wall_ms() * 1000);
-                let requests =
-                    requests.map(|(copy, request)| (copy, in_log(request, unix_us))).collect();
-                let placing = Placing::UntilApplied;
-                let submit = Submit { requests, placing, reply };
-                self.rsm.send(ctx.name(), ToRsm::Submit(submit));
+                self.serve(requests, &reply, ctx);
             }
             Message::ServeSessionless { client_id, ops } => {
                 self.serve_sessionless(from.node, client_id, ops, ctx);
@@ -265,16 +305,32 @@ impl Actor for KvServer {
             Message::Answered { to, client_id, answers } => {
                 self.answer(to, Served { client_id, answers }, ctx.name());
             }
-            Message::Loans { from, messages } => self.on_loans(&from, messages, ctx.name()),
+            Message::Loans { from, messages } => self.on_loans(&from, messages, ctx),
             Message::Outbox { envelopes, is_leader } => {
+                self.boarding.on_outbox(&envelopes);
                 self.relay(ctx, |relay, now| relay.on_outbox(envelopes, is_leader, now));
                 if self.relaying.as_ref().is_some_and(|own| own.relay.has_taken_over()) {
                     self.poll(ctx);
                 }
             }
             Message::Relayed(answers) => {
+                self.boarding.on_applied();
                 self.relay(ctx, |relay, now| relay.on_answers(answers, now))
             }
+        }
+        if !self.boarding.is_empty() {
+            ctx.request_flush();
+        }
+    }
+
+    fn flush(&mut self, ctx: &mut Context<Self>) {
+        for submit in self.boarding.take() {
+            self.rsm.send(ctx.name(), ToRsm::Submit(submit));
+        }
+        if self.boarding.is_empty() {
+            ctx.cancel_timer(&Timer::Boarding);
+        } else if !ctx.timer_is_set(&Timer::Boarding) {
+            ctx.set_timer(Timer::Boarding, BOARDING_MAX);
         }
     }
 
@@ -286,6 +342,10 @@ impl Actor for KvServer {
             }
             Timer::Poll => self.poll(ctx),
             Timer::Pause => self.relay(ctx, Relay::on_pause_over),
+            Timer::Boarding => {
+                self.boarding.give_up();
+                self.flush(ctx);
+            }
         }
     }
 }

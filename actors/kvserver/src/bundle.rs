@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use crate::{Key, Op, RedisCall};
 
 /// The maximum size of the values that a bundle on several groups uses.
-const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+pub(crate) const VALUE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Commands whose reply is short, whatever the size of their key. They run at a large key as remote calls.
-const SHORT_REPLIES: [&str; 32] = [
+pub(crate) const SHORT_REPLIES: [&str; 32] = [
     "append",
     "expire",
     "expireat",

@@ -19,8 +19,8 @@
 //! owner has it. `actors/migrator` drives the transfer.
 //!
 //! # Keys of several groups
-//! An operation may access keys of any group. Its own group locks and copies ("borrows") the keys
-//! of other groups (`loans/`). A clerk reads keys of several groups without locks, by comparing
+//! An operation may access keys of any group. If it falls into parts, a sequencer runs those in batches (`divisible.rs`).
+//! Otherwise its own group locks and copies ("borrows") the keys of other groups (`loans/`). A clerk reads keys of several groups without locks, by comparing
 //! their versions ([`Op::Fetch`]).
 //!
 //! # Backups
@@ -56,7 +56,9 @@ pub mod backup;
 mod bundle;
 mod chain;
 mod deprecated;
+mod divisible;
 mod encoding;
+mod glance;
 mod loans;
 mod long_replies;
 mod messages;
@@ -106,5 +108,10 @@ pub type PieceRound = ChunkRound;
 /// What only Quorate's own crates need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::{chain::chain, long_replies::may_have_long_reply};
+    pub use crate::{
+        chain::chain,
+        divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
+        glance::{Sight, Sights, glance, is_glance},
+        long_replies::may_have_long_reply,
+    };
 }

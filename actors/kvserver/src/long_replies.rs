@@ -14,12 +14,18 @@ const MEDIUM_BYTES_MAX: usize = 64 * 1024;
 
 /// Whether an operation may have stored values in its reply. A change needs a new feature level (RSM-11).
 pub fn may_have_long_reply(op: &Op) -> bool {
-    let returns_values = |call: &RedisCall| match call.command().map_or("", |it| it.name) {
-        "set" => call.args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
-        "sort" | "xreadgroup" => true,
-        name => ["claim", "get", "lmove", "pop", "radius"].iter().any(|it| name.contains(it)),
-    };
-    op.calls().any(|call| call.is_read || call.is_script() || returns_values(call))
+    op.calls().any(returns_values)
+}
+
+/// The same for one command.
+pub(crate) fn returns_values(call: &RedisCall) -> bool {
+    call.is_read
+        || match call.command().map_or("", |it| it.name) {
+            "set" => call.args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
+            "sort" | "xreadgroup" => true,
+            _ if call.is_script() => true,
+            name => ["claim", "get", "lmove", "pop", "radius"].iter().any(|it| name.contains(it)),
+        }
 }
 
 /// Records the first key of an operation with a long reply. All groups must have feature level 5.

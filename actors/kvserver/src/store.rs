@@ -60,6 +60,11 @@ impl Store {
         apply(self, op)
     }
 
+    /// Applies one command of a transaction.
+    pub(crate) fn apply_part(&mut self, part: &Op) -> Reply {
+        apply_at_once(self, part)
+    }
+
     /// Executes a read.
     pub fn query(&self, op: &Op) -> Reply {
         self.query_at(op, self.time_ms())

@@ -22,7 +22,6 @@ use quorate_shardmaster::Configuration;
 
 use crate::{
     config::NodeConfig,
-    group::settings::MASTERS,
     host::usage::system,
     members::{
         peer_directory::PeerDirectory,
@@ -207,9 +206,7 @@ pub(crate) fn look(
                 };
                 (GroupId(group.group), summary)
             };
-            // The shardmaster's group has no keys.
-            let stores = groups.into_iter().filter(|group| group.group != MASTERS.0);
-            let groups = stores.map(summary).collect();
+            let groups = groups.into_iter().map(summary).collect();
             gateway.send(from, ToGateway::Status(ClusterStatus { groups }));
         });
         status::request(&replicas, me, reply);

@@ -74,3 +74,9 @@ pub use store::{
     Slots, Store, Stretches, Text, Totals, Unsaved, hash,
 };
 pub use value::{Publication, Value};
+
+/// What only Quorate's own crates need. It may change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::store::{PREFETCH_KEYS_MAX, key_hash::hash};
+}

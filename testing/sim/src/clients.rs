@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use quorate_clerk::{
-    Administered, Clerk, Config, Layout, Message as ToClerk, Outcome, Refusal, Servers, Stream,
+    Administered, Clerk, Config, Layout, MAY_BUNDLE, Message as ToClerk, Outcome, Refusal, Servers,
+    Stream,
 };
 use quorate_kvserver::{
     KvError, Op, RedisCall, Reply, Value, Version, Versioned,
@@ -177,6 +178,11 @@ impl Client {
         let from = self.clerk.name();
         self.clerk.send(from, ToClerk::Submit { ops: vec![(0, op)], reply });
         outcome.await.ok()
+    }
+
+    /// Like [`Self::attempt`], as the only operation of a connection. So it may go to a sequencer.
+    pub(crate) async fn attempt_on(&self, connection: Stream, op: Op) -> Option<Outcome> {
+        self.pipeline_in(connection | MAY_BUNDLE, vec![op]).await?.pop()
     }
 
     /// Sends operations together and returns their outcomes in order, or `None` if the clerk

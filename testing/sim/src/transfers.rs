@@ -79,10 +79,10 @@ impl Tellers {
             [-amount, amount, 0].map(|amount| posting(id, amount, bytes));
         let both = [command(["append", &from, &debit]), command(["append", &to, &credit])];
         let pair = [from.clone(), to.clone()];
-        match chance % 14 {
+        match chance % 16 {
             0 => {
                 let op = atomic(both.into_iter().chain([command(["append", &third, &nothing])]));
-                self.transfer(id, &[from, to, third], None, client.attempt(op)).await;
+                self.transfer(id, &[from, to, third], None, self.attempt(client, op)).await;
             }
             1 => {
                 let op = command(["eval", NAMED, "2", &from, &to, &debit, &credit]);
@@ -115,8 +115,30 @@ impl Tellers {
             10 => _ = self.read_all(client, false).await,
             11 => _ = self.read(client, &pair[..1], command(["get", &from]), false).await,
             13 => self.post_in_order(client, number, chance).await,
-            _ => self.transfer(id, &pair, None, client.attempt(atomic(both))).await,
+            12 | 14 if self.is_enabled => self.transfer_in_crowd(client, number, chance).await,
+            _ => self.transfer(id, &pair, None, self.attempt(client, atomic(both))).await,
         }
+    }
+
+    /// Sends an operation on a connection of its own, as a gateway does once all groups are upgraded.
+    async fn attempt(&self, client: &Client, op: Op) -> Option<ClerkOutcome> {
+        match self.is_enabled {
+            true => client.attempt_on(self.now(), op).await,
+            false => client.attempt(op).await,
+        }
+    }
+
+    /// Sends some transfers and reads at once, so that they share batches.
+    async fn transfer_in_crowd(&self, client: &Client, number: u64, chance: u64) {
+        let transfer = async |at: u64| {
+            let (id, first) = (PIPELINED_IDS + number * PIPELINE_MAX + at, chance >> (4 + 3 * at));
+            let pair = [account(first), account(first + 1 + at)];
+            let post = |(key, by): (&String, i64)| command(["append", key, &posting(id, by, 0)]);
+            let op = atomic(pair.iter().zip([-1, 1]).map(post));
+            self.transfer(id, &pair, None, self.attempt(client, op)).await;
+            self.read_all(client, self.is_enabled && at.is_multiple_of(2)).await;
+        };
+        tokio::join!(biased; transfer(0), transfer(1), transfer(2), transfer(3));
     }
 
     /// Reads all accounts atomically. Returns whether that has succeeded.
@@ -165,7 +187,9 @@ impl Tellers {
         is_closed: bool,
     ) -> Option<Vec<Value>> {
         let invoked = self.now();
-        let ClerkOutcome::Done(reply) = timeout(PATIENCE, client.attempt(op)).await.ok()?? else {
+        let ClerkOutcome::Done(reply) =
+            timeout(PATIENCE, self.attempt(client, op)).await.ok()??
+        else {
             return None;
         };
         let values = values(reply)?;

@@ -7,7 +7,6 @@
 
 mod exactly_once;
 mod explore;
-mod sequencer;
 mod transcripts;
 
 use std::collections::BTreeSet;

@@ -42,6 +42,13 @@ fn accounts(branch: u64) -> Vec<String> {
     (0..ACCOUNTS).map(|number| format!("account:{branch}:{number}")).collect()
 }
 
+/// Sends a pipeline. Only its last command's error counts.
+fn last_reply(connection: &mut Connection, all: &redis::Pipeline) -> RedisResult<redis::Value> {
+    connection.send_packed_command(&all.get_packed_pipeline())?;
+    (1..all.len()).try_for_each(|_| connection.recv_response().map(drop))?;
+    connection.recv_response()?.extract_error()
+}
+
 impl Tellers {
     /// Starts clients that use any node that answers.
     pub fn start(
@@ -127,8 +134,13 @@ impl Tellers {
         let mut transaction = redis::pipe();
         match rng.random_range(0..10) {
             0..3 => self.read(connection, &all).map(drop),
-            3..6 => self.transfer(id, &pair, || {
+            3..5 => self.transfer(id, &pair, || {
                 transaction.atomic().append(from, debit).append(to, credit).query(connection)
+            }),
+            5 => self.transfer(id, &pair, || {
+                transaction.exists(&all).exists(from).exists(to);
+                transaction.cmd("MULTI").append(from, debit).append(to, credit).cmd("EXEC");
+                last_reply(connection, &transaction)
             }),
             6..9 => self.transfer(id, &pair, || {
                 redis::cmd("EVAL")

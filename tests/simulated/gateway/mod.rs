@@ -1,5 +1,6 @@
 //! Redis clients of simulated nodes. The nodes have the default deadline and the timeouts for TCP, and no client retries.
 
+mod batches;
 mod dead_group;
 mod order;
 mod overload;

@@ -3,7 +3,7 @@
 //! The routes may be stale, so order does not rest on them. Each write names its predecessor, and the servers check
 //! that. Reads count only if one server answers them in order.
 
-use quorate_kvserver::Op;
+use quorate_kvserver::{Op, internal::are_divisible};
 use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
@@ -12,6 +12,7 @@ use quorate_shardmaster::ShardId;
 
 use super::Conditions;
 use crate::{
+    bundle,
     messages::{Outbound, Outcome},
     spanning::{only_shard, shards_of},
     submission::{Completion, Server, Submission},
@@ -19,6 +20,8 @@ use crate::{
 
 /// The maximum number of writes in flight on several shards. If those shards part, each write may take a round.
 const SPREAD_WRITES_MAX: usize = 256;
+/// The rounds of an operation on several groups.
+const LOAN_ROUNDS: usize = 3;
 /// The smallest window after reads had to be repeated.
 const WINDOW_MIN: usize = 16;
 
@@ -41,6 +44,9 @@ impl Target {
         if let Some(only) = shard {
             return Some(Target { group: routes.group(only)?, shard, is_read });
         }
+        if conditions.is_sequencing && !is_read && are_divisible(bundle::commands(op)) {
+            return None;
+        }
         let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.group(shard));
         let group = groups.next()??;
         let is_whole = conditions.may_span && op.slots().next().is_none();
@@ -60,12 +66,13 @@ impl Target {
     }
 }
 
-/// The number of waves that operations with these targets need.
-pub(super) fn count(targets: impl Iterator<Item = Option<Target>>) -> usize {
+/// Yields once for each round of consensus that operations with these targets need as waves.
+pub(super) fn rounds(targets: impl Iterator<Item = Option<Target>>) -> impl Iterator<Item = ()> {
     let mut last = None;
-    targets
-        .filter(|next| Target::merge(std::mem::replace(&mut last, *next), *next).is_none())
-        .count()
+    targets.flat_map(move |next| {
+        let is_new = Target::merge(std::mem::replace(&mut last, next), next).is_none();
+        std::iter::repeat_n((), if next.is_some() { usize::from(is_new) } else { LOAN_ROUNDS })
+    })
 }
 
 /// A wave in flight.

@@ -13,7 +13,7 @@ use quorate_clerk::{
 };
 use quorate_kvserver::{
     Form, HASH_SLOT_COUNT, HashSlot, KvError, Message as ToServer, Op, RedisCall, Reply, Served,
-    Value,
+    Value, internal::has_anchor,
 };
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::{Outcome as Answer, Request};
@@ -85,7 +85,10 @@ impl Scene {
     }
 
     async fn submit_in(&self, stream: u64, ops: impl IntoIterator<Item = (u64, Op)>) {
-        let ops = ops.into_iter().map(|(token, op)| (token, stream, op)).collect();
+        self.submit_streams(ops.into_iter().map(|(token, op)| (token, stream, op)).collect()).await;
+    }
+
+    async fn submit_streams(&self, ops: Vec<(u64, u64, Op)>) {
         let outcomes = self.outcomes.clone();
         let reply =
             Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
@@ -664,19 +667,6 @@ fn bundle_with_an_unknown_outcome_is_not_repeated() {
 }
 
 #[test]
-fn slow_bundle_pauses_only_the_bundles_of_its_stream() {
-    scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
-        scene.after(50).await;
-        scene.answer(&scene.one(), Answer::Done(Reply::Each((0..5).map(stored).collect()))).await;
-        for (stream, kind) in [(1, "set"), (2, "atomic")] {
-            scene.submit_in(stream | MAY_BUNDLE, alternating()).await;
-            assert_eq!(scene.one().request.command.kind(), kind);
-        }
-    });
-}
-
-#[test]
 fn bundle_takes_few_scripts_and_no_command_that_inflates_a_value() {
     scene(async |scene| {
         for (stream, line, length) in
@@ -694,33 +684,71 @@ fn bundle_takes_few_scripts_and_no_command_that_inflates_a_value() {
     });
 }
 
-/// One by one, each read would wait for another of a writer's bundles.
-#[test]
-fn bundle_of_reads_borrows_the_keys_that_it_cannot_fetch() {
-    scene(async |scene| {
-        scene.submit_in(1 | MAY_BUNDLE, (0..).zip([0, 2, 1, 3].map(get))).await;
-        let fetches = scene.sent();
-        assert_eq!(Vec::from_iter(fetches.iter().map(|sent| sent.group)), [A, B]);
-        for fetch in &fetches {
-            scene.answer(fetch, Answer::Done(Reply::Error(KvError::TooMuchToBorrow))).await;
+/// The reply to a glance at strings with the value `v`. Version 0 is that of a locked key.
+fn sights(versions: &[u64]) -> Answer<Reply> {
+    let values = versions.iter().map(|version| (*version > 0).then(|| Bytes::from("v")));
+    let versions = Bytes::from_iter(versions.iter().flat_map(|version| version.to_le_bytes()));
+    Answer::Done(Reply::Values(values.chain([Some(versions)]).collect()))
+}
+
+/// Two streams read a key of each group. The groups show these versions, round by round. Returns the streams that get a reply.
+async fn read_jointly(scene: &Scene, rounds: &[[[u64; 2]; 2]]) -> Vec<u64> {
+    let reads = [(1, [0, 2]), (2, [1, 3])]
+        .map(|(stream, keys)| (stream, stream | MAY_BUNDLE, of_keys("mget", &keys.map(key))));
+    scene.submit_streams(reads.into()).await;
+    for round in rounds {
+        let glances = scene.sent();
+        assert_eq!(Vec::from_iter(glances.iter().map(|sent| sent.group)), [A, B]);
+        for (glance, versions) in glances.iter().zip(round) {
+            scene.answer(glance, sights(versions)).await;
         }
-        assert_eq!(scene.one().request.command.bundled().map(<[Op]>::len), Some(4));
+    }
+    let both = Outcome::Done(Reply::Redis(Value::Array(vec![Value::bulk("v"); 2])));
+    let reported = scene.reported();
+    assert!(reported.iter().all(|(_, outcome)| *outcome == both), "{reported:?}");
+    reported.into_iter().map(|(stream, _)| stream).collect()
+}
+
+#[test]
+fn reads_of_several_streams_share_their_two_rounds() {
+    scene(async |scene| {
+        assert_eq!(read_jointly(&scene, &[[[1, 2], [3, 4]]; 2]).await, [1, 2]);
+        assert!(scene.sent().is_empty());
     });
 }
 
 #[test]
-fn many_long_pipelines_get_few_bundles_and_no_refusal() {
+fn read_of_a_changed_key_goes_to_the_sequencer_alone() {
+    scene(async |scene| {
+        assert_eq!(read_jointly(&scene, &[[[1, 2], [3, 4]], [[1, 2], [5, 4]]]).await, [2]);
+        assert!(has_anchor(&scene.one().request.command));
+    });
+}
+
+/// One by one, each read would wait for another batch.
+#[test]
+fn bundle_of_reads_goes_to_the_sequencer_if_a_key_is_locked() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, (0..).zip([0, 2, 1, 3].map(get))).await;
+        for (glance, versions) in scene.sent().iter().zip([[1, 2], [0, 4]]) {
+            scene.answer(glance, sights(&versions)).await;
+        }
+        let bundle = scene.one().request.command;
+        assert!(has_anchor(&bundle));
+        assert_eq!(bundle.bundled().map(<[Op]>::len), Some(4));
+    });
+}
+
+#[test]
+fn many_long_pipelines_become_bundles_and_get_no_refusal() {
     scene(async |scene| {
         for stream in 1..=10 {
-            scene
-                .submit_in(
-                    stream | MAY_BUNDLE,
-                    (0..130).map(|at| (at, put(at as u16 % 2 * 2, "v"))),
-                )
-                .await;
+            let puts = (0..130).map(|at| (at, put(at as u16 % 2 * 2, "v")));
+            scene.submit_in(stream | MAY_BUNDLE, puts).await;
         }
-        let kinds = Vec::from_iter(scene.sent().iter().map(|sent| sent.request.command.kind()));
-        assert_eq!(kinds, [&["atomic"; 2][..], &["set"; 8]].concat());
+        let lengths =
+            scene.sent().into_iter().map(|sent| sent.request.command.bundled().map(<[Op]>::len));
+        assert_eq!(Vec::from_iter(lengths), [Some(130); 10]);
         assert_eq!(scene.reported(), []);
     });
 }

@@ -79,16 +79,13 @@ impl Requests {
             client.waits_since.is_none()
         });
         self.admission.end_turn();
-        let stream = match client.connection.session().is_ordered {
-            false => UNORDERED,
-            true if node.replicas.are_one_store() => id.0 | MAY_BUNDLE,
-            true => id.0,
-        };
+        let is_ordered = client.connection.session().is_ordered;
         for Submission { seq, work } in submissions {
             match work {
                 Work::Operate(op) => {
                     let ticket = tickets.pop_front().flatten();
                     let Some(outcome) = refusal(&op, ticket.is_none(), node) else {
+                        let stream = self.stream((id, is_ordered), &op, node);
                         self.push_in(stream, (id, seq, ticket), op, ctx);
                         continue;
                     };
@@ -117,6 +114,19 @@ impl Requests {
             self.config.clerk.send(ctx.name(), administer);
         }
         (own_calls, has_more)
+    }
+
+    /// The stream of a connection's operation. Only one that is alone in its stream can go to the sequencer.
+    fn stream(&self, (id, is_ordered): (ConnectionId, bool), op: &Op, node: &NodeInfo) -> Stream {
+        let flag = if node.may_bundle() { MAY_BUNDLE } else { 0 };
+        match is_ordered {
+            true => id.0 | flag,
+            // The ids of connections count upwards.
+            false if !node.has_one_shard() && op.keys().nth(1).is_some() && node.may_bundle() => {
+                (MAY_BUNDLE - 1 - self.config.counts.next_token()) | flag
+            }
+            false => UNORDERED,
+        }
     }
 
     /// Adds an operation to this turn's batch.

@@ -17,6 +17,8 @@ pub struct ReplicaSummary {
     loading: bool,
     /// The feature levels of the groups with a local replica.
     levels: BTreeMap<GroupId, FeatureLevel>,
+    /// The level that all groups of a sharded store follow. A node that stands by knows no other.
+    pub(super) shardmaster_level: Option<FeatureLevel>,
     /// Whether a group is known to lack [`FeatureLevel::ONE_STORE`], or waits for others to reach it.
     may_lack_one_store: bool,
     /// Bytes of the keys and values in this node's replicas.

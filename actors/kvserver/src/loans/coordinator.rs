@@ -17,18 +17,18 @@ use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    claim::{Claim, Job},
+    claim::{Claim, Job, Span},
     messages::{Effect, Envelope, Execution, Peer, Step},
     operation::{Loan, LoanState, Operation, Phase},
     shared::Sharing,
     turn::Turn,
 };
-use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, long_replies, once, shards::table::Table};
+use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, once, shards::table::Table};
 
 /// The maximum number of deferred operations per group, and of unsettled loans per lender.
-const OPERATIONS_MAX: usize = 64 * 1024;
+pub(super) const OPERATIONS_MAX: usize = 64 * 1024;
 /// The maximum total size of deferred operations.
-const BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(super) const BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The maximum number of `Return` messages that are resent to one lender at a time.
 const REPEATED_RETURNS_MAX: usize = 1024;
 
@@ -68,6 +68,23 @@ fn session_of(job: &Job) -> Option<(u64, u64)> {
     job.op().and_then(Op::session)
 }
 
+/// Moves a request to the scope of its first key, after every shard was split into `parts`.
+pub(super) fn rescope(
+    caller: &mut Caller,
+    op: &Op,
+    (parts, table): (u16, &Table),
+    scopes: &mut Scopes<Reply>,
+) {
+    if caller.scope < table.shards() / parts {
+        let slot = op.hash_slots_among(&table.families).next().map_or(0, |slot| slot.number());
+        let own = ShardId::of_slot(slot, table.shards()).0;
+        // A copy in another scope would mark the request as done, so the client's next write could overtake it.
+        let others = (caller.scope * parts..(caller.scope + 1) * parts).filter(|s| *s != own);
+        others.for_each(|scope| scopes.retract(Caller { scope, ..*caller }));
+        caller.scope = own;
+    }
+}
+
 impl Coordinator {
     pub(super) fn len(&self) -> usize {
         self.operations.len()
@@ -76,6 +93,10 @@ impl Coordinator {
     /// The number of loans that a lender may still hold for this group.
     pub(super) fn loans(&self) -> usize {
         self.loans.values().map(BTreeMap::len).sum()
+    }
+
+    pub(super) fn has(&self, number: u64) -> bool {
+        self.operations.contains_key(&number)
     }
 
     /// Whether an operation is deferred in the scope of this shard.
@@ -96,17 +117,11 @@ impl Coordinator {
         for (number, operation) in &mut self.operations {
             operation.split_routes(parts);
             let caller = &mut operation.caller;
-            if let Some(op) = operation.job.op().filter(|_| caller.scope < table.shards() / parts) {
-                let slot =
-                    op.hash_slots_among(&table.families).next().map_or(0, |slot| slot.number());
-                let own = ShardId::of_slot(slot, table.shards()).0;
-                // A copy in another scope would mark the request as done, so the client's next
-                // write could overtake it.
-                let others =
-                    (caller.scope * parts..(caller.scope + 1) * parts).filter(|s| *s != own);
-                others.for_each(|scope| scopes.retract(Caller { scope, ..*caller }));
-                caller.scope = own;
-            }
+            operation
+                .job
+                .op()
+                .into_iter()
+                .for_each(|op| rescope(caller, op, (parts, table), scopes));
             self.by_request.insert((caller.scope, caller.client_id, caller.serial), *number);
             let session = session_of(&operation.job);
             self.by_session.extend(session.map(|(id, _)| ((caller.scope, id), *number)));
@@ -131,10 +146,34 @@ impl Coordinator {
 
     /// Defers an operation. It may complete within the same entry.
     pub(super) fn begin(&mut self, caller: Caller, job: Job, claim: Claim, turn: &mut Turn<'_>) {
-        if self.operations.len() >= OPERATIONS_MAX || self.bytes > BYTES_MAX {
+        if self.is_full() {
             return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
         }
-        let (number, mut behind) = (self.next_number(), 0);
+        let number = self.next_number();
+        self.insert((number, caller), job, claim, turn);
+    }
+
+    /// Takes over an operation from the sequencer.
+    pub(super) fn adopt(&mut self, number: u64, caller: Caller, op: Op, turn: &mut Turn<'_>) {
+        if self.is_full() {
+            return turn.complete(caller, None, Reply::Error(KvError::Unavailable));
+        }
+        let claim = Claim { epoch: turn.table.families.epoch(), ..Claim::of(&op, Span::None) };
+        self.insert((number, caller), Job::Op(Arc::new(op)), claim, turn);
+    }
+
+    fn is_full(&self) -> bool {
+        self.operations.len() >= OPERATIONS_MAX || self.bytes > BYTES_MAX
+    }
+
+    fn insert(
+        &mut self,
+        (number, caller): (u64, Caller),
+        job: Job,
+        claim: Claim,
+        turn: &mut Turn<'_>,
+    ) {
+        let mut behind = 0;
         for predecessor in self.predecessors(caller, job.op()).into_iter().flatten() {
             self.operations.entry(predecessor).and_modify(|one| one.successors.push(number));
             behind += 1;
@@ -526,20 +565,7 @@ impl Coordinator {
                 self.startable.extend((*left == 0).then_some(successor));
             }
         }
-        turn.scopes.complete(caller, &reply);
-        if let Some(op) = job.op()
-            && turn.sharing.is_enabled
-            && turn.table.serves(ShardId(caller.scope)).is_ok()
-        {
-            long_replies::note(
-                turn.scopes,
-                caller,
-                op,
-                &reply,
-                (&turn.sharing.storage, Some(turn.table), turn.store.level()),
-            );
-        }
-        turn.outputs.completed.push((caller, reply));
+        turn.complete(caller, job.op(), reply);
     }
 
     /// Releases the keys of the selected lenders without changing them.
@@ -592,7 +618,7 @@ impl Coordinator {
         }
     }
 
-    fn next_number(&mut self) -> u64 {
+    pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }

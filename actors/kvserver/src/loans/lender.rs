@@ -19,6 +19,7 @@ use super::{
     claim::{Claim, Job, Span},
     locks::{Locks, Ticket},
     messages::{Effect, Execution, Grant, Needs, Order, Peer, Step},
+    places::Places,
     shared::SharedState,
     turn::Turn,
 };
@@ -137,7 +138,9 @@ impl Lender {
         let owners = Vec::from_iter(shard.map(|shard| (shard, table.server_of(shard))));
         let is_wanted = |key: &Key| shard.is_none_or(|shard| table.shard_of(key) == shard);
         for id in self.locks.owners() {
-            let Loan { coordinator, round, claim, .. } = &self.loans[&id];
+            let Some(Loan { coordinator, round, claim, .. }) = self.loans.get(&id) else {
+                continue;
+            };
             if claim.span == Span::None && claim.keys.keys().any(is_wanted) {
                 let step = Step::Elsewhere { loan: id.1, round: *round, owners: owners.clone() };
                 turn.send(coordinator, step);
@@ -218,8 +221,17 @@ impl Lender {
 
     fn unlock(&mut self, state: State, turn: &mut Turn<'_>) {
         if let State::Queued(ticket) | State::Held(ticket, _) = state {
-            self.locks.release(ticket).into_iter().for_each(|id| self.on_granted(id, turn));
+            self.release(ticket, turn);
         }
+    }
+
+    /// Queues a sequencer's reservation among the loans. No loan has the number 0.
+    pub(super) fn reserve(&mut self, sequencer: GroupId, places: Arc<Places>) -> Ticket {
+        self.locks.reserve((sequencer, 0), places)
+    }
+
+    pub(super) fn release(&mut self, ticket: Ticket, turn: &mut Turn<'_>) {
+        self.locks.release(ticket).into_iter().for_each(|id| self.on_granted(id, turn));
     }
 
     fn on_granted(&mut self, id: LoanId, turn: &mut Turn<'_>) {

@@ -1,7 +1,10 @@
 //! The lock table of one group. A request gets all its locks at once, after all earlier conflicting
 //! requests have ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use quorate_protocol::{
     families::Families,
@@ -9,7 +12,10 @@ use quorate_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::claim::SHARED_SLOT;
+use super::{
+    claim::SHARED_SLOT,
+    places::{Place, Places},
+};
 use crate::{HashSlot, Key};
 
 /// A request's place in the order of arrival.
@@ -33,6 +39,9 @@ pub(super) struct Locks<O> {
     queues: BTreeSet<(u16, Key, Ticket)>,
     /// The requests for ranges. They are rare, so they are searched one by one.
     ranges: BTreeMap<Ticket, Slots>,
+    /// So are those for places, of which each sequencer has one at most. Requires feature level 8.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    places: BTreeMap<Ticket, Arc<Places>>,
 }
 
 fn overlap(one: Slots, other: Slots) -> bool {
@@ -51,7 +60,9 @@ impl<O: Copy> Locks<O> {
     /// The number of locked keys. A range counts as one.
     pub(super) fn held(&self) -> usize {
         let granted = self.requests.values().filter(|request| request.is_granted);
-        granted.map(|request| request.keys.len() + usize::from(request.slots.is_some())).sum()
+        let places = self.places.iter().filter(|(ticket, _)| self.is_granted(**ticket));
+        let keys = granted.map(|request| request.keys.len() + usize::from(request.slots.is_some()));
+        keys.chain(places.map(|(_, places)| places.all().len())).sum()
     }
 
     /// The number of requests for ranges.
@@ -72,12 +83,45 @@ impl<O: Copy> Locks<O> {
         keys: impl Iterator<Item = &'a Key>,
         slots: Option<Slots>,
     ) -> (Ticket, bool) {
-        let ticket = self.requests.last_key_value().map_or(1, |(last, _)| last + 1);
+        let ticket = self.next_ticket();
         let keys: BTreeSet<(u16, Key)> = keys.map(|key| placed(families, key)).collect();
         self.queues.extend(keys.iter().map(|(slot, key)| (*slot, key.clone(), ticket)));
         self.ranges.extend(slots.map(|slots| (ticket, slots)));
         self.requests.insert(ticket, Request { owner, keys, slots, is_granted: false });
         (ticket, self.grant(ticket))
+    }
+
+    /// Adds a request for places.
+    pub(super) fn reserve(&mut self, owner: O, places: Arc<Places>) -> Ticket {
+        let (ticket, keys) = (self.next_ticket(), BTreeSet::new());
+        self.places.insert(ticket, places);
+        self.requests.insert(ticket, Request { owner, keys, slots: None, is_granted: false });
+        self.grant(ticket);
+        ticket
+    }
+
+    pub(super) fn is_granted(&self, ticket: Ticket) -> bool {
+        self.requests.get(&ticket).is_some_and(|request| request.is_granted)
+    }
+
+    /// The places of a request that earlier ones want too, with duplicates.
+    pub(super) fn contested(&self, ticket: Ticket) -> impl Iterator<Item = Place> {
+        self.places.get(&ticket).into_iter().flat_map(move |own| {
+            let keys = self.requests.range(..ticket).flat_map(|(_, request)| &request.keys);
+            let places = self.places.range(..ticket).flat_map(|(_, other)| other.all()).copied();
+            let named = keys.map(|(slot, key)| Place::in_slot(*slot, key)).chain(places);
+            let ranges = self.ranges.range(..ticket).flat_map(|(_, slots)| own.within(*slots));
+            ranges.copied().chain(named.filter(|place| own.contains(*place)))
+        })
+    }
+
+    /// The number of earlier requests.
+    pub(super) fn ahead_of(&self, ticket: Ticket) -> usize {
+        self.requests.range(..ticket).count()
+    }
+
+    fn next_ticket(&self) -> Ticket {
+        self.requests.last_key_value().map_or(1, |(last, _)| last + 1)
     }
 
     /// Adds keys to a granted request, unless another request wants one of them.
@@ -104,12 +148,14 @@ impl<O: Copy> Locks<O> {
     pub(super) fn release(&mut self, ticket: Ticket) -> Vec<O> {
         let Some(request) = self.requests.remove(&ticket) else { return vec![] };
         self.ranges.remove(&ticket);
-        let mut next: BTreeSet<Ticket> = self.ranges.keys().copied().collect();
+        let is_wide = self.places.remove(&ticket).is_some() || request.slots.is_some();
+        let mut next: BTreeSet<Ticket> =
+            self.ranges.keys().chain(self.places.keys()).copied().collect();
         for (slot, key) in request.keys {
             self.queues.remove(&(slot, key.clone(), ticket));
             next.extend(self.first(slot, &key));
         }
-        if request.slots.is_some() {
+        if is_wide {
             next.extend(self.requests.keys());
         }
         next.retain(|ticket| self.grant(*ticket));
@@ -139,6 +185,7 @@ impl<O: Copy> Locks<O> {
         let is_free = || {
             request.keys.iter().all(|(slot, key)| self.wanting(*slot, key).all(is_first))
                 && request.slots.is_none_or(|slots| self.within(slots).all(is_first))
+                && self.contested(ticket).next().is_none()
                 // Any operation may read the shared state, even one that locks nothing.
                 && self.ranges_over((SHARED_SLOT, SHARED_SLOT)).all(is_first)
         };
@@ -152,15 +199,18 @@ impl<O: Copy> Locks<O> {
         (next == key).then_some(*ticket)
     }
 
-    /// The first request in a key's queue, and the requests for ranges that include it.
+    /// The first request in a key's queue, and the requests for ranges or places that include it.
     fn wanting(&self, slot: u16, key: &Key) -> impl Iterator<Item = Ticket> {
-        self.first(slot, key).into_iter().chain(self.ranges_over((slot, slot)))
+        let has_it = move |(_, it): &(_, &Arc<Places>)| it.contains(Place::in_slot(slot, key));
+        let places = self.places.iter().filter(has_it).map(|(ticket, _)| *ticket);
+        self.first(slot, key).into_iter().chain(self.ranges_over((slot, slot))).chain(places)
     }
 
     fn within(&self, slots: Slots) -> impl Iterator<Item = Ticket> {
         let keys = self.queues.range((slots.0, Key::new(), 0)..);
         let keys = keys.take_while(move |(slot, ..)| *slot <= slots.1).map(|(.., ticket)| *ticket);
-        self.ranges_over(slots).chain(keys)
+        let places = self.places.iter().filter(move |(_, it)| !it.within(slots).is_empty());
+        self.ranges_over(slots).chain(places.map(|(ticket, _)| *ticket)).chain(keys)
     }
 
     fn ranges_over(&self, slots: Slots) -> impl Iterator<Item = Ticket> {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     claim::{Claim, Job},
+    dispatch::{Dispatch, Report, Status},
     shared::SharedState,
 };
 use crate::{Copies, Key, Need, Op, Reply, Store};
@@ -59,6 +60,14 @@ pub(super) enum Step {
     Resume { operation: u64, detours: u32 },
     /// From the coordinator to itself: an operation has waited too long.
     Abort { operation: u64 },
+    /// From a sequencer to a group.
+    Dispatch(Arc<Dispatch>),
+    /// From a group to a sequencer.
+    Report(Report),
+    /// From a sequencer to itself: a report is overdue.
+    Stalled { batch: u64 },
+    /// From a group to itself: the queue in front of a reservation has stopped moving.
+    Stuck { sequencer: GroupId, dispatch: u64 },
 }
 
 fn first_level() -> FeatureLevel {
@@ -197,6 +206,17 @@ impl Step {
             Step::Returned { loan } => ("returned", loan, 0),
             Step::Resume { operation, detours } => ("resume", operation, detours),
             Step::Abort { operation } => ("abort", operation, 0),
+            Step::Dispatch(ref dispatch) => ("dispatch", dispatch.number, 0),
+            Step::Report(Report { number, ref status, .. }) => {
+                let stage = match status {
+                    Status::Queued => 1,
+                    Status::Stuck(_) => 2,
+                    _ => 0,
+                };
+                ("report", number, stage)
+            }
+            Step::Stuck { sequencer, dispatch } => ("stuck", dispatch, sequencer.0),
+            Step::Stalled { batch } => ("stalled", batch, 0),
         }
     }
 }
@@ -224,6 +244,8 @@ impl LoanMessage {
                 Execution::TooLarge => 0,
             },
             Step::Return { effect, .. } => effect.weight(),
+            Step::Dispatch(dispatch) => dispatch.weight(),
+            Step::Report(report) => report.weight(),
             _ => 0,
         }
     }
@@ -247,6 +269,10 @@ impl LoanMessage {
                 let calls = order.job.op().into_iter().flat_map(Op::calls);
                 calls.for_each(|call| _ = store.find_missing(call, blocks));
             }
+            Step::Dispatch(dispatch) => {
+                let calls = dispatch.parts.iter().flat_map(Op::calls);
+                calls.for_each(|call| _ = store.find_missing(call, blocks));
+            }
             _ => {}
         }
     }
@@ -258,6 +284,9 @@ impl LoanMessage {
         }
         let is_new = match &self.0 {
             Step::Hello { level, .. } => return Op::LOANS.max(*level),
+            Step::Dispatch(_) | Step::Report(_) | Step::Stalled { .. } | Step::Stuck { .. } => {
+                return FeatureLevel::SEQUENCER;
+            }
             Step::Lend { claim, .. } if claim.grant_bytes_max > 0 => {
                 return FeatureLevel::REPLY_BUDGET;
             }
@@ -301,9 +330,12 @@ impl LoanMessage {
 
     /// Identifies a message that executes an operation or ends a loan. Returns `None` for all others.
     pub(crate) fn finishing_id(&self) -> Option<(&'static str, u64, u32)> {
-        use Step::{Execute, Executed, Return, Returned};
-        matches!(self.0, Execute { .. } | Executed { .. } | Return { .. } | Returned { .. })
-            .then(|| self.0.id())
+        use Step::{Dispatch, Execute, Executed, Return, Returned};
+        matches!(
+            self.0,
+            Execute { .. } | Executed { .. } | Return { .. } | Returned { .. } | Dispatch(_)
+        )
+        .then(|| self.0.id())
     }
 
     /// Whether the message aborts an operation that has waited too long.

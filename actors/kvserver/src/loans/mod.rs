@@ -1,6 +1,6 @@
 //! Operations on keys of several groups: strict two-phase locking, with each step in a log.
 //!
-//! The group of an operation's first key is its *coordinator*. The coordinator borrows the keys
+//! Divisible operations take their locks in batches (`sequencer.rs`). For any other, the group of its first key is its *coordinator*. The coordinator borrows the keys
 //! from their groups, the *lenders*, and from itself. One lender executes the operation on its own
 //! keys and on copies of the others. The executor is the coordinator, unless another group has
 //! larger values. The coordinator then answers the client and returns the keys. A large value of any other lender is not
@@ -38,14 +38,19 @@
 //! LOANS-10. From feature level 6 on, a lender builds no further long reply for a coordinator that has yet to take one. It
 //!     sends long replies to remote calls only to an operation that has a turn for them.
 
+mod boarding;
 mod claim;
 mod consistent_snapshots;
 mod coordinator;
+mod dispatch;
 mod lender;
 mod locks;
 mod messages;
 mod operation;
+mod participant;
+mod places;
 mod relay;
+mod sequencer;
 mod shared;
 mod turn;
 
@@ -64,6 +69,12 @@ use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::{
+    boarding::Boarding,
+    relay::{Deliveries, Relay},
+    shared::SharedState,
+    turn::Outputs,
+};
 use self::{
     claim::{Claim, Job, SHARED_SLOT, Span},
     consistent_snapshots::ConsistentSnapshots,
@@ -71,7 +82,9 @@ use self::{
     lender::Lender,
     messages::Step,
     operation::LoanState,
-    shared::Sharing,
+    participant::Participant,
+    sequencer::Sequencer,
+    shared::{Sharing, Support},
     turn::Turn,
 };
 pub use self::{
@@ -79,16 +92,11 @@ pub use self::{
     messages::{Envelope, LoanMessage, Peer},
     relay::RelayConfig,
 };
-pub(crate) use self::{
-    relay::{Deliveries, Relay},
-    shared::SharedState,
-    turn::Outputs,
-};
-use crate::{Key, Op, Reply, Store, shards::table::Table, store::Attempt};
+use crate::{Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt};
 
 /// The feature levels that take effect only once all groups have reached them.
-const COMMON_LEVELS: [FeatureLevel; 3] =
-    [Op::LOANS, FeatureLevel::ONE_STORE, FeatureLevel::LOW_COSTS];
+const COMMON_LEVELS: [FeatureLevel; 4] =
+    [Op::LOANS, FeatureLevel::ONE_STORE, FeatureLevel::LOW_COSTS, FeatureLevel::SEQUENCER];
 
 /// The replicated state of a group's loans.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -108,6 +116,22 @@ pub(crate) struct Loans {
     pub(crate) consistent_snapshots: ConsistentSnapshots,
     #[serde(default, skip_serializing_if = "Sharing::is_unused")]
     pub(crate) sharing: Sharing,
+    #[serde(default, skip_serializing_if = "Batches::is_unused")]
+    batches: Batches,
+}
+
+/// The roles that require feature level 8. A checkpoint of that level always has the field before them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Batches {
+    support: Support,
+    sequencer: Sequencer,
+    participant: Participant,
+}
+
+impl Batches {
+    fn is_unused(&self) -> bool {
+        self.support == Support::default() && self.participant.is_unused()
+    }
 }
 
 /// The parts of a machine that its loans work on.
@@ -156,9 +180,11 @@ impl Loans {
     }
 
     /// Statistics, by name.
-    pub(crate) fn figures(&self) -> [(&'static str, u64); 4] {
+    pub(crate) fn figures(&self) -> [(&'static str, u64); 5] {
+        let sequencer = &self.batches.sequencer;
         [
-            ("deferred_operations", self.coordinator.len() as u64),
+            ("deferred_operations", (self.coordinator.len() + sequencer.len()) as u64),
+            ("dispatches", sequencer.dispatches()),
             ("borrowed", self.coordinator.loans() as u64),
             ("loans", self.lender.len() as u64),
             ("lent_keys", self.lender.locks().held() as u64),
@@ -188,6 +214,9 @@ impl Loans {
         match level {
             Op::LOANS => (&mut self.is_enabled, &mut self.able),
             FeatureLevel::LOW_COSTS => (&mut low_costs.is_common, &mut low_costs.able),
+            FeatureLevel::SEQUENCER => {
+                (&mut self.batches.support.is_common, &mut self.batches.support.able)
+            }
             _ => (is_enabled, able),
         }
     }
@@ -198,6 +227,7 @@ impl Loans {
             FeatureLevel::LOW_COSTS => {
                 (self.sharing.low_costs.is_common, &self.sharing.low_costs.able)
             }
+            FeatureLevel::SEQUENCER => (self.batches.support.is_common, &self.batches.support.able),
             _ => (self.sharing.is_enabled, &self.sharing.able),
         };
         let may_enable = !is_enabled && store.level() >= level && table.owners().next().is_some();
@@ -211,6 +241,8 @@ impl Loans {
     /// The messages that have no answer yet.
     pub(crate) fn unsettled(&self, store: &Store, table: &Table) -> Vec<Envelope> {
         let mut all = self.coordinator.unsettled(table, &self.sharing);
+        self.batches.sequencer.unsettled(&table.own(), &Vec::from_iter(table.owners()), &mut all);
+        self.batches.participant.unsettled(&table.own(), &self.lender, &mut all);
         let hellos = COMMON_LEVELS.into_iter().filter_map(|level| self.hellos(level, store, table));
         all.extend(hellos.flatten());
         all
@@ -224,28 +256,58 @@ impl Loans {
     /// Updates the loans after every shard was split into `parts`. `table` has the new shards.
     pub(crate) fn split(&mut self, parts: u16, table: &Table, scopes: &mut Scopes<Reply>) {
         self.coordinator.split(parts, table, scopes);
+        let rescope =
+            |caller: &mut _, op: &_| coordinator::rescope(caller, op, (parts, table), scopes);
+        self.batches.sequencer.rescope(rescope);
+    }
+
+    /// Moves the committed operations to the scopes that new families give them, where their retries will arrive.
+    pub(crate) fn follow_families(
+        &mut self,
+        table: &Table,
+        scopes: &mut Scopes<Reply>,
+        time_ms: u64,
+    ) {
+        self.batches.sequencer.rescope(|caller, op| {
+            let scope = op.keys().next().map_or(caller.scope, |key| table.shard_of(key).0);
+            if scope != caller.scope {
+                scopes.retract(*caller);
+                caller.scope = scope;
+                let Caller { client_id, serial, .. } = *caller;
+                scopes.get_mut(scope).applied(client_id, serial, 0, Reply::Deferred, time_ms);
+            }
+        });
     }
 
     /// The groups that are involved in open loans. Includes `own` while this group has lent keys or
     /// deferred operations.
     pub(crate) fn partners(&self, own: GroupId) -> BTreeSet<GroupId> {
-        let is_busy = self.coordinator.len() + self.coordinator.loans() + self.lender.len() > 0;
-        self.coordinator.partners().chain(is_busy.then_some(own)).collect()
+        let Batches { sequencer, participant, .. } = &self.batches;
+        let is_busy = self.coordinator.len() + self.coordinator.loans() + self.lender.len() > 0
+            || sequencer.len() > 0
+            || sequencer.partners().chain(participant.sequencers()).next().is_some();
+        let others = self.coordinator.partners().chain(sequencer.partners());
+        others.chain(is_busy.then_some(own)).collect()
     }
 
     /// The groups that borrow from this group, or lend to it.
     pub(crate) fn counterparts(&self) -> impl Iterator<Item = GroupId> {
-        self.coordinator.partners().chain(self.lender.coordinators())
+        let batches =
+            self.batches.sequencer.partners().chain(self.batches.participant.sequencers());
+        self.coordinator.partners().chain(self.lender.coordinators()).chain(batches)
     }
 
     /// The deferred requests that may outlast their deadline, because they wait for others or take many attempts.
     pub(crate) fn long_requests(&self) -> Vec<Caller> {
-        self.coordinator.long_requests(&self.sharing)
+        let mut all = self.coordinator.long_requests(&self.sharing);
+        all.extend(self.batches.sequencer.long_requests());
+        all
     }
 
     /// Whether a loan holds this key.
     pub(crate) fn is_lent(&self, key: &Key) -> bool {
-        self.lender.locks().holds(self.sharing.families(), key, None)
+        let locks = self.lender.locks();
+        !locks.is_empty() && locks.holds(self.sharing.families(), key, None)
     }
 
     /// Whether the group serves all keys that an operation names, and has lent none of them. The
@@ -317,6 +379,11 @@ impl Loans {
         access: Option<&Access>,
         parts: Parts<'_>,
     ) -> Reply {
+        if self.batches.support.is_common && divisible::is_for_sequencer(&op) {
+            return self.begin_with(caller, parts, |roles, turn| {
+                roles.sequencer.begin((caller, op), roles.coordinator, turn)
+            });
+        }
         let mut claim = Claim::of(&op, self.span(&op, parts.table));
         claim.epoch = parts.table.families.epoch();
         if self.changes_shared_state(&op) {
@@ -369,15 +436,28 @@ impl Loans {
     pub(crate) fn withdraw_all(&mut self, mut parts: Parts<'_>) {
         self.run(&mut parts, |roles, turn| {
             roles.coordinator.withdraw(|_| true, turn);
+            roles.sequencer.withdraw(|_| true, turn);
             roles.lender.drop_outdated(turn);
         });
     }
 
-    fn begin(&mut self, caller: Caller, job: Job, claim: Claim, mut parts: Parts<'_>) -> Reply {
-        self.run(&mut parts, |roles, turn| roles.coordinator.begin(caller, job, claim, turn));
+    fn begin(&mut self, caller: Caller, job: Job, claim: Claim, parts: Parts<'_>) -> Reply {
+        self.begin_with(caller, parts, |roles, turn| {
+            roles.coordinator.begin(caller, job, claim, turn)
+        })
+    }
+
+    fn begin_with(
+        &mut self,
+        caller: Caller,
+        mut parts: Parts<'_>,
+        begin: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>),
+    ) -> Reply {
+        let before = parts.outputs.completed.len();
+        self.run(&mut parts, begin);
         let completed = &mut parts.outputs.completed;
-        match completed.iter().rposition(|(other, _)| *other == caller) {
-            Some(at) => completed.remove(at).1,
+        match completed[before..].iter().rposition(|(other, _)| *other == caller) {
+            Some(at) => completed.remove(before + at).1,
             None => Reply::Deferred,
         }
     }
@@ -411,7 +491,9 @@ impl Loans {
 
     /// Runs `first`, and then all steps that follow from it within this group.
     fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
-        let Loans { coordinator, lender, closing, consistent_snapshots, sharing, .. } = self;
+        let Loans { coordinator, lender, closing, consistent_snapshots, sharing, batches, .. } =
+            self;
+        let Batches { sequencer, participant, .. } = batches;
         let Parts { store, table, scopes, outputs } = parts;
         let mut turn = Turn {
             store,
@@ -422,13 +504,23 @@ impl Loans {
             outputs,
             local: VecDeque::new(),
         };
-        let (mut roles, own) = (Roles { coordinator, lender, closing }, table.own());
+        let (mut roles, own) =
+            (Roles { coordinator, lender, sequencer, participant, closing }, table.own());
         first(&mut roles, &mut turn);
         loop {
             match turn.local.pop_front() {
                 Some(step) => roles.receive(&own, step, &mut turn),
                 None if roles.coordinator.start(&mut turn) => {}
-                None => return,
+                None if roles.participant.is_due(roles.lender) => {
+                    let is_closing = |shard| is_closing(closing, shard);
+                    roles.participant.reserve(roles.lender, is_closing, &mut turn);
+                }
+                None => {
+                    roles.sequencer.advance(roles.coordinator, &mut turn);
+                    if !roles.coordinator.start(&mut turn) && turn.local.is_empty() {
+                        return;
+                    }
+                }
             }
         }
     }
@@ -450,10 +542,11 @@ impl Loans {
 
     /// Withdraws the operations that would hold up a closing shard (LOANS-5).
     pub(crate) fn drain(&mut self, mut parts: Parts<'_>) {
-        let is_held_up = |(shard, _): &(ShardId, u64)| self.coordinator.has_any_in(*shard);
+        let is_held_up = |(shard, _): &(ShardId, u64)| self.has_any_in(*shard);
         if self.is_one_store() && self.closing.iter().any(is_held_up) {
-            self.run(&mut parts, |Roles { coordinator, closing, .. }, turn| {
-                coordinator.withdraw(|shard| is_closing(closing, shard), turn)
+            self.run(&mut parts, |Roles { coordinator, sequencer, closing, .. }, turn| {
+                coordinator.withdraw(|shard| is_closing(closing, shard), turn);
+                sequencer.withdraw(|shard| is_closing(closing, shard), turn);
             });
         }
     }
@@ -474,7 +567,12 @@ impl Loans {
 
     fn is_drained(&self, shard: ShardId, table: &Table) -> bool {
         let is_lent = self.lender.locks().wants_any(shard.slots(table.shards()).into_inner());
-        !self.coordinator.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
+        !self.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
+    }
+
+    /// Whether an operation is deferred in the scope of this shard.
+    fn has_any_in(&self, shard: ShardId) -> bool {
+        self.coordinator.has_any_in(shard) || self.batches.sequencer.has_any_in(shard)
     }
 }
 
@@ -482,16 +580,19 @@ fn is_closing(closing: &BTreeSet<(ShardId, u64)>, shard: ShardId) -> bool {
     closing.iter().any(|(other, _)| *other == shard)
 }
 
-/// The two roles of a group.
+/// The roles of a group.
 struct Roles<'a> {
     coordinator: &'a mut Coordinator,
     lender: &'a mut Lender,
+    sequencer: &'a mut Sequencer,
+    participant: &'a mut Participant,
     closing: &'a BTreeSet<(ShardId, u64)>,
 }
 
 impl Roles<'_> {
     fn receive(&mut self, from: &Peer, step: Step, turn: &mut Turn<'_>) {
-        let (Roles { coordinator, lender, closing }, group) = (self, from.group);
+        let Roles { coordinator, lender, sequencer, participant, closing } = self;
+        let group = from.group;
         match step {
             Step::Lend { loan, round, settled_below, claim } => {
                 if claim.pinned.is_some() && round == 0 {
@@ -525,8 +626,20 @@ impl Roles<'_> {
                 lender.on_return(from, (loan, settled_below), &effect, turn)
             }
             Step::Returned { loan } => coordinator.on_returned(group, loan),
-            Step::Resume { operation, detours } => coordinator.on_resume(operation, detours, turn),
-            Step::Abort { operation } => coordinator.on_abort(operation, turn),
+            Step::Resume { operation, detours } => {
+                coordinator.on_resume(operation, detours, turn);
+                sequencer.on_resume(operation);
+            }
+            Step::Abort { operation } => {
+                coordinator.on_abort(operation, turn);
+                sequencer.on_abort(operation, turn);
+            }
+            Step::Dispatch(dispatch) => participant.on_dispatch(from, &dispatch, lender, turn),
+            Step::Report(report) => sequencer.on_report(from, report, turn),
+            Step::Stalled { batch } => sequencer.on_stalled(batch),
+            Step::Stuck { sequencer, dispatch } => {
+                participant.on_stuck((sequencer, dispatch), lender, turn)
+            }
             Step::Hello { .. } => {}
         }
     }

@@ -13,7 +13,7 @@ use quorate_protocol::{GroupId, NodeId};
 use quorate_rsm::{Answers, Outcome, Request};
 
 use super::messages::{Envelope, LoanMessage, Peer, Step, StepId};
-use crate::{Command, Reply};
+use crate::{Command, Reply, divisible::gatherer};
 
 /// Timeouts grow by one millisecond per this many bytes of a message or operation.
 const BYTES_PER_MS: usize = 4 * 1024;
@@ -261,7 +261,10 @@ impl Relay {
         let (me, mut turned, mut deliveries) = (self.config.me, BTreeSet::new(), Deliveries::new());
         for Envelope { to, message, is_repeated, .. } in envelopes {
             let (group, nodes) = (to.group, (self.candidates)(to));
-            let own = nodes.iter().position(|node| *node == me);
+            let own = match message.0 {
+                Step::Report(_) => gatherer(&nodes),
+                _ => nodes.iter().position(|node| *node == me),
+            };
             if is_repeated && turned.insert(group) {
                 let turn = self.turns.entry(group).or_insert((own.unwrap_or_default(), now));
                 *turn = (turn.0 + 1, now);

@@ -1,15 +1,16 @@
-//! The context that the coordinator and the lender share while one log entry is applied.
+//! The context that the roles of a group share while one log entry is applied.
 
 use std::collections::VecDeque;
 
 use quorate_rsm::{Caller, Scopes};
+use quorate_shardmaster::ShardId;
 
 use super::{
     consistent_snapshots::ConsistentSnapshots,
     messages::{Envelope, Peer, Step},
     shared::Sharing,
 };
-use crate::{Reply, Store, shards::table::Table};
+use crate::{Op, Reply, Store, long_replies, shards::table::Table};
 
 /// The outputs of applying entries. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]
@@ -49,9 +50,23 @@ impl Turn<'_> {
         }
     }
 
+    /// Gives a deferred request its reply.
+    pub(super) fn complete(&mut self, caller: Caller, op: Option<&Op>, reply: Reply) {
+        self.scopes.complete(caller, &reply);
+        if let Some(op) = op
+            && self.sharing.is_enabled
+            && self.table.serves(ShardId(caller.scope)).is_ok()
+        {
+            let group = (&self.sharing.storage, Some(self.table), self.store.level());
+            long_replies::note(self.scopes, caller, op, &reply, group);
+        }
+        self.outputs.completed.push((caller, reply));
+    }
+
     /// Hands a message to the relay, even one for this group.
     pub(super) fn post(&mut self, envelope: Envelope) {
-        let is_sent = !self.outputs.is_muted;
+        // Any replica may hold operations back for the report to a dispatch.
+        let is_sent = !self.outputs.is_muted || matches!(envelope.message.0, Step::Dispatch(_));
         self.outputs.outbox.get_or_insert_default().extend(is_sent.then_some(envelope));
     }
 }

@@ -34,6 +34,7 @@ impl Machine {
         long_replies::follow(scopes, table, |scopes| {
             ways.into_iter().for_each(|(_, from, to)| scopes.copy(from, to, Machine::is_deferred));
         });
+        loans.follow_families(table, scopes, store.time_ms());
     }
 
     /// Adopts the families that come with an awaited shard. A group without shards may have missed changes. Returns

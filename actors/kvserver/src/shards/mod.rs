@@ -291,7 +291,7 @@ impl StateMachine for Machine {
             None if op.call().is_some_and(|call| self.store.may_have_expired(call, at.time_ms)) => {
                 is_planted(Bug::ReplicaDecidesWhatIsDue).then_some(Reply::Redis(Value::NullArray))
             }
-            None => Some(self.store.query_at(op, at.time_ms)),
+            None => Some(self.query_op(op, at.time_ms)),
         }
     }
 
@@ -444,7 +444,7 @@ impl StateMachine for Machine {
         match command {
             Command::Op(op) => match self.refuse(op) {
                 Some(error) => Reply::Error(error),
-                None => self.store.query(op),
+                None => self.query_op(op, self.store.time_ms()),
             },
             Command::Piece { .. } | Command::Capture => self.query_at(Index(0), command),
             Command::View => Reply::View(self.view()),

@@ -1,12 +1,15 @@
 //! Decides whether a group refuses a client's operation, executes it at once, or defers it.
 
-use quorate_protocol::{FeatureLevel, GroupId};
+use quorate_protocol::{
+    FeatureLevel, GroupId,
+    planted_bugs::{Bug, is_planted},
+};
 use quorate_redis::Access;
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{Machine, table::Table};
-use crate::{KvError, Op, RedisCall, Reply, long_replies, once};
+use crate::{KvError, Op, RedisCall, Reply, glance, long_replies, once};
 
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.
@@ -23,6 +26,9 @@ impl Machine {
         let number = table.configuration.number;
         if table.shards() == 0 || self.assumes_unsharded(op, table) && !self.borrows_store(op) {
             return Some(KvError::WrongGroup { ask: GroupId(0), number });
+        }
+        if self.is_glance(op) && op.keys().any(|key| table.serves_key(key)) {
+            return None;
         }
         let may_span = || {
             self.loans.is_enabled() && !op.calls().any(RedisCall::changes_shared_state_by_slots)
@@ -42,9 +48,27 @@ impl Machine {
         self.loans.changes_shared_state(op) && !op.calls().any(RedisCall::is_about_keyspace)
     }
 
+    fn is_glance(&self, op: &Op) -> bool {
+        glance::is_glance(op) && self.store.level() >= FeatureLevel::SEQUENCER
+    }
+
+    /// Executes a read whose keys are within reach.
+    pub(super) fn query_op(&self, op: &Op, time_ms: u64) -> Reply {
+        match (op, &self.table) {
+            (Op::Fetch { call, need }, Some(table)) if self.is_glance(op) => {
+                let is_lent = |key: &_| self.loans.is_lent(key) && !is_planted(Bug::LentKeyRead);
+                glance::answer(&self.store, (call, *need), |key| {
+                    table.serves_key(key).then(|| !is_lent(key))
+                })
+            }
+            _ => self.store.query_at(op, time_ms),
+        }
+    }
+
     /// Whether a read needs keys of other groups, or keys that are lent.
     pub(super) fn awaits_keys(&self, read: &Op) -> bool {
-        let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
+        let table =
+            self.table.as_ref().filter(|_| self.loans.is_enabled() && !self.is_glance(read));
         // A poll only tells the client when to retry, so a wrong result is harmless.
         table.is_some_and(|table| !self.loans.reaches(read, table) && !read.is_poll())
     }

@@ -1,4 +1,4 @@
-//! A model of loans and families: it explores every order in which the real machines can apply a few operations and their messages.
+//! A model of loans, batches and families: it explores every order in which the real machines can apply a few operations and their messages.
 //!
 //! Any sent message may arrive at any time, repeatedly or never. A coordinator may abort an
 //! operation at any time. Each group is restored from its checkpoint after every step, which
@@ -18,6 +18,7 @@ use quorate_shardmaster::ShardId;
 use quorate_test_support::size::sized;
 
 use crate::{
+    batches::anchored,
     groups::{Delivery, Group, Groups, configuration},
     loans::{OWNERS, key, on_disk},
 };
@@ -55,6 +56,12 @@ fn led(name: usize, at: usize) -> (Op, Vec<usize>) {
     let first = Op::command(["exists".into(), key(0, &name.to_string())]);
     let change = Op::command(["append".into(), key(at, ""), name.to_string()]);
     (Op::Atomic { conditions: vec![], ops: vec![first, change] }, vec![at])
+}
+
+/// Like `append`, in a batch of the group of shard `sequencer`.
+fn batched(name: usize, keys: &[usize], sequencer: usize) -> (Op, Vec<usize>) {
+    let (Op::Atomic { ops, .. }, keys) = append(name, keys) else { unreachable!() };
+    (anchored(ops, sequencer, name as u64), keys)
 }
 
 /// Like `append`, with a script that names only the first key.
@@ -310,7 +317,7 @@ fn explore(world: &World, states_max: usize) -> Result<(usize, bool), &'static s
     Ok((seen.len(), seen.len() < states_max))
 }
 
-fn worlds() -> [(&'static str, World); 14] {
+fn worlds() -> [(&'static str, World); 21] {
     let world = |ops| World {
         ops,
         large_keys: &[],
@@ -362,6 +369,19 @@ fn worlds() -> [(&'static str, World); 14] {
             "remote calls whose replies are withheld",
             World { large_keys: &[0, 1], ..world(vec![append(1, &[0, 1]), append(2, &[1])]) },
         ),
+        ("a batch", world(vec![batched(1, &[1, 2], 0)])),
+        ("two in a batch", world(vec![batched(1, &[0, 1], 0), batched(2, &[1, 0], 0)])),
+        ("two sequencers", world(vec![batched(1, &[0, 1], 0), batched(2, &[1, 0], 1)])),
+        ("a batch beside a loan", world(vec![batched(1, &[1, 2], 0), append(2, &[2, 1])])),
+        ("a batch's key moves", World { moves: true, ..world(vec![batched(1, &[1, 2], 0)]) }),
+        (
+            "the sequencer's shard moves",
+            World { moves: true, ..world(vec![batched(1, &[0, 2], 1)]) },
+        ),
+        (
+            "a family beside a batch",
+            World { family: Some([2, 1, 3]), ..world(vec![batched(1, &[2, 1], 2)]) },
+        ),
     ]
 }
 
@@ -403,5 +423,16 @@ fn loan_model_detects_planted_bugs() {
     ] {
         plant(Some(bug));
         assert_eq!(explore(&worlds()[world].1, states_max(STATES)), Err(violation), "{bug}");
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn loan_model_detects_planted_bugs_in_batches() {
+    use quorate_protocol::internal::{Flaw, plant_flaw};
+    let in_part = "a read sees an operation in part, twice, or against its outcome";
+    for flaw in [Flaw::PartsRunTwice, Flaw::KeysNotHeld] {
+        plant_flaw(Some(flaw));
+        assert_eq!(explore(&worlds()[14].1, states_max(STATES)), Err(in_part), "{flaw:?}");
     }
 }

@@ -2,6 +2,7 @@
 
 mod all_keys;
 mod backup;
+mod batches;
 mod calendar;
 mod cold;
 mod collections;

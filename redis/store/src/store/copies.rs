@@ -408,6 +408,33 @@ impl<'a> Copier<'a> {
 }
 
 impl Store {
+    /// Returns a key's version as a condition of `WATCH` has it, and its value if that is a string of up to `bytes_max`.
+    #[doc(hidden)]
+    pub fn glance(
+        &self,
+        database: Database,
+        key: &[u8],
+        bytes_max: u64,
+    ) -> (Version, Option<Bytes>) {
+        let (address, slot) = (self.address(database, key), &self.slots[self.slot_of(key).index()]);
+        let floor = self.numbering().floor(address.database);
+        let found = slot.as_ref().and_then(|slot| slot.find(address));
+        let Some((entry, used)) = found.filter(|(entry, _)| !entry.has_expired(self.now())) else {
+            let lost = slot.iter().map(|slot| slot.lost).chain(found.map(|it| it.0.version()));
+            return (Version::absent_since(lost.fold(floor, Version::max)), None);
+        };
+        let is_wanted =
+            bytes_max > 0 && entry.kind() == Kind::String && entry.weight() <= bytes_max;
+        if is_wanted && self.counts_uses() {
+            self.uses.note(used, self.totals.keys);
+        }
+        let value = match is_wanted.then(|| entry.load()) {
+            Some(Loaded::String(text)) => Some(text.into_bytes()),
+            _ => None,
+        };
+        (entry.version().max(floor), value)
+    }
+
     /// Whether a copy for this need has the entry's value.
     pub(super) fn copies_value(&self, entry: &Entry, need: Need) -> bool {
         match need {

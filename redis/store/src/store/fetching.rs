@@ -69,6 +69,13 @@ impl Store {
         is_long && !(has_short && reach::is_intersection(call))
     }
 
+    /// Returns the size of the keys with this hash and of their values, in all databases.
+    #[doc(hidden)]
+    pub fn bytes_at(&self, slot: super::HashSlot, hash: u32) -> u64 {
+        let entries = self.slots[slot.index()].iter().flat_map(|slot| slot.with_hash(hash));
+        entries.map(Entry::weight).sum()
+    }
+
     /// Returns the size of the values in [`Copies`](super::Copies) of a command's keys.
     pub fn fetched_bytes(&self, call: &RedisCall, need: Need) -> u64 {
         self.fetched(call, need).map(Entry::weight).sum()

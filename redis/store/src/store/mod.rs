@@ -31,7 +31,7 @@ mod frozen;
 mod functions;
 mod hash;
 mod items;
-mod key_hash;
+pub(crate) mod key_hash;
 mod limit;
 mod listing;
 mod loaded;
@@ -126,7 +126,7 @@ const SMALL_BYTES_MAX: u64 = 16 * 1024;
 /// How much of an entry is prefetched. The hardware prefetcher handles the rest.
 const PREFETCH_BYTES: usize = 512;
 /// Further entries would push the first ones out of the processor's cache.
-const PREFETCH_KEYS_MAX: usize = 4096;
+pub const PREFETCH_KEYS_MAX: usize = 4096;
 
 /// The first feature level at which versions are never reused and keys may have deadlines.
 pub(crate) const LASTING_VERSIONS: FeatureLevel = FeatureLevel(1);

@@ -51,7 +51,8 @@ impl Ledger {
                 acknowledged_ms: None,
                 follows,
             });
-            let outcome = client.attempt(Op::Atomic { conditions: vec![], ops: ops.into() }).await;
+            let outcome =
+                client.attempt_on(1, Op::Atomic { conditions: vec![], ops: ops.into() }).await;
             if let Some(Outcome::Done(Reply::Each(_))) = outcome {
                 (self.0.borrow_mut()[number].acknowledged_ms, follows) =
                     (Some(now_ms(&world)), Some(number));

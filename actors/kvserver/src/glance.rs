@@ -1,0 +1,99 @@
+//! Glances: fetches of many clients' strings at once. No key holds up the others, since a locked one is only marked.
+//!
+//! Below feature level 8, a group takes a glance for an ordinary fetch, and returns copies.
+
+use bytes::Bytes;
+
+use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version};
+
+/// The values of one glance take at most this much. Further ones are left out.
+const VALUE_BYTES_MAX: u64 = 1 << 20;
+
+/// No key has these versions.
+const LOCKED: Version = Version(0);
+const ELSEWHERE: Version = Version(u64::MAX);
+
+/// Creates the command of a glance. Its keys are added as arguments. A fetch with [`Need::Version`] brings no values.
+pub fn glance(database: Database, unix_us: u64) -> RedisCall {
+    RedisCall { database, unix_us, ..RedisCall::new(vec![Bytes::from_static(b"mget")]) }
+}
+
+/// Whether an operation is a fetch of a [`glance`].
+pub fn is_glance(op: &Op) -> bool {
+    matches!(op, Op::Fetch { call, .. } if call.args.first().is_some_and(|name| name == "mget"))
+}
+
+/// Whether an operation is the first of two glances. The second one proves that its versions are current, so it needs no barrier.
+pub(crate) fn may_be_stale(op: &Op) -> bool {
+    matches!(op, Op::Fetch { need: Need::Small, .. }) && is_glance(op)
+}
+
+/// What a glance has found at one key.
+#[derive(Debug)]
+pub enum Sight {
+    /// A string, or nothing.
+    Value(Option<Bytes>),
+    /// A command on several groups holds the key.
+    Locked,
+    /// The key is large, holds no string, or is in another group.
+    Hidden,
+}
+
+/// The reply to a glance.
+#[derive(Debug, Default)]
+pub struct Sights {
+    versions: Bytes,
+    values: Vec<Option<Bytes>>,
+}
+
+impl Sights {
+    /// Returns `None` for any other reply.
+    pub fn of(reply: Reply) -> Option<Sights> {
+        let Reply::Values(mut values) = reply else { return None };
+        Some(Sights { versions: values.pop()??, values })
+    }
+
+    /// The version of the key at this position. It differs whenever the key has changed.
+    pub fn version(&self, at: usize) -> Version {
+        let (all, _) = self.versions.as_chunks();
+        all.get(at).map_or(ELSEWHERE, |bytes| Version(u64::from_le_bytes(*bytes)))
+    }
+
+    /// Takes what was found at this position.
+    pub fn take(&mut self, at: usize) -> Sight {
+        match (self.values.get_mut(at).and_then(Option::take), self.version(at)) {
+            (value @ Some(_), _) => Sight::Value(value),
+            (_, LOCKED) => Sight::Locked,
+            (_, version) if version == ELSEWHERE || version.as_absent_since().is_none() => {
+                Sight::Hidden
+            }
+            _ => Sight::Value(None),
+        }
+    }
+}
+
+/// Executes a glance. `is_free` returns `None` for a key of another group.
+pub(crate) fn answer(
+    store: &Store,
+    (call, need): (&RedisCall, Need),
+    is_free: impl Fn(&Key) -> Option<bool>,
+) -> Reply {
+    let keys = &call.args[1..];
+    let (mut versions, mut values) = (Vec::with_capacity(size_of::<u64>() * keys.len()), vec![]);
+    let mut room = if need == Need::Version { 0 } else { VALUE_BYTES_MAX };
+    for keys in keys.chunks(quorate_redis::internal::PREFETCH_KEYS_MAX) {
+        store.prefetch(keys.iter());
+        for key in keys {
+            let (version, value) = match is_free(key) {
+                Some(true) => store.glance(call.database, key, room.min(store.small_bytes_max())),
+                Some(false) => (LOCKED, None),
+                None => (ELSEWHERE, None),
+            };
+            room -= value.as_ref().map_or(0, |value| value.len() as u64);
+            versions.extend(version.0.to_le_bytes());
+            values.extend((need != Need::Version).then_some(value));
+        }
+    }
+    values.push(Some(versions.into()));
+    Reply::Values(values)
+}

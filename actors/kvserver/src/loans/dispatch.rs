@@ -1,0 +1,81 @@
+//! The two messages between a sequencer and a group. Both require feature level 8.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    locks::Slots,
+    messages::Peer,
+    places::{Place, Places},
+};
+use crate::{Op, Reply};
+
+/// A group reports the size of a place only above this.
+pub(super) const SMALL_BYTES: u64 = 1024;
+
+/// To a group: run these parts, end the last reservation, and make the next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Dispatch {
+    /// It rises. The next dispatch to the same group follows this one's report.
+    pub(super) number: u64,
+    /// Commands on keys of the last reservation.
+    pub(super) parts: Vec<Op>,
+    pub(super) reservation: Option<Reservation>,
+}
+
+/// The keys of a batch in one group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reservation {
+    pub(super) places: Arc<Places>,
+    /// Those whose values may be in replies.
+    pub(super) read: Arc<Places>,
+    /// The epoch of the sequencer's families.
+    pub(super) epoch: u64,
+}
+
+/// To a sequencer: the outcome of a dispatch. A second report follows if its reservation has had to wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) number: u64,
+    /// One for each part.
+    pub(super) replies: Arc<Vec<Reply>>,
+    pub(super) status: Status,
+}
+
+/// The state of a reservation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Status {
+    /// There is none.
+    #[default]
+    Free,
+    /// It holds nothing yet, since others have come first.
+    Queued,
+    /// It is still queued, and those who want these places make no progress.
+    Stuck(Places),
+    /// Its keys are locked. It tells whether the group is at its memory limit, and the sizes of the large places that are read.
+    Held { is_full: bool, sizes: BTreeMap<Place, u64> },
+    /// It is refused. These hash slots come with the group to ask instead. Without any, the families differ.
+    Elsewhere(Vec<(Slots, Peer)>),
+}
+
+impl Status {
+    /// Whether a further report will follow.
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(self, Status::Queued | Status::Stuck(_))
+    }
+}
+
+impl Dispatch {
+    pub(super) fn weight(&self) -> usize {
+        let places = self.reservation.iter().flat_map(|it| [&it.places, &it.read]);
+        let places = places.map(|places| size_of_val(places.all()));
+        self.parts.iter().map(Op::weight).chain(places).sum()
+    }
+}
+
+impl Report {
+    pub(super) fn weight(&self) -> usize {
+        self.replies.iter().map(Reply::weight).sum()
+    }
+}

@@ -1,0 +1,183 @@
+//! The participant role of a group: it reserves keys for sequencers, and runs their parts.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use quorate_protocol::{
+    GroupId,
+    internal::{Flaw, has_flaw},
+};
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    dispatch::{Dispatch, Report, Reservation, SMALL_BYTES, Status},
+    lender::Lender,
+    locks::Ticket,
+    messages::{Envelope, Peer, Step},
+    places::Places,
+    turn::Turn,
+};
+use crate::{Op, Reply};
+
+/// What a group keeps for one sequencer.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Account {
+    sequencer: Peer,
+    /// The answer to the last dispatch, and to its repetitions.
+    report: Report,
+    /// The reservation, until it is held or refused.
+    wanted: Option<Reservation>,
+    ticket: Option<Ticket>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Participant {
+    accounts: BTreeMap<GroupId, Account>,
+}
+
+impl Participant {
+    pub(super) fn is_unused(&self) -> bool {
+        self.accounts.is_empty()
+    }
+
+    /// The sequencers that hold or await keys.
+    pub(super) fn sequencers(&self) -> impl Iterator<Item = GroupId> {
+        self.accounts.iter().filter(|(_, it)| it.ticket.is_some()).map(|(group, _)| *group)
+    }
+
+    pub(super) fn on_dispatch(
+        &mut self,
+        sequencer: &Peer,
+        dispatch: &Dispatch,
+        lender: &mut Lender,
+        turn: &mut Turn<'_>,
+    ) {
+        let account = self.accounts.entry(sequencer.group).or_default();
+        let Dispatch { number, parts, reservation } = dispatch;
+        if *number <= account.report.number {
+            if has_flaw(Flaw::PartsRunTwice) {
+                run(parts, turn);
+            }
+            if *number == account.report.number {
+                turn.answer(sequencer, Step::Report(account.report.clone()), true);
+            }
+            return;
+        }
+        // Only a machine that was rescued from an outdated log gets parts without holding their keys.
+        let is_held = matches!(account.report.status, Status::Held { .. });
+        let replies = Arc::new(if is_held { run(parts, turn) } else { vec![] });
+        account.ticket.take().into_iter().for_each(|ticket| lender.release(ticket, turn));
+        account.report = Report { number: *number, replies, status: Status::Free };
+        (account.sequencer, account.wanted) = (sequencer.clone(), reservation.clone());
+        if reservation.is_none() {
+            turn.send(sequencer, Step::Report(account.report.clone()));
+        }
+    }
+
+    /// Makes the new reservations, and reports those that are granted now. The operations that have waited for the former
+    /// ones must have run. So a key that is in every batch starves nobody.
+    pub(super) fn reserve(
+        &mut self,
+        lender: &mut Lender,
+        is_closing: impl Fn(ShardId) -> bool,
+        turn: &mut Turn<'_>,
+    ) {
+        for (group, account) in &mut self.accounts {
+            let Some(wanted) = &account.wanted else { continue };
+            if account.ticket.is_some_and(|ticket| !lender.locks().is_granted(ticket)) {
+                continue;
+            }
+            // The families may have changed while it has waited.
+            let is_new = account.ticket.is_none();
+            let status = match refusal(wanted, |shard| is_new && is_closing(shard), turn) {
+                Some(status) => {
+                    account.ticket.take().into_iter().for_each(|it| lender.release(it, turn));
+                    status
+                }
+                None => {
+                    let request = || lender.reserve(*group, wanted.places.clone());
+                    let ticket = *account.ticket.get_or_insert_with(request);
+                    match lender.locks().is_granted(ticket) {
+                        true => held(&wanted.read, turn),
+                        false => Status::Queued,
+                    }
+                }
+            };
+            if has_flaw(Flaw::KeysNotHeld) && matches!(status, Status::Held { .. }) {
+                account.ticket.take().into_iter().for_each(|it| lender.release(it, turn));
+            }
+            account.wanted.take_if(|_| !status.is_waiting());
+            account.report.status = status;
+            turn.send(&account.sequencer, Step::Report(account.report.clone()));
+        }
+    }
+
+    /// Tells a sequencer which keys hold up its batch.
+    pub(super) fn on_stuck(
+        &mut self,
+        (sequencer, dispatch): (GroupId, u64),
+        lender: &Lender,
+        turn: &mut Turn<'_>,
+    ) {
+        if let Some(Account { sequencer, report, ticket: Some(ticket), .. }) =
+            self.accounts.get_mut(&sequencer)
+            && (report.number, &report.status) == (dispatch, &Status::Queued)
+        {
+            report.status = Status::Stuck(Vec::from_iter(lender.locks().contested(*ticket)).into());
+            turn.send(sequencer, Step::Report(report.clone()));
+        }
+    }
+
+    /// The timeouts of the queued reservations. Each begins anew whenever an earlier request ends.
+    pub(super) fn unsettled(&self, own: &Peer, lender: &Lender, all: &mut Vec<Envelope>) {
+        for (sequencer, Account { report, ticket, .. }) in &self.accounts {
+            if let (Status::Queued, Some(ticket)) = (&report.status, ticket) {
+                let stuck = Step::Stuck { sequencer: *sequencer, dispatch: report.number };
+                let progress = Some(lender.locks().ahead_of(*ticket) as u32);
+                all.push(Envelope { progress, ..Envelope::new(own, stuck) });
+            }
+        }
+    }
+
+    /// Whether [`Participant::reserve`] has anything to do.
+    pub(super) fn is_due(&self, lender: &Lender) -> bool {
+        let is_due = |it: &Account| it.ticket.is_none_or(|it| lender.locks().is_granted(it));
+        self.accounts.values().any(|account| account.wanted.is_some() && is_due(account))
+    }
+}
+
+fn run(parts: &[Op], turn: &mut Turn<'_>) -> Vec<Reply> {
+    turn.store.prefetch(parts.iter().filter_map(Op::call).flat_map(|call| call.keys()));
+    turn.store.serve_nothing();
+    if has_flaw(Flaw::PartsReversed) {
+        let replies = Vec::from_iter(parts.iter().rev().map(|part| turn.store.apply_part(part)));
+        return replies.into_iter().rev().collect();
+    }
+    parts.iter().map(|part| turn.store.apply_part(part)).collect()
+}
+
+fn refusal(
+    wanted: &Reservation,
+    is_closing: impl Fn(ShardId) -> bool,
+    turn: &Turn<'_>,
+) -> Option<Status> {
+    let (table, mut rest, mut moved) = (turn.table, wanted.places.all(), vec![]);
+    if wanted.epoch != turn.sharing.families().epoch() {
+        return Some(Status::Elsewhere(moved));
+    }
+    while let Some(first) = rest.first() {
+        let shard = ShardId::of_slot(first.slot(), table.shards());
+        let slots = shard.slots(table.shards()).into_inner();
+        if table.serves(shard).is_err() || is_closing(shard) {
+            moved.push((slots, table.server_of(shard)));
+        }
+        rest = &rest[rest.partition_point(|place| place.slot() <= slots.1).max(1)..];
+    }
+    (!moved.is_empty()).then_some(Status::Elsewhere(moved))
+}
+
+fn held(read: &Places, turn: &Turn<'_>) -> Status {
+    let sizes = read.all().iter().map(|place| (*place, place.bytes_in(turn.store)));
+    let sizes = sizes.filter(|(_, bytes)| *bytes > SMALL_BYTES).collect();
+    Status::Held { is_full: turn.store.is_full(), sizes }
+}

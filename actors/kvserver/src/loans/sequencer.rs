@@ -1,0 +1,463 @@
+//! The sequencer role of a group: it puts divisible operations into one order, and runs them in batches.
+//!
+//! ```text
+//!   sequencer                                       each group
+//!     | -- Dispatch: reserve the keys of batch 1 ------> | locks them, in the queue of its loans
+//!     | <------------------ Report --------------------- |
+//!     | commits batch 1                                  |
+//!     | -- Dispatch: its parts, the keys of batch 2 ---> | runs the parts, lets waiting operations run, locks
+//!     | <------------- Report, with replies ------------ |
+//!     | answers the clients of batch 1, commits batch 2  |
+//! ```
+//!
+//! So a batch costs one entry at each end, and no value is copied. Its operations never wait for each other. Locks alone
+//! make this safe, so any number of groups may be sequencers.
+//!
+//! # Invariants
+//! SEQUENCER-1. An operation is committed only while all its keys are reserved. Each stays so until its part has run.
+//! SEQUENCER-2. Each part runs once, in the order of the commits.
+//! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4).
+//! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it up.
+
+mod channel;
+mod operation;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use quorate_protocol::GroupId;
+use quorate_rsm::Caller;
+use quorate_shardmaster::ShardId;
+use serde::{Deserialize, Serialize};
+
+use self::{
+    channel::Channel,
+    operation::{Running, Use, Waiting},
+};
+use super::{
+    coordinator::{self, Coordinator},
+    dispatch::{Report, Reservation, Status},
+    messages::{Envelope, Peer, Step},
+    places::Place,
+    turn::Turn,
+};
+use crate::{KvError, Op, Reply, bundle, divisible, shards::table::Table};
+
+/// A loan takes fewer rounds, so a lone operation borrows up to this many keys.
+const BORROWED_KEYS_MAX: usize = 16;
+/// This many of the operations that have stalled a batch queue for their keys one by one.
+const QUEUED_LOANS_MAX: usize = 32;
+
+/// The operations that a group has taken as their sequencer. They have their numbers from its coordinator.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sequencer {
+    waiting: BTreeMap<u64, Waiting>,
+    /// Those that wait for a pause to end, or for a silent group.
+    parked: BTreeMap<u64, Waiting>,
+    /// The number of the pause, if one is under way.
+    pause: Option<u64>,
+    /// Those whose keys are being reserved.
+    batch: Vec<(u64, Waiting)>,
+    /// It changes whenever a batch begins or ends.
+    batch_number: u64,
+    running: BTreeMap<u64, Running>,
+    /// The earlier operations are known to need a key whose queue is stuck. It is 0 when a batch begins.
+    contested_below: u64,
+    /// Those that have queued as loans after the last stall.
+    queued: Vec<u64>,
+    /// The size of the operations that are not running.
+    bytes: usize,
+    channels: BTreeMap<GroupId, Channel>,
+    last_dispatch: u64,
+    /// The servers of moving shards. They are kept only while there are operations.
+    hints: BTreeMap<ShardId, Peer>,
+}
+
+impl Sequencer {
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len() + self.parked.len() + self.batch.len() + self.running.len()
+    }
+
+    /// The number of dispatches so far.
+    pub(super) fn dispatches(&self) -> u64 {
+        self.last_dispatch
+    }
+
+    fn uncommitted(&self) -> impl Iterator<Item = (&u64, &Waiting)> {
+        let batch = self.batch.iter().map(|(number, one)| (number, one));
+        batch.chain(&self.waiting).chain(&self.parked)
+    }
+
+    pub(super) fn has_any_in(&self, shard: ShardId) -> bool {
+        let running = self.running.values().map(|one| one.caller);
+        running.chain(self.uncommitted().map(|(_, one)| one.caller)).any(|it| it.scope == shard.0)
+    }
+
+    /// The groups that have reservations or parts, or that it may still ask.
+    pub(super) fn partners(&self) -> impl Iterator<Item = GroupId> {
+        self.channels.keys().copied().chain(self.hints.values().map(|peer| peer.group))
+    }
+
+    /// The requests that only wait for others.
+    pub(super) fn long_requests(&self) -> impl Iterator<Item = Caller> {
+        self.uncommitted().filter(|(_, one)| !self.needs_silent(one)).map(|(_, one)| one.caller)
+    }
+
+    /// Lets `change` correct the scopes, after the shards or the families have changed.
+    pub(super) fn rescope(&mut self, mut change: impl FnMut(&mut Caller, &Op)) {
+        self.hints.clear();
+        let batch = self.batch.iter_mut().map(|(_, one)| one);
+        let uncommitted = batch.chain(self.waiting.values_mut()).chain(self.parked.values_mut());
+        uncommitted.for_each(|one| change(&mut one.caller, &one.op));
+        self.running.values_mut().for_each(|one| change(&mut one.caller, &one.op));
+    }
+
+    /// Takes an operation with an anchor.
+    pub(super) fn begin(
+        &mut self,
+        (caller, op): (Caller, Op),
+        coordinator: &mut Coordinator,
+        turn: &mut Turn<'_>,
+    ) {
+        if self.len() >= coordinator::OPERATIONS_MAX || self.bytes > coordinator::BYTES_MAX {
+            return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
+        }
+        let (number, one) =
+            (coordinator.next_number(), Waiting::new(caller, op, &turn.table.families));
+        if self.len() + coordinator.len() == 0 && one.uses.len() <= BORROWED_KEYS_MAX {
+            return coordinator.adopt(number, one.caller, one.op, turn);
+        }
+        self.bytes += one.bytes;
+        self.waiting.insert(number, one);
+        // Wake the relay, which tracks the timeouts.
+        turn.outputs.outbox.get_or_insert_default();
+    }
+
+    pub(super) fn on_report(&mut self, from: &Peer, mut report: Report, turn: &mut Turn<'_>) {
+        let Some(channel) = self.channels.get_mut(&from.group) else { return };
+        if let Status::Elsewhere(moved) = &mut report.status {
+            // A group that has left the configuration cannot list its own nodes.
+            let own = moved.iter_mut().filter(|(_, server)| server.group == from.group);
+            own.for_each(|(_, server)| server.clone_from(from));
+        }
+        let was_silent = channel.is_silent;
+        let Some(replies) = channel.on_report(report) else { return };
+        if was_silent {
+            self.unpark();
+        }
+        for (origin, reply) in replies {
+            let Some(running) = self.running.get_mut(&origin.operation) else { continue };
+            running.join(&origin, reply.unwrap_or(Reply::Error(KvError::AnswerNotKept)));
+            if running.open == 0
+                && let Some(Running { caller, op, replies, may_write, .. }) =
+                    self.running.remove(&origin.operation)
+            {
+                turn.complete(caller, may_write.then_some(&op), Reply::Each(replies));
+                // A read can run again. Its reply would only burden the session, which moves in one piece.
+                if !may_write {
+                    turn.scopes.retract(caller);
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_resume(&mut self, pause: u64) {
+        if self.pause.take_if(|own| *own == pause).is_some() {
+            self.unpark();
+        }
+    }
+
+    fn unpark(&mut self) {
+        self.waiting.append(&mut self.parked);
+        self.contested_below = 0;
+    }
+
+    pub(super) fn on_abort(&mut self, number: u64, turn: &mut Turn<'_>) {
+        if self.batch.binary_search_by_key(&number, |(number, _)| *number).is_ok() {
+            self.dissolve();
+        }
+        if let Some(one) = self.waiting.remove(&number).or_else(|| self.parked.remove(&number)) {
+            self.bytes -= one.bytes;
+            turn.complete(one.caller, None, Reply::Error(KvError::Unavailable));
+        }
+    }
+
+    /// Sends the uncommitted operations in the chosen scopes back to their clerks.
+    pub(super) fn withdraw(&mut self, is_chosen: impl Fn(ShardId) -> bool, turn: &mut Turn<'_>) {
+        let goes = |one: &Waiting| is_chosen(ShardId(one.caller.scope));
+        if self.batch.iter().any(|(_, one)| goes(one)) {
+            self.dissolve();
+        }
+        for all in [&mut self.waiting, &mut self.parked] {
+            let gone: BTreeMap<_, _>;
+            (gone, *all) = std::mem::take(all).into_iter().partition(|(_, one)| goes(one));
+            for Waiting { caller, bytes, .. } in gone.into_values() {
+                self.bytes -= bytes;
+                turn.complete(caller, None, Reply::Error(KvError::withdrawn_by(turn.table.group)));
+                turn.scopes.retract(caller);
+            }
+        }
+    }
+
+    /// SEQUENCER-4, for groups that do not report.
+    pub(super) fn on_stalled(&mut self, batch: u64) {
+        if batch != self.batch_number {
+            return;
+        }
+        self.channels.values_mut().for_each(|channel| channel.is_silent = channel.is_unanswered());
+        let mut held_up = self.batch.iter().filter(|(_, one)| self.needs_silent(one)).peekable();
+        if held_up.peek().is_some() && held_up.all(|(_, one)| !one.is_patient) {
+            self.dissolve();
+        }
+    }
+
+    /// SEQUENCER-4, for queues that are stuck.
+    fn leave_stuck_queues(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        let stuck = |group: &GroupId| match self.status(*group) {
+            Some(Status::Stuck(places)) => Some(places),
+            _ => None,
+        };
+        let Some(places) = self.channels.keys().find_map(stuck) else { return };
+        let is_contested = |one: &Waiting| one.uses.iter().any(|it| places.contains(it.place));
+        let batch = self.batch.iter().map(|(number, one)| (number, one));
+        let mut new = batch
+            .clone()
+            .filter(|(number, _)| **number >= self.contested_below)
+            .chain(self.waiting.range(self.contested_below..));
+        // The queue may only be slow. While nobody gains by leaving it, one turn for the batch is better than one for each.
+        if new.all(|(_, one)| is_contested(one)) {
+            let last =
+                self.batch.last().map(|(number, _)| number).max(self.waiting.keys().next_back());
+            self.contested_below = last.map_or(0, |last| last + 1);
+            return;
+        }
+        let contested =
+            Vec::from_iter(batch.filter(|(_, one)| is_contested(one)).map(|(number, _)| *number));
+        self.dissolve();
+        // The former ones may be what holds the batch up. Further ones would keep that queue too long for any batch.
+        self.queued.retain(|number| coordinator.has(*number));
+        let room = if self.queued.is_empty() { QUEUED_LOANS_MAX } else { 0 };
+        let (queued, rest) = contested.split_at(room.min(contested.len()));
+        self.queued.extend(queued);
+        queued.iter().for_each(|number| self.lend(*number, coordinator, turn));
+        rest.iter().for_each(|number| self.park(*number, coordinator, turn));
+    }
+
+    /// Takes the steps that the reports allow.
+    pub(super) fn advance(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        self.follow_moves(coordinator, turn);
+        self.leave_stuck_queues(coordinator, turn);
+        let is_ready = |(group, channel): (&GroupId, &Channel)| {
+            channel.wanted.is_none() || matches!(self.status(*group), Some(Status::Held { .. }))
+        };
+        if !self.batch.is_empty() && self.channels.iter().all(is_ready) {
+            self.commit(coordinator, turn);
+        }
+        // A batch that could not be sent yet would only miss the operations that arrive meanwhile.
+        if self.batch.is_empty() && !self.channels.values().any(Channel::is_awaited) {
+            self.gather(coordinator, turn);
+        }
+        let mut batch = Some(self.batch_number);
+        for channel in self.channels.values_mut() {
+            channel.send(batch, &mut self.last_dispatch, turn);
+            // SEQUENCER-3.
+            batch.take_if(|batch| channel.status(*batch).is_some_and(Status::is_waiting));
+        }
+        self.channels.retain(|_, channel| !channel.is_idle());
+        if self.len() == 0 {
+            self.hints.clear();
+        }
+    }
+
+    /// The messages that have no answer yet. `groups` are all that have shards.
+    pub(super) fn unsettled(&self, own: &Peer, groups: &[Peer], all: &mut Vec<Envelope>) {
+        for channel in self.channels.values().filter(|channel| channel.peer.group != own.group) {
+            all.extend(channel.unsettled().map(|dispatch| Envelope {
+                bytes: dispatch.weight(),
+                ..Envelope::new(&channel.peer, Step::Dispatch(dispatch.clone()))
+            }));
+        }
+        let is_held_up = (!self.batch.is_empty() || !self.waiting.is_empty())
+            && self.channels.values().any(Channel::is_awaited);
+        all.extend(
+            is_held_up.then(|| Envelope::new(own, Step::Stalled { batch: self.batch_number })),
+        );
+        all.extend(self.pause.map(|pause| Envelope::new(own, resume(pause))));
+        let groups = Some(groups.into());
+        all.extend(self.uncommitted().map(|(number, one)| Envelope {
+            bytes: one.bytes,
+            awaited_groups: groups.clone().filter(|_| !self.needs_silent(one)),
+            ..Envelope::new(own, Step::Abort { operation: *number })
+        }));
+    }
+
+    fn status(&self, group: GroupId) -> Option<&Status> {
+        self.channels.get(&group)?.status(self.batch_number)
+    }
+
+    fn needs_silent(&self, one: &Waiting) -> bool {
+        let mut silent = self.channels.iter().filter(|(_, channel)| channel.is_silent);
+        silent.any(|(group, _)| one.uses.iter().any(|it| it.group == *group))
+    }
+
+    fn end_batch(&mut self) -> Vec<(u64, Waiting)> {
+        (self.batch_number, self.contested_below) = (self.batch_number + 1, 0);
+        self.channels.values_mut().for_each(|channel| channel.wanted = None);
+        std::mem::take(&mut self.batch)
+    }
+
+    fn dissolve(&mut self) {
+        let batch = self.end_batch();
+        self.waiting.extend(batch);
+    }
+
+    /// Lets a waiting operation borrow its keys instead.
+    fn lend(&mut self, number: u64, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        if let Some(one) = self.waiting.remove(&number) {
+            self.bytes -= one.bytes;
+            coordinator.adopt(number, one.caller, one.op, turn);
+        }
+    }
+
+    /// Keeps a waiting operation out of the batches for a short time.
+    fn park(&mut self, number: u64, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        self.parked.extend(self.waiting.remove_entry(&number));
+        if self.pause.is_none() {
+            let pause = *self.pause.insert(coordinator.next_number());
+            turn.post(Envelope::new(&turn.table.own(), resume(pause)));
+        }
+    }
+
+    /// Ends a batch that a group has refused. The operations on its moving shards pause.
+    fn follow_moves(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        let (shards, mut paused) = (turn.table.shards(), BTreeSet::new());
+        for (group, channel) in &self.channels {
+            let Some(Status::Elsewhere(moved)) = channel.status(self.batch_number) else {
+                continue;
+            };
+            for ((first, last), server) in moved {
+                let all = ShardId::of_slot(*first, shards).0..=ShardId::of_slot(*last, shards).0;
+                self.hints.extend(all.map(|shard| (ShardId(shard), server.clone())));
+            }
+            let has =
+                |slot| moved.iter().any(|((first, last), _)| (*first..=*last).contains(&slot));
+            let is_refused =
+                |it: &Use| it.group == *group && (moved.is_empty() || has(it.place.slot()));
+            let refused = self.batch.iter().filter(|(_, one)| one.uses.iter().any(is_refused));
+            paused.extend(refused.map(|(number, _)| *number));
+        }
+        if !paused.is_empty() {
+            self.hints.retain(|_, server| server.group != GroupId(0));
+            self.dissolve();
+            paused.into_iter().for_each(|number| self.park(number, coordinator, turn));
+        }
+    }
+
+    /// Notes the group of each key, and opens its channel. Returns whether all are known. `routes` caches them by shard.
+    fn route(&mut self, one: &mut Waiting, routes: &mut [GroupId], table: &Table) -> bool {
+        for Use { place, group, .. } in &mut one.uses {
+            let shard = ShardId::of_slot(place.slot(), table.shards());
+            let route = &mut routes[usize::from(shard.0)];
+            if *route == GroupId(0) {
+                let hint = self.hints.get(&shard).filter(|_| table.serves(shard).is_err());
+                let server = hint.cloned().unwrap_or_else(|| table.server_of(shard));
+                *route = server.group;
+                self.channels.entry(*route).or_default().peer = server;
+            }
+            *group = *route;
+        }
+        one.uses.iter().all(|it| it.group != GroupId(0))
+    }
+
+    /// Begins a batch with the oldest operations.
+    fn gather(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        let mut routes = vec![GroupId(0); turn.table.shards().into()];
+        let mut places: BTreeMap<GroupId, [Vec<Place>; 2]> = BTreeMap::new();
+        let (mut bytes, mut reply_bytes, mut keys) = (0, 0, 0);
+        while let Some(first) = self.waiting.first_entry() {
+            let [own, own_replies] = first.get().sizes();
+            let sums = (bytes + own, reply_bytes + own_replies, keys + first.get().uses.len());
+            let fits = sums.0.max(sums.1) <= divisible::BYTES_MAX && sums.2 <= divisible::KEYS_MAX;
+            if !fits && !self.batch.is_empty() {
+                break;
+            }
+            let (number, mut one) = first.remove_entry();
+            if !self.route(&mut one, &mut routes, turn.table) {
+                self.waiting.insert(number, one);
+                self.park(number, coordinator, turn);
+            } else if self.needs_silent(&one) {
+                self.parked.insert(number, Waiting { is_patient: true, ..one });
+            } else {
+                for it in &one.uses {
+                    let [all, read] = places.entry(it.group).or_default();
+                    all.push(it.place);
+                    read.extend(it.is_read.then_some(it.place));
+                }
+                (bytes, reply_bytes, keys) = sums;
+                self.batch.push((number, one));
+            }
+        }
+        self.batch_number += 1;
+        let epoch = turn.table.families.epoch();
+        for (group, both) in places {
+            let [places, read] = both.map(|places| Arc::new(places.into()));
+            self.channels.entry(group).or_default().wanted =
+                Some(Reservation { places, read, epoch });
+        }
+    }
+
+    /// SEQUENCER-1. Only now may the operations of the batch be refused for their sizes, and never afterwards.
+    fn commit(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
+        let (mut full, mut sizes) = (vec![], BTreeMap::<Place, u64>::new());
+        for (group, channel) in &self.channels {
+            if let Some(Status::Held { is_full, sizes: own }) = channel.status(self.batch_number) {
+                full.extend(is_full.then_some(*group));
+                sizes.extend(own);
+            }
+        }
+        let is_read = |it: &&Use| {
+            self.channels[&it.group].wanted.iter().any(|own| own.read.contains(it.place))
+        };
+        let uses = self.batch.iter().flat_map(|(_, one)| &one.uses);
+        let mut added = BTreeMap::from_iter(
+            uses.filter(|it| it.may_add).filter(is_read).map(|it| (it.place, 0)),
+        );
+        let most = (turn.sharing.storage.loan_bytes_max() as u64).min(bundle::VALUE_BYTES_MAX);
+        let mut reply_bytes = 0;
+        for (number, one) in self.end_batch() {
+            let bytes = match sizes.is_empty() && added.is_empty() {
+                true => 0,
+                false => {
+                    one.reply_bytes(|it| sizes.get(&it.place).copied().unwrap_or(0), &mut added)
+                }
+            };
+            if reply_bytes + bytes > most {
+                self.waiting.insert(number, one);
+                if bytes > most {
+                    self.lend(number, coordinator, turn);
+                }
+                continue;
+            }
+            (self.bytes, reply_bytes) = (self.bytes - one.bytes, reply_bytes + bytes);
+            if one.uses.iter().any(|it| full.contains(&it.group))
+                && one.op.may_grow_at(turn.store.level())
+            {
+                turn.complete(one.caller, None, Reply::Error(KvError::OutOfMemory));
+                continue;
+            }
+            let send =
+                |group, part, origin| self.channels.entry(group).or_default().push(part, origin);
+            let running = one.divide(number, send);
+            self.running.insert(number, running);
+        }
+    }
+}
+
+fn resume(pause: u64) -> Step {
+    Step::Resume { operation: pause, detours: 0 }
+}

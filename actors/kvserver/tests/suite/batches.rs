@@ -1,0 +1,169 @@
+//! Tests the batches of a sequencer: their replies, their cost and their limits.
+
+use quorate_kvserver::{HashSlot, KvError, Machine, Op, Reply, Value, internal::anchor};
+use quorate_rsm::StateMachine;
+use rand::{Rng, SeedableRng, seq::IndexedRandom};
+use rand_chacha::ChaCha8Rng;
+
+use crate::loans::{Store, atomic, key, op};
+
+/// Makes a transaction for the group of shard `sequencer`. Its last command names so many keys that it does not borrow them.
+pub(crate) fn anchored(mut ops: Vec<Op>, sequencer: usize, id: u64) -> Op {
+    let own = key(sequencer, "none");
+    ops.push(op(&format!("exists{}", format!(" {own}").repeat(17))));
+    Op::Atomic { conditions: vec![anchor(HashSlot::name(own.as_bytes()), id)], ops }
+}
+
+/// Gives transactions to group 1, the first as client 10. All but that one share a batch.
+fn begin_all(store: &mut Store, transactions: &[&[&str]]) {
+    for (client, lines) in (10..).zip(transactions) {
+        let ops = lines.iter().map(|line| op(line)).collect();
+        store.serial += 1;
+        let transaction = anchored(ops, 0, store.serial);
+        let reply = store.groups.apply(1, (client, store.serial, 0), transaction.into());
+        if reply != Reply::Deferred {
+            store.groups.completed.insert((client, store.serial), reply);
+        }
+    }
+}
+
+/// Runs transactions side by side, and returns their replies.
+fn run_all(store: &mut Store, transactions: &[&[&str]]) -> Vec<Reply> {
+    begin_all(store, transactions);
+    store.groups.deliver_all();
+    assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
+    let own = |reply| match reply {
+        Reply::Each(mut replies) => {
+            replies.pop();
+            Reply::Each(replies)
+        }
+        error => error,
+    };
+    std::mem::take(&mut store.groups.completed).into_values().map(own).collect()
+}
+
+fn random_line(rng: &mut ChaCha8Rng) -> String {
+    let lines = [
+        "mset # 1 # 2 # x",
+        "mget # # # #",
+        "del # # #",
+        "unlink # #",
+        "exists # # #",
+        "touch # #",
+        "incr #",
+        "append # 7",
+        "getdel #",
+        "rpush # a b",
+        "lrange # 0 -1",
+        "set # 5 px 50",
+        "pttl #",
+    ];
+    let line = lines.choose(rng).unwrap();
+    let word = |word: &str| match word {
+        "#" => format!("{}:{}", ["a", "b", "c"].choose(rng).unwrap(), rng.random_range(0..3)),
+        word => word.into(),
+    };
+    Vec::from_iter(line.split(' ').map(word)).join(" ")
+}
+
+#[test]
+fn batches_give_the_replies_of_transactions_that_run_one_by_one() {
+    let mut rng = ChaCha8Rng::seed_from_u64(1);
+    let (mut batched, mut serial) = (Store::new(), Store::new());
+    for _ in 0..100 {
+        let lines = Vec::from_iter((0..24).map(|_| random_line(&mut rng)));
+        let lines = Vec::from_iter(lines.iter().map(String::as_str));
+        let transactions = Vec::from_iter(lines.chunks(rng.random_range(1..5)));
+        let expected = Vec::from_iter(transactions.iter().map(|lines| serial.run(atomic(lines))));
+        assert_eq!(run_all(&mut batched, &transactions), expected, "{transactions:?}");
+        [&mut batched, &mut serial].into_iter().for_each(|store| store.pass(20));
+    }
+}
+
+#[test]
+fn transactions_on_a_hot_key_share_their_messages() {
+    let messages = |count| {
+        let mut store = Store::new();
+        begin_all(&mut store, &vec![&["incr b:total", "incr c:total"][..]; count]);
+        let messages = std::iter::from_fn(|| store.groups.deliver().then_some(())).count();
+        assert_eq!(store.ask("get c:total"), Value::bulk(count.to_string()));
+        messages
+    };
+    // A batch has at most 4,096 keys, and each transaction here names 19.
+    assert_eq!([2, 200, 1000].map(messages), [12, 12, 28]);
+}
+
+#[test]
+fn batch_copies_no_value() {
+    let mut store = Store::new();
+    store.fill("b:queue", 2);
+    store.fill("c:queue", 2);
+    let before = store.groups.bytes;
+    let replies = run_all(&mut store, &[&["rpush b:queue x", "llen c:queue"][..]; 2]);
+    let lengths =
+        |first| Reply::Each([first, 128].map(|it| Reply::Redis(Value::Integer(it))).into());
+    assert_eq!(replies, [129, 130].map(lengths));
+    assert!(store.groups.bytes - before < 4096, "{} bytes", store.groups.bytes - before);
+}
+
+#[test]
+fn transaction_with_too_long_a_reply_is_refused_alone_and_without_effect() {
+    let mut store = Store::new();
+    store.ask("setrange b:large 16000000 x");
+    let (short, long) = (["incr c:count"], [vec!["get b:large"; 5], vec!["incr c:count"]].concat());
+    let replies = run_all(&mut store, &[&short, &long, &short]);
+    assert_eq!(replies[1], Reply::Error(KvError::TooMuchToBorrow));
+    assert_eq!(store.ask("get c:count"), Value::bulk("2"));
+}
+
+#[test]
+fn full_group_refuses_whole_transactions_that_may_grow() {
+    let mut store = Store::new();
+    store.fill("b:large", 2);
+    store.ask("config set maxmemory 1000000");
+    let transactions: [&[&str]; 3] =
+        [&["set c:new 1", "set b:new 1"], &["exists c:new b:new"], &["del c:new b:large"]];
+    let count = |count| Reply::Each(vec![Reply::Redis(Value::Integer(count))]);
+    assert_eq!(
+        run_all(&mut store, &transactions),
+        [Reply::Error(KvError::OutOfMemory), count(0), count(1)]
+    );
+}
+
+#[test]
+fn read_waits_for_the_part_of_a_committed_transaction() {
+    let mut store = Store::new();
+    begin_all(&mut store, &[&["set a:key 1", "set b:key 1"]]);
+    assert!((0..2).all(|_| store.groups.deliver()));
+    assert_eq!(store.begin(2, op("get a:key")), Reply::Redis(Value::bulk("1")));
+    assert_eq!(store.begin(3, op("get b:key")), Reply::Deferred);
+    assert_eq!(store.begin(4, op("get b:other")), Reply::Redis(Value::Null));
+    store.groups.deliver_all();
+    assert_eq!(store.groups.completed[&(3, 1)], Reply::Redis(Value::bulk("1")));
+}
+
+#[test]
+fn reports_stay_short_however_much_a_crowd_reads() {
+    for (bytes, reads, clients) in [(900, 200, 50), (300_000, 3, 20)] {
+        let mut store = Store::new();
+        store.ask(&format!("set b:key {}", "x".repeat(bytes)));
+        begin_all(&mut store, &vec![&vec!["get b:key"; reads][..]; clients]);
+        while let Some((_, message)) = store.groups.in_flight.front() {
+            assert!(Machine::weight(message) < 1100 << 10, "{}", Machine::weight(message));
+            store.groups.deliver();
+        }
+        let is_done = |reply: &&Reply| matches!(reply, Reply::Each(_));
+        assert_eq!(store.groups.completed.values().filter(is_done).count(), clients);
+    }
+}
+
+#[test]
+fn retry_of_a_write_gets_its_stored_reply_and_a_read_runs_again() {
+    for (line, is_stored) in [("incr b:key", true), ("get b:key", false)] {
+        let mut store = Store::new();
+        let transaction = anchored(vec![op(line)], 0, 1);
+        let first = store.groups.run(1, (10, 1, 0), transaction.clone().into());
+        let expected = if is_stored { first } else { Reply::Deferred };
+        assert_eq!(store.groups.apply(1, (10, 1, 0), transaction.into()), expected, "{line}");
+    }
+}

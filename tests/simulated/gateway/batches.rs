@@ -1,0 +1,198 @@
+//! Many clients' commands on several groups share their rounds, and a group that is down holds up only its own keys.
+
+use std::{cell::Cell, rc::Rc, time::Duration};
+
+use quorate_kvserver::HashSlot;
+use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::{Command, Reply, ShardId};
+use quorate_sim::{Client, Options, Sharding, World};
+
+use super::{Redis, Task, all, freeze, on_each_engine, pipeline};
+
+const SHARDS: u16 = 64;
+
+/// The shardmaster is on the nodes 1 to 3, and each group on three further ones.
+fn apart(groups: u32) -> Options {
+    let sharding = Sharding { shards: SHARDS, groups, first: 1, replicas: 3, apart: true };
+    let (inline_bytes_max, image_bytes_max, log_bytes_max) = (1 << 20, 1 << 20, 1 << 24);
+    Options { inline_bytes_max, image_bytes_max, log_bytes_max, ..Options::sharded(sharding) }
+}
+
+/// A hash tag of each group. The first one is the sequencer's.
+async fn tags(world: &World) -> Vec<(GroupId, u32)> {
+    let reply = Client::new(world, vec![]).administer(Command::Query { number: None }).await;
+    let Reply::Configuration(now) = reply else { panic!("{reply:?}") };
+    let mut tags: Vec<(GroupId, u32)> = vec![];
+    for tag in 0..1000 {
+        let slot = HashSlot::of(tag.to_string().as_bytes()).number();
+        let owner = now.owner(ShardId::of_slot(slot, SHARDS)).unwrap();
+        if tags.iter().all(|(group, _)| *group != owner) {
+            tags.push((owner, tag));
+        }
+    }
+    tags
+}
+
+fn transfer(name: &str, [from, to]: [u32; 2]) -> String {
+    format!("MULTI; DECR {{{from}}}{name}; INCR {{{to}}}{name}; EXEC")
+}
+
+/// Harms group `victim` under load. Then clients on fresh keys of the two other groups must be served at once, while further
+/// clients keep asking for the victim's keys. After the repair, all transactions are whole.
+fn others_survive(victim: usize, harm: fn(&World, NodeId, bool)) {
+    on_each_engine(apart(3), async |world| {
+        let mut tags = tags(world).await;
+        let (group, lost) = tags.remove(victim);
+        let (kept, is_over) = ([tags[0].1, tags[1].1], Rc::new(Cell::new(false)));
+        let doomed = Vec::from_iter((0..6).map(|number| {
+            let (mut client, is_over) = (Redis::at(world, 1 + number % 3), is_over.clone());
+            let clock = world.clone();
+            world.spawn(async move {
+                while !is_over.get() {
+                    clock.sleep_ms(1).await;
+                    client.ask(&transfer("doomed", [lost, kept[number as usize % 2]])).await;
+                }
+            })
+        }));
+        world.sleep_ms(200).await;
+        world.members(group).into_iter().for_each(|node| harm(world, node, true));
+        for round in 0..4 {
+            let work = |number: u32| -> Task {
+                let (mut client, world) = (Redis::at(world, 1 + number % 3), world.clone());
+                Box::pin(async move {
+                    for _ in 0..5 {
+                        let began = world.elapsed();
+                        client.run(&transfer(&format!("fresh{round}"), kept)).await;
+                        let took = world.elapsed() - began;
+                        assert!(took.as_millis() < 1000, "it took {took:?} in round {round}");
+                    }
+                })
+            };
+            world.sleep_ms(1500).await;
+            all(world, (0..9).map(work)).await;
+        }
+        world.members(group).into_iter().for_each(|node| harm(world, node, false));
+        world.sleep_ms(3000).await;
+        is_over.set(true);
+        for client in doomed {
+            client.await.unwrap();
+        }
+        let read = format!("MGET {{{lost}}}doomed {{{}}}doomed {{{}}}doomed", kept[0], kept[1]);
+        let balances = Redis::at(world, 1).run(&read).await;
+        assert_eq!(balances.split(' ').map(|it| it.parse::<i64>().unwrap()).sum::<i64>(), 0);
+    });
+}
+
+fn kill(world: &World, node: NodeId, is_dead: bool) {
+    match is_dead {
+        true => world.kill(node),
+        false => world.start(node, false),
+    }
+}
+
+#[test]
+fn batches_go_on_beside_a_dead_group() {
+    others_survive(1, kill);
+}
+
+#[test]
+fn batches_go_on_beside_a_frozen_group() {
+    others_survive(1, |world, node, is_frozen| freeze(world, node.0, is_frozen));
+}
+
+#[test]
+fn another_group_replaces_a_dead_sequencer() {
+    others_survive(0, kill);
+}
+
+#[test]
+fn another_group_replaces_a_frozen_sequencer() {
+    others_survive(0, |world, node, is_frozen| freeze(world, node.0, is_frozen));
+}
+
+#[test]
+#[ignore = "long"]
+fn batch_waits_once_for_the_scripts_that_are_queued_for_its_key() {
+    on_each_engine(apart(3), async |world| {
+        let tags = tags(world).await;
+        let (own, hot) = (tags[1].1, tags[2].1);
+        let (end, longest) =
+            (world.elapsed() + Duration::from_secs(8), Rc::new(Cell::new([Duration::ZERO; 2])));
+        let work = |number: u32| -> Task {
+            let (mut client, world, longest) =
+                (Redis::at(world, 4 + number % 9), world.clone(), longest.clone());
+            let (keys, is_script) =
+                ([format!("{{{own}}}{number}"), format!("{{{hot}}}")], number < 60);
+            let command = match is_script {
+                true => format!("EVAL return(redis.call('incr',KEYS[2])) 2 {}", keys.join(" ")),
+                false => format!("MULTI; INCR {}; EXEC", keys.join("; INCR ")),
+            };
+            Box::pin(async move {
+                while world.elapsed() < end {
+                    let began = world.elapsed();
+                    client.run(&command).await;
+                    let mut both = longest.get();
+                    both[usize::from(is_script)] =
+                        both[usize::from(is_script)].max(world.elapsed() - began);
+                    longest.set(both);
+                }
+            })
+        };
+        all(world, (0..260).map(work)).await;
+        let [transaction, script] = longest.get();
+        assert!(script > Duration::from_millis(300), "the queue is short: {script:?}");
+        assert!(transaction < 3 * script, "{transaction:?} against {script:?}");
+    });
+}
+
+/// The log entries of all groups so far.
+async fn entries(world: &World, groups: &[(GroupId, u32)]) -> u64 {
+    let mut sum = 0;
+    for (group, _) in groups {
+        sum += world.status(world.members(*group)[0]).await.unwrap().applied;
+    }
+    sum
+}
+
+/// With `--nocapture`, it prints the figures of the manual.
+#[test]
+#[ignore = "long"]
+fn thirty_nodes_take_a_fraction_of_an_entry_for_a_command_on_several_groups() {
+    const CLIENTS: u32 = 600;
+    const TURNS: u32 = 10;
+    type Draw = fn(u32) -> String;
+    let loads: [(&str, Draw); 4] = [
+        ("MULTI", |at| format!("MULTI; SET key{at} 1; INCR total; EXEC")),
+        ("MSET", |at| {
+            format!("MSET{}", String::from_iter((0..10).map(|key| format!(" {at}:{key} 1"))))
+        }),
+        ("unordered", |at| format!("QUORATE.ORDER OFF; MSET {at} 1 hot 1; QUORATE.ORDER ON")),
+        ("pipeline", |at| pipeline((0..16).map(|key| format!("SET {at}:{key} 1")))),
+    ];
+    on_each_engine(apart(9), async |world| {
+        let (groups, nodes) = (tags(world).await, world.servers());
+        assert_eq!((groups.len(), nodes.len()), (9, 30));
+        for (name, load) in loads {
+            let received = || Vec::from_iter(nodes.iter().map(|node| world.net.received_by(*node)));
+            let before = (entries(world, &groups).await, received());
+            let work = |number: u32| -> Task {
+                let mut client = Redis::at(world, 1 + number % 30);
+                Box::pin(async move {
+                    for turn in 0..TURNS {
+                        client.run(&load(number * TURNS + turn)).await;
+                    }
+                })
+            };
+            all(world, (0..CLIENTS).map(work)).await;
+            let each = |count: u64| count as f64 / f64::from(CLIENTS * TURNS);
+            let messages =
+                Vec::from_iter(received().iter().zip(before.1).map(|(now, then)| now - then));
+            let (most, messages) =
+                (each(*messages.iter().max().unwrap()), each(messages.iter().sum()));
+            let entries = each(entries(world, &groups).await - before.0);
+            println!("{name}: {entries:.2} entries, {messages:.2} messages, {most:.2} at one node");
+            assert!(entries < 0.1 && messages < 1.0, "{name}");
+        }
+        assert_eq!(Redis::at(world, 1).run("GET total").await, (CLIENTS * TURNS).to_string());
+    });
+}
