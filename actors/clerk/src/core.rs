@@ -298,6 +298,8 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
             self.advance_streams(out);
             if next.needs_configuration {
                 self.ask_master(out);
+            } else if let Some(number) = next.needs_older {
+                out.sends.extend(self.masters.request_older(number));
             }
             self.send(&next.redirects, out);
             self.want_fresh_sent(out);

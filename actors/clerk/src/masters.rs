@@ -52,6 +52,12 @@ impl Masters {
         Some(Outbound::Master(node, ToMaster::Await { above, next: false }))
     }
 
+    /// Requests the configuration with this number. That replaces any pending request.
+    pub(crate) fn request_older<U, A>(&mut self, number: u64) -> Option<Outbound<U, A>> {
+        self.has_open_request = false;
+        Some(Outbound::Master(self.current()?, ToMaster::Await { above: number - 1, next: true }))
+    }
+
     /// Notes that the request was answered, or may be lost.
     pub(crate) fn close_request(&mut self) {
         self.has_open_request = false;

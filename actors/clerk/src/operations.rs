@@ -99,6 +99,8 @@ struct Attempt {
 pub(crate) struct FollowUp {
     /// A server has a newer configuration.
     pub(crate) needs_configuration: bool,
+    /// The number of an older one that may list a group which a server has named.
+    pub(crate) needs_older: Option<u64>,
     /// The serials to send again at once.
     pub(crate) redirects: Vec<u64>,
     /// The time until the first later retry.
@@ -498,6 +500,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Decision::Retry(pause) => pause,
                 Decision::Redirect { ask, number, pause } => {
                     routes.hint(pending.shard, ask, now);
+                    next.needs_older = next.needs_older.or(routes.search_for(ask, number));
                     next.needs_configuration |= number > routes.number() || ask == GroupId(0);
                     pause
                 }

@@ -82,6 +82,8 @@ pub(crate) struct Routes {
     down: BTreeSet<NodeId>,
     /// Groups that have left an operation unanswered, and have not been heard of since.
     silent: BTreeSet<GroupId>,
+    /// The search for a group that has left goes on below this configuration.
+    searched_below: u64,
     /// Redirections that override the configuration, each with the time at which it expires.
     hints: BTreeMap<ShardId, (GroupId, Duration)>,
 }
@@ -90,7 +92,17 @@ impl Routes {
     /// `whole` is the only group of an unsharded store.
     pub(crate) fn new(me: NodeId, whole: Option<GroupId>) -> Self {
         let (families, groups, down, silent, hints) = Default::default();
-        Routes { me, configuration: None, families, whole, groups, down, silent, hints }
+        Routes {
+            me,
+            configuration: None,
+            families,
+            whole,
+            groups,
+            down,
+            silent,
+            searched_below: u64::MAX,
+            hints,
+        }
     }
 
     /// Records the nodes of a group.
@@ -138,6 +150,12 @@ impl Routes {
     /// Adopts a configuration; false if it is not newer.
     pub(crate) fn learn(&mut self, configuration: Arc<Configuration>) -> bool {
         if self.configuration.as_ref().is_some_and(|known| known.number >= configuration.number) {
+            for (group, nodes) in &configuration.groups {
+                if !self.groups.contains_key(group) {
+                    self.learn_group(*group, nodes);
+                }
+            }
+            self.searched_below = configuration.number;
             return false;
         }
         for (group, nodes) in &configuration.groups {
@@ -155,6 +173,15 @@ impl Routes {
             true => self.hints.insert(shard, (ask, now + HINT)),
             false => self.hints.remove(&shard),
         };
+    }
+
+    /// The configuration in which to look for a group that is unknown, although a server at configuration `number` names it.
+    /// Such a group has left, but still has shards.
+    pub(crate) fn search_for(&self, group: GroupId, number: u64) -> Option<u64> {
+        let is_missing = group != GroupId(0) && !self.groups.contains_key(&group);
+        let next =
+            if self.searched_below > 1 { number.min(self.searched_below - 1) } else { number };
+        (is_missing && next > 0).then_some(next)
     }
 
     /// Renews a hint if its group has just served the shard.

@@ -50,7 +50,7 @@ impl Transport for Wire {
         let (group, node) = (envelope.to.group, envelope.to.node);
         if envelope.to.role == Role::ShardMaster {
             match quorate_protocol::decode(&envelope.body).unwrap() {
-                ToMaster::Await { above, next: false } => asked.push((node, above)),
+                ToMaster::Await { above, .. } => asked.push((node, above)),
                 other => panic!("{other}"),
             }
             return;
@@ -115,6 +115,16 @@ impl Scene {
 
     fn sent(&self) -> Vec<Attempt> {
         std::mem::take(&mut self.wire.0.lock().unwrap().0)
+    }
+
+    async fn await_attempt(&self) {
+        for _ in 0..2 * RETRY_MS {
+            self.after(1).await;
+            if !self.wire.0.lock().unwrap().0.is_empty() {
+                return;
+            }
+        }
+        panic!("the clerk sends nothing");
     }
 
     /// The one request that was sent.
@@ -636,6 +646,33 @@ fn stream_behind_a_silent_group_is_refused_and_other_streams_go_on() {
             [(1, Outcome::Unknown), (2, Outcome::Refused(Refusal::NoQuorum))]
         );
         assert!(scene.sent().iter().all(|sent| sent.group == A));
+    });
+}
+
+#[test]
+fn clerk_finds_a_group_that_has_left_in_older_configurations() {
+    scene(async |scene| {
+        let left = GroupId(7);
+        scene.configure(9, [A, A, B, B]).await;
+        scene.submit(vec![(1, put(0, "v"))]).await;
+        let refuse = async || {
+            let attempt = scene.one();
+            assert_eq!(attempt.group, A);
+            let error = KvError::WrongGroup { ask: left, number: 5 };
+            scene.answer(&attempt, Answer::Done(Reply::Error(error))).await;
+        };
+        for (number, group) in [(5, B), (4, left)] {
+            scene.asked();
+            refuse().await;
+            assert_eq!(scene.asked().first().map(|(_, above)| above + 1), Some(number));
+            let (owners, groups) = (vec![group; 4], [(group, nodes(group))].into());
+            let older = Arc::new(Configuration { splits: 0, number, owners, groups });
+            scene.clerk.send(scene.clerk.name(), Message::Notice(Notice::Told(older)));
+            scene.await_attempt().await;
+        }
+        refuse().await;
+        scene.await_attempt().await;
+        assert_eq!(scene.one().group, left);
     });
 }
 
