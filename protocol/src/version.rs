@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 /// | 17 | 64d3c8d | spools |
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
-/// | 20 | 69d216f6 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
+/// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -77,7 +77,7 @@ impl fmt::Display for Protocol {
 /// | 5 | dc7f360 | groups share a node's memory by need; one step swaps a replica; users, functions and settings change once |
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
-/// | 8 | 69d216f6 | a sequencer runs operations on several groups in batches |
+/// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
