@@ -188,9 +188,6 @@ impl Archiver {
 
     /// Lets a group's entries so far be written, now that all groups are known to which they give keys.
     pub(crate) fn on_described(&mut self, group: GroupId, ctx: &mut Context<Self>) {
-        for named in self.named_by(group, ctx.uptime()) {
-            self.run.iter_mut().for_each(|run| run.see(named, ctx.node().stamp_ms()));
-        }
         self.tails.get_mut(&group).into_iter().for_each(Tail::describe);
         self.copy_log(group, ctx);
     }
@@ -238,6 +235,10 @@ impl Archiver {
     }
 
     fn copy_log(&mut self, group: GroupId, ctx: &mut Context<Self>) {
+        let mut named = self.named_by(group, ctx.uptime());
+        for named in &named {
+            self.run.iter_mut().for_each(|run| run.see(*named, ctx.node().stamp_ms()));
+        }
         let (now, run) = (ctx.uptime(), self.run.as_ref().filter(|run| run.is_confirmed));
         let (Some(run), Some(mut progress), Some(archive)) =
             (run, self.progress(group), &self.archive)
@@ -259,7 +260,6 @@ impl Archiver {
                 .filter(|it| it.next > it.origin.next())
                 .map(|it| Index(it.next.0 - 1))
         };
-        let mut named = self.named_by(group, now);
         named.extend(self.existing_at(progress.stamp_ms));
         let groups = named
             .iter()

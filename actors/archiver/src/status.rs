@@ -24,7 +24,12 @@ impl Archiver {
     pub(crate) fn span(&self, now: Duration) -> Option<Span> {
         let run = self.run.as_ref()?;
         let ends_ms = self.awaited(now).into_iter().map(|group| self.end_ms(group));
-        let end_ms = ends_ms.min().filter(|_| !self.groups.is_empty());
+        let awaited_ms = ends_ms.min().filter(|_| !self.groups.is_empty())?;
+        // A dissolved group bounds a restore for as long as the others' last segments name it.
+        let named = run.seen_ms.iter().filter(|(group, (_, last_ms))| {
+            *last_ms >= awaited_ms && self.progress(**group).is_some()
+        });
+        let end_ms = named.map(|(group, _)| self.end_ms(*group)).fold(awaited_ms, u64::min);
         let listed = self
             .listing
             .1
@@ -37,9 +42,7 @@ impl Archiver {
             .filter_map(|it| it.oldest_ms)
             .chain(listed)
             .fold(run.timeline.since_ms, u64::max);
-        end_ms
-            .filter(|end_ms| *end_ms > oldest_ms)
-            .map(|end_ms| Span::new(run.timeline, oldest_ms, end_ms - 1))
+        (end_ms > oldest_ms).then(|| Span::new(run.timeline, oldest_ms, end_ms - 1))
     }
 
     pub(crate) fn status(&self, ctx: &Context<Self>) -> Status {
