@@ -76,7 +76,14 @@ impl<'a> Overview<'a> {
     /// Whether no node is joining. The plan waits only briefly for one that has a number but sends no reports.
     pub(crate) fn has_all_members(self) -> bool {
         let is_joining = |node: &NodeId| self.cluster.is_expected(*node) && !self.is_absent(*node);
+        // A new node tells its site only once it has heard of the level.
+        let lacks_site = |node: NodeId| {
+            self.level >= FeatureLevel::ONE_STORE
+                && !self.is_absent(node)
+                && self.nodes.get(&node).is_some_and(|heard| heard.report.site.is_none())
+        };
         self.cluster.learners.is_empty()
+            && !self.cluster.voters.iter().any(|node| lacks_site(node.machine()))
             && !self.cluster.is_joint()
             && !self.cluster.lives.keys().any(is_joining)
     }
