@@ -13,7 +13,10 @@ use quorate_protocol::{
 };
 use quorate_sim::{Client, ENGINES, Options, World, for_each_seed, run};
 use quorate_test_support::size::sized;
-use tokio::time::Instant;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 
 const KEY: &str = "lease";
 /// The maximum expiry delay after all faults are healed.
@@ -120,18 +123,27 @@ async fn leases(world: &World, steps: u64) -> Result<(), Violation> {
     }
     world.start_all(false);
     let seen: Rc<RefCell<LeaseHistory>> = Rc::default();
-    let writer = Client::new(world, world.shuffled());
+    let (writer, expired) = (Client::new(world, world.shuffled()), Rc::new(Notify::new()));
     while !put(world, &writer, 0, Duration::from_millis(1), 1).await {
         world.sleep_ms(50).await;
     }
     for server in world.servers() {
         // Each reader uses one server, and so observes that server's clock.
         let (reader, seen, world) = (Client::new(world, vec![server]), seen.clone(), world.clone());
+        let expired = expired.clone();
         world.clone().spawn(async move {
             loop {
                 let found = look(&reader).await;
+                let was_there =
+                    seen.borrow().observations.last().is_some_and(|it| it.seen.is_some());
+                if was_there && found.seen.is_none() && world.permille(300) {
+                    expired.notify_waiters();
+                }
                 seen.borrow_mut().observations.push(found);
-                world.sleep_ms(1 + world.below(200)).await;
+                // The servers can disagree only around a deadline.
+                let left = seen.borrow().leases.last().map(|it| it.ttl.abs_diff(it.sent.elapsed()));
+                let away_ms = left.map_or(u64::MAX, |left| left.as_millis() as u64);
+                world.sleep_ms(1 + world.below(away_ms.clamp(1, 200))).await;
             }
         });
     }
@@ -153,7 +165,10 @@ async fn leases(world: &World, steps: u64) -> Result<(), Violation> {
         }
     });
     while !work.is_finished() {
-        world.sleep_ms(world.below(4_000)).await;
+        // An expiry that a reader has seen must survive a crash at that moment.
+        if timeout(Duration::from_millis(world.below(4_000)), expired.notified()).await.is_ok() {
+            world.restart_all().await;
+        }
         let node = world.servers()[world.below(world.servers().len() as u64) as usize];
         match world.below(4) {
             0 => {
