@@ -51,10 +51,14 @@ impl DiskLedger {
         self.accounts.values().map(bytes).sum()
     }
 
+    fn step_bytes(&self) -> u64 {
+        self.accounts.values().map(|needs| needs.step_bytes).max().unwrap_or(0)
+    }
+
     /// The space that has to stay free.
     pub fn kept_bytes(&self) -> u64 {
-        let step = self.accounts.values().map(|needs| needs.step_bytes).max().unwrap_or(0);
-        self.reserve_bytes + self.sum(|needs| needs.changed_bytes + needs.saving_bytes) + step
+        let unsaved = self.sum(|needs| needs.changed_bytes + needs.saving_bytes);
+        self.reserve_bytes + unsaved + self.step_bytes()
     }
 
     /// The free space at the last measurement.
@@ -72,16 +76,16 @@ impl DiskLedger {
         self.free_bytes() / 2 < self.kept_bytes()
     }
 
-    /// The space that further moves between groups may take. Half a step stays, with which checkpoints free the originals.
+    /// The space that further moves between groups may take. They are the way out of a full disk, so they may use most of
+    /// what is kept. Half a step stays, with which checkpoints free the originals, and a quarter of the journals' reserve.
     pub fn room_for_moves(&self) -> u64 {
         let unsaved = self.sum(|it| it.changed_bytes + it.saving_bytes);
-        self.free_bytes().saturating_sub(self.kept_bytes().midpoint(unsaved))
+        self.free_bytes().saturating_sub(unsaved + self.step_bytes() / 2 + self.reserve_bytes / 4)
     }
 
     /// Whether moves between groups should wait. Their copies take space long before checkpoints free that of the originals.
     pub fn holds_moves(&self, now: Duration) -> bool {
-        let is_freeing = self.accounts.values().any(|needs| now < needs.busy_until);
-        is_freeing && self.free_bytes() < self.reserve_bytes.max(self.kept_bytes() / 2)
+        self.room_for_moves() == 0 && self.accounts.values().any(|needs| now < needs.busy_until)
     }
 
     /// How much older data a further checkpoint may rewrite. `step_bytes` is the step of its replica.
@@ -140,5 +144,17 @@ mod tests {
             [30, 29, 59, 60].map(|free| ledger.measured(free, 20, second)),
             [false, true, true, false]
         );
+    }
+
+    #[test]
+    fn full_disk_has_room_for_moves_until_checkpoints_need_the_rest() {
+        let (mut ledger, second) = (DiskLedger::default(), Duration::from_secs(1));
+        let busy_until = 2 * second;
+        ledger.accounts.insert(1, DiskNeeds { step_bytes: 16, busy_until, ..DiskNeeds::default() });
+        // The journals of two new groups have taken a segment each.
+        assert!(ledger.measured(24, 32, second));
+        assert_eq!((ledger.room_for_moves(), ledger.holds_moves(second)), (8, false));
+        ledger.measured(16, 32, second);
+        assert_eq!((ledger.holds_moves(second), ledger.room_bytes(16)), (true, 8));
     }
 }

@@ -456,9 +456,6 @@ impl Drop for Cluster {
                 let lines: Vec<&str> = log.lines().collect();
                 let last = lines[lines.len().saturating_sub(30)..].join("\n");
                 eprintln!("== the log of node {} ends with\n{last}", i + 1);
-                if std::env::var("DESCR").is_ok() {
-                    eprintln!("{}", self.describe());
-                }
             }
         }
     }
