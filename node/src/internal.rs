@@ -153,6 +153,7 @@ fn machine(settings: &NodeConfig, look: Sender<()>) -> Machine {
         usage: None,
         on_input: drop,
         memory_bytes: 0,
+        zone: None,
         look,
         admin: Sender::from_fn(refuse),
     }

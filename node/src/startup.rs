@@ -362,6 +362,7 @@ impl<'a> Groups<'a> {
             usage: Some(usage),
             on_input: busy_poll::on_input,
             memory_bytes: site(&resources.extras).memory_bytes,
+            zone: resources.extras.zone.clone(),
             look: gateway_threads::on_this_thread(path.look(newest)),
             admin: admin_calls,
         };

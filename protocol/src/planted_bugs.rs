@@ -440,6 +440,10 @@ pub(crate) mod flaws {
         PartsRunTwice,
         /// Other commands get their replies while only some parts have run.
         KeysNotHeld,
+        /// A group drops the element of a waiter whose node does not take it.
+        ParcelDropped,
+        /// A group keeps an element for its waiter after the node has taken it.
+        ParcelKept,
     }
 
     #[cfg(debug_assertions)]

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
+/// | 21 | XXXXXXXX | news between gateways; its nodes support feature level 9 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -35,7 +36,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(20);
+    pub const NEWEST: Protocol = Protocol(21);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -54,6 +55,8 @@ impl Protocol {
     pub const ARCHIVE: Protocol = Protocol(16);
     /// The first protocol in which replicas take old entries from the spools of others.
     pub const SPOOL: Protocol = Protocol(17);
+    /// The first protocol in which gateways tell each other of their subscribers.
+    pub const NEWS: Protocol = Protocol(21);
 }
 
 impl fmt::Display for Protocol {
@@ -78,6 +81,7 @@ impl fmt::Display for Protocol {
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
+/// | 9 | XXXXXXXX | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -88,7 +92,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(8);
+    pub const NEWEST: FeatureLevel = FeatureLevel(9);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -99,6 +103,8 @@ impl FeatureLevel {
     pub const LOW_COSTS: FeatureLevel = FeatureLevel(7);
     /// The first level at which operations on several groups run in batches.
     pub const SEQUENCER: FeatureLevel = FeatureLevel(8);
+    /// The first level at which blocked clients, subscribers and caches are those of the whole store.
+    pub const CONNECTIONS: FeatureLevel = FeatureLevel(9);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

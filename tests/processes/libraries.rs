@@ -72,3 +72,15 @@ fn newest_clients_work_with_their_caches_and_commands() {
             + &output_of(Command::new("node").arg(script("mjs")).arg(&modules).arg(&address));
     assert_eq!(told, "ok redis-py\nok valkey-glide\nok ioredis\nok node-redis\n");
 }
+
+#[test]
+fn socket_io_servers_at_three_nodes_find_each_other() {
+    let Some(modules) = node_js() else { return };
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/processes/libraries/rooms.mjs");
+    let cluster = Cluster::started_on(Engine::Raft, 3);
+    let nodes = [0, 1, 2].map(|node| cluster.resp(node).to_string());
+    let told = output_of(
+        Command::new("node").arg(script).arg(&modules).arg(cluster.pid(2).to_string()).args(nodes),
+    );
+    assert_eq!(told, "ok a b c\nok a b\nok a b d\n");
+}

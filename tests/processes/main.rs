@@ -17,6 +17,7 @@ mod common;
 mod connections;
 mod copies;
 mod costs;
+mod crowd;
 mod deltas;
 mod demand;
 mod descriptors;

@@ -14,6 +14,7 @@ mod leaders;
 pub(crate) mod listeners;
 mod logins;
 mod masters;
+mod news;
 mod pushes;
 mod remote_listeners;
 pub(crate) mod reports;
@@ -31,9 +32,10 @@ use std::{
 
 use bytes::BytesMut;
 use quorate_clerk::{CallOutcomes, Outcomes};
-use quorate_protocol::{Name, NodeId};
+use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot};
+use quorate_protocol::{Name, NodeId, families::Families};
 use quorate_runtime::{Actor, Context, Sender, internal::busy_nodes};
-use quorate_shardmaster::Configuration;
+use quorate_shardmaster::{Configuration, ShardId};
 use tokio::time::Instant;
 
 use self::{
@@ -44,6 +46,7 @@ use self::{
     leaders::LeaderWatch,
     listeners::{Listeners, Ports},
     masters::Masters,
+    news::Newsroom,
     pushes::Pushes,
     remote_listeners::RemoteListeners,
     reports::Reports,
@@ -57,7 +60,7 @@ pub use self::{
     timer::Timer,
 };
 use crate::{
-    ClusterStatus, ConnectionId, HttpSink, KnownUsers, Message, NodeInfo, Seq, SocketThreads,
+    ClusterStatus, ConnectionId, Feed, HttpSink, KnownUsers, Message, NodeInfo, Seq, SocketThreads,
 };
 
 /// The gateway's actor.
@@ -76,6 +79,9 @@ pub struct Gateway {
     reports: Reports,
     users: UserSync,
     blocked: BlockedClients,
+    /// The blocked clients that were disconnected during this message.
+    closed_blocked: Vec<ConnectionId>,
+    news: Newsroom,
     pushes: Pushes,
     caches: Caches,
     remote_listeners: RemoteListeners,
@@ -116,6 +122,8 @@ pub fn gateway(
         reports: Reports::new(config.counts.clone(), Instant::now()),
         users: UserSync::default(),
         blocked: BlockedClients::default(),
+        closed_blocked: vec![],
+        news: Newsroom::default(),
         pushes: Pushes::default(),
         caches: Caches::default(),
         remote_listeners: RemoteListeners::default(),
@@ -178,9 +186,15 @@ impl Gateway {
         self.config.counts.totals.waiting_clients.store(waiting, Relaxed);
     }
 
-    /// Has the waiting clients checked after the queued messages, each of which may make room.
-    fn admit_soon(&self, ctx: &mut Context<Self>) {
-        if self.requests.admission.waiting() > 0 {
+    /// Ends a message or a timer. Has the waiting clients checked after the queued messages, each of which may make room.
+    fn settle(&mut self, ctx: &mut Context<Self>) {
+        self.sweep();
+        for id in std::mem::take(&mut self.closed_blocked) {
+            self.update_blocked(id, ctx);
+        }
+        self.serve_blocked(ctx);
+        self.news.set_waiters(self.blocked.has_rosters());
+        if self.requests.admission.waiting() > 0 || self.news.is_due() {
             ctx.request_flush();
         }
     }
@@ -247,7 +261,14 @@ impl Gateway {
 
     /// Drops the remaining state of disconnected clients, and updates the gauges.
     fn sweep(&mut self) {
-        self.clients.take_closed().for_each(|id| self.caches.forget(id));
+        for id in self.clients.take_closed() {
+            self.caches.forget(id);
+            self.closed_blocked.extend(self.blocked.has(id).then_some(id));
+        }
+        self.clients
+            .ended_subscriptions
+            .drain(..)
+            .for_each(|subject| self.news.on_changed(subject));
         self.info.gauges.blocked_clients = self.blocked.len();
         self.info.gauges.tracking_clients = self.caches.clients();
         self.info.gauges.tracked_keys = self.caches.keys();
@@ -259,6 +280,9 @@ impl Gateway {
     fn read_requests(&mut self, id: ConnectionId, ctx: &mut Context<Self>) -> Option<bool> {
         let mut has_side_effects = !self.info.monitors.is_empty();
         let is_overfull = self.clients.is_overfull(&self.info);
+        if self.clients.awaits_peers(id) {
+            return Some(self.clients.get(&id)?.connection.has_side_effects());
+        }
         loop {
             let client = self.clients.get_mut(&id)?;
             if client.connection.has_requests() {
@@ -296,6 +320,7 @@ impl Gateway {
             if let Some(former) = current.take_if(|former| *former != id) {
                 self.advance(former, ctx);
             }
+            self.withdraw_if_gone(id, &outcome, ctx);
             match self.clients.get_mut(&id) {
                 Some(client) => {
                     client.connection.complete(seq, outcome);
@@ -314,8 +339,8 @@ impl Gateway {
         self.clients.values_mut().for_each(|client| client.connection.abandon());
         let effect = self.users.on_clerk_started(&self.info, &mut self.clients);
         self.sync_users([effect], ctx);
-        self.blocked.forget_questions();
         self.advance_all(ctx);
+        self.forget_questions(ctx);
         self.ask_for_blocked(ctx);
     }
 
@@ -325,6 +350,11 @@ impl Gateway {
             // The link may have lost relayed changes.
             self.invalidate_all(ctx);
         }
+        match is_up {
+            true => self.news.greet(node, &self.info.channels),
+            false => self.news.on_link_down(node, &mut self.info.channels),
+        }
+        self.spread_news(ctx);
         if is_up {
             self.info.access.on_peer_up();
             // Either node may have restarted and lost the other's scripts.
@@ -345,13 +375,37 @@ impl Gateway {
     }
 
     fn on_configured(&mut self, configuration: Arc<Configuration>, ctx: &mut Context<Self>) {
-        let former = self.info.topology.configuration().number;
+        let former = self.info.topology.configuration().clone();
         self.remote_listeners.remember(&self.info.topology);
         self.info.on_configured(configuration);
-        if self.info.topology.configuration().number != former {
+        let (now, families) =
+            (self.info.topology.configuration().clone(), self.info.topology.families.clone());
+        if now.number != former.number {
             // Other nodes may have served keys that this node considered its own.
-            self.invalidate_all(ctx);
+            let place = |of: &Configuration, slot: u16| {
+                let group = of.owner(ShardId::of_slot(slot, of.shards().max(1)))?;
+                Some((group, of.groups.get(&group)?.contains(&ctx.name().node)))
+            };
+            let has_moved = |slot| place(&former, slot) != place(&now, slot);
+            let moved = Vec::from_iter(
+                (0..HASH_SLOT_COUNT).map(|slot| self.caches.clients() > 0 && has_moved(slot)),
+            );
+            self.invalidate_moved(
+                |key| moved[usize::from(HashSlot::among(&families, key).number())],
+                ctx,
+            );
             self.listen_to_changes(ctx);
+        }
+    }
+
+    fn on_families(&mut self, families: Arc<Families>, ctx: &mut Context<Self>) {
+        let former = std::mem::replace(&mut self.info.topology.families, families.clone());
+        if former.epoch() != families.epoch() {
+            // The reports of moves were read with the former hash slots.
+            self.invalidate_moved(
+                |key| HashSlot::among(&former, key) != HashSlot::among(&families, key),
+                ctx,
+            );
         }
     }
 
@@ -414,6 +468,13 @@ impl Actor for Gateway {
         self.update_time(ctx);
         let peers = self.info.topology.peers().to_vec();
         self.info.topology.expect_links(&peers, self.info.now_us);
+        let life = ctx.rng().number();
+        (self.info.topology.life, self.news) = (Some(life), Newsroom::new(life));
+        peers
+            .iter()
+            .filter(|peer| peer.alive)
+            .for_each(|peer| self.news.greet(peer.node, &self.info.channels));
+        self.spread_news(ctx);
         let (totals, http) = (self.config.counts.totals(), self.http.as_ref());
         if let Some(ports) = &self.ports
             && let Err(error) =
@@ -462,10 +523,13 @@ impl Actor for Gateway {
             Message::Peer(node, is_up) => self.on_peer(node, is_up, ctx),
             Message::Status(status) => self.on_status(&status, ctx),
             Message::Leading(node, groups) => self.info.topology.on_leading(node, &groups),
-            Message::Families(families) => self.info.topology.families = families,
+            Message::Families(families) => self.on_families(families, ctx),
             Message::Counted(keys) => self.info.replicas.on_counted(keys),
             Message::Changed(changes) => self.on_changes(from.group, changes, ctx),
             Message::Listening(node) => self.on_listening(node, ctx),
+            Message::Relaying(Feed { news: Some(news), .. }) => {
+                self.on_news(from.node.machine(), &news, ctx)
+            }
             Message::Relaying(feed) => {
                 if self.caches.feeds.on_report(from.node.machine(), feed, self.info.now_us) {
                     self.invalidate_all(ctx);
@@ -474,7 +538,7 @@ impl Actor for Gateway {
             }
             Message::Relayed { publications, keys, has_more } => {
                 self.caches.feeds.on_relayed(from.node.machine());
-                self.notify(&publications, &keys, has_more, ctx)
+                self.on_relayed(publications, &keys, has_more, ctx)
             }
             Message::Managed(id, token, managed) => {
                 if let Some(client) = self.clients.get_mut(&id) {
@@ -512,7 +576,7 @@ impl Actor for Gateway {
             }
             self.write_pushes_soon(ctx);
         }
-        self.admit_soon(ctx);
+        self.settle(ctx);
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
@@ -520,6 +584,7 @@ impl Actor for Gateway {
             self.update_time(ctx);
             self.admit_waiting(ctx);
         }
+        self.flush_news(ctx);
         self.requests.flush(ctx);
         for id in self.pushes.take_unwritten(&mut self.clients) {
             self.write_pushed(id, ctx);
@@ -533,7 +598,7 @@ impl Actor for Gateway {
                 self.info.pause = None;
                 self.advance_all(ctx);
             }
-            Timer::Unblock => self.unblock(ctx),
+            Timer::Unblock => self.blocked.on_timer(self.info.now_us),
             Timer::Change => {
                 let effects = self.users.on_timer(&self.info, &mut self.clients, ctx.now());
                 self.sync_users(effects, ctx);
@@ -542,7 +607,11 @@ impl Actor for Gateway {
                 if self.closes_at.is_some() {
                     self.advance_all(ctx);
                 }
+                self.blocked.look(&self.info);
                 self.ask_for_blocked(ctx);
+                self.look_at_peers(ctx);
+                let invalidations = self.caches.expire_scripts(&self.clients);
+                self.invalidate(invalidations, ctx);
                 self.clients.look(&mut self.info, ctx.now());
                 self.sweep();
                 // This runs without clients too, so a new client's INFO is current.
@@ -554,6 +623,6 @@ impl Actor for Gateway {
                 self.confirm_listeners(ctx);
             }
         }
-        self.admit_soon(ctx);
+        self.settle(ctx);
     }
 }

@@ -16,6 +16,7 @@ mod pending;
 mod reply_queue;
 mod side_effects;
 mod submission;
+mod tracked_reads;
 mod watching;
 
 use std::collections::VecDeque;
@@ -27,6 +28,7 @@ use quorate_kvserver::{
 };
 use quorate_shardmaster::Reply as ShardmasterReply;
 
+pub(crate) use self::tracked_reads::Read;
 use self::{
     pending::{Pending, Responder, changes_users, lost, of_reads},
     reply_queue::ReplyQueue,
@@ -64,8 +66,8 @@ pub struct Connection {
     replies: ReplyQueue,
     /// A request that has been decoded, but must wait for others (GATEWAY-2) or for admission (GATEWAY-10).
     held: Option<(Work, Pending)>,
-    /// The keys that the held request reads, if the client tracks them.
-    held_reads: Vec<Key>,
+    /// What the held request reads, if the client tracks that.
+    held_reads: Vec<Read>,
     /// Further requests must wait for an outcome, such as that of EXEC after WATCH, or of CLIENT LIST.
     awaits: bool,
     /// The command in flight, if it blocks when it finds no data.
@@ -85,7 +87,7 @@ pub struct Connection {
     /// The connection reads no more requests.
     ending: bool,
     /// Tracked reads that the gateway has not taken yet.
-    reads: Vec<(Seq, Vec<Key>)>,
+    reads: Vec<(Seq, Read)>,
     /// Completed commands for the gateway's statistics and slow log.
     answered: Vec<Completion>,
     slow: Vec<SlowCommand>,
@@ -200,9 +202,7 @@ impl Connection {
                     break;
                 }
                 let seq = self.replies.push_pending(pending);
-                if !self.held_reads.is_empty() {
-                    self.reads.push((seq, std::mem::take(&mut self.held_reads)));
-                }
+                self.reads.extend(self.held_reads.drain(..).map(|read| (seq, read)));
                 submissions.push(Submission { seq, work });
             }
             self.pass_exec();
@@ -292,12 +292,17 @@ impl Connection {
         };
         self.replies.count_keys(command, &answer);
         if matches!(answer, Value::Telling(..)) {
-            self.replies.hold_messages(seq, answer.take_published());
+            self.take_effects(seq, &mut answer);
         }
         // Earlier commands of the pipeline may complete while the blocking one is in flight.
         if let Some(mut waiting) = self.may_wait.take_if(|_| may_block) {
-            if !self.ending && waiting.goes_on_after(&answer) {
-                return self.waiting = Some((seq, waiting));
+            if waiting.goes_on_after(&answer) {
+                if !self.ending {
+                    return self.waiting = Some((seq, waiting));
+                }
+                if matches!(answer, Value::Push(_)) {
+                    answer = quorate_kvserver::commands::NOTHING;
+                }
             }
             self.awaits = false;
         }
@@ -329,14 +334,10 @@ impl Connection {
         self.replies.is_answered(seq)
     }
 
-    /// The last request that waits for an answer, if any does.
-    pub(crate) fn last_open(&self) -> Option<Seq> {
-        self.replies.last_open()
-    }
-
-    /// Removes all of the client's subscriptions.
+    /// Removes all subscriptions of a client that is gone.
     pub(crate) fn unsubscribe(&mut self) {
         self.session.subscriptions.clear();
+        self.ending = true;
     }
 
     /// Queues a push message. RESP2 cannot distinguish it from a reply, so it must follow the
@@ -352,12 +353,14 @@ impl Connection {
             self.awaits = false;
             if !is_done {
                 let session = &mut self.session;
-                (session.database, session.protocol, session.identity) = *before;
+                let subscriptions;
+                (session.database, session.protocol, session.identity, subscriptions) = *before;
+                session.subscriptions = subscriptions;
                 session.outbox.own_calls.clear();
             }
         }
         let mut answer = shape.answer(outcome);
-        self.replies.hold_messages(seq, answer.take_published());
+        self.take_effects(seq, &mut answer);
         answer
     }
 
@@ -514,6 +517,11 @@ impl Connection {
         self.replies.flush();
     }
 
+    /// Whether it reads no more requests.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.ending
+    }
+
     /// Whether every request that has arrived has its reply, and no transaction is open.
     pub(crate) fn is_idle(&self) -> bool {
         let is_held = self.held.is_some() || self.again.is_some();
@@ -570,7 +578,7 @@ impl Connection {
         let mut begun = begun.unwrap_or_else(|| CommandStart::new(&args, node));
         let released = self.session.outbox.published.len();
         self.session.has_outstanding = self.replies.has_outstanding();
-        let action = cmd::read(args, &mut self.session, node);
+        let mut action = cmd::read(args, &mut self.session, node);
         let published = self.session.outbox.published.drain(released..).collect();
         self.replies.hold_messages(self.replies.next_seq(), published);
         begun.command = self.session.last_command;
@@ -578,7 +586,7 @@ impl Connection {
         if self.session.replies == Replies::SkipThis {
             self.session.replies = Replies::On;
         }
-        self.held_reads = self.tracked_reads(&action);
+        self.held_reads = self.tracked_reads(&mut action, node);
         let (work, responder, footprint, bytes) = match action {
             Action::Answer(value) => return self.answer_now(begun.command, &value, silent),
             Action::Each(values) => {
@@ -604,11 +612,14 @@ impl Connection {
             }
             Action::Close => return self.ending = true,
             Action::Operate { mut op, shape } => {
-                self.may_wait = BlockingCall::of(&op, node);
+                self.may_wait = BlockingCall::of(&op, self.session.id, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
                 let links = (awaits && !silent).then(|| self.chain(&mut op, node)).flatten();
                 self.may_wait.take_if(|_| links.is_some());
+                if let Some(join) = self.may_wait.as_ref().and_then(BlockingCall::join) {
+                    op = join;
+                }
                 let (footprint, bytes) = (Footprint::of(&op), op.weight());
                 (
                     Work::Operate(op),
@@ -658,21 +669,6 @@ impl Connection {
             begun,
         };
         self.held = Some((work, pending));
-    }
-
-    /// Returns the keys to track for an action. CLIENT CACHING applies to one command or one
-    /// transaction.
-    fn tracked_reads(&mut self, action: &Action) -> Vec<Key> {
-        let Some(tracking) = &mut self.session.tracking else { return vec![] };
-        let reads = match action {
-            Action::Operate { op, .. } if tracking.counts_reads() => {
-                op.keys_read().cloned().collect()
-            }
-            _ => vec![],
-        };
-        tracking.is_exception &=
-            self.session.last_command == "client|caching" || self.session.transaction.is_some();
-        reads
     }
 }
 

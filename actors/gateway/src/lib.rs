@@ -54,6 +54,7 @@
 mod access_log;
 mod actor;
 mod admission;
+mod attachments;
 mod bottleneck;
 mod channels;
 mod client_memory;

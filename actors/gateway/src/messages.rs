@@ -112,7 +112,7 @@ pub enum Message {
     /// From another gateway, every second: its node leads these groups. A node without a replica of a group has no other
     /// way to know the leader.
     Leading(NodeId, Vec<GroupId>),
-    /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node.
+    /// From another gateway, in answer to [`Message::Listening`]: what it has relayed to this node. Or else news of its clients.
     Relaying(Feed),
     /// From the debug endpoints: requests the users, for a login on the client port. At most one is in flight.
     #[serde(skip)]
@@ -129,6 +129,9 @@ pub struct Feed {
     pub messages: u64,
     /// The groups whose changes are all relayed from now on.
     pub groups: Vec<GroupId>,
+    /// News of the sender's clients, in place of all the above.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) news: Option<Bytes>,
 }
 
 /// The status of this node's replicas.
@@ -261,6 +264,7 @@ impl quorate_runtime::WireMessage for Message {
         match self {
             Message::UsersChanged { .. } | Message::UsersKnown { .. } => Protocol::USERS,
             Message::Listening(_) | Message::Relayed { .. } => Protocol::GROWTH,
+            Message::Relaying(Feed { news: Some(_), .. }) => Protocol::NEWS,
             Message::Leading(..) | Message::Relaying(_) => Protocol::ONE_STORE,
             _ => Protocol::MESSAGES,
         }
@@ -310,6 +314,9 @@ impl fmt::Display for Message {
             Message::UsersKnown { node, change } => write!(f, "UsersKnown {node} {change}"),
             Message::Changed(Some(changes)) => write!(f, "Changed {} events", changes.events.len()),
             Message::Leading(node, groups) => write!(f, "Leading {node} {} groups", groups.len()),
+            Message::Relaying(Feed { news: Some(news), .. }) => {
+                write!(f, "Relaying news, {} bytes", news.len())
+            }
             Message::Relaying(feed) => write!(f, "Relaying {} groups", feed.groups.len()),
             Message::Listening(node) => write!(f, "Listening {node}"),
             Message::Relayed { keys, .. } => write!(f, "Relayed {} keys", keys.len()),

@@ -17,7 +17,9 @@ pub use self::{
     replicas::ReplicaSummary,
     topology::{Member, Topology},
 };
+use crate::channels::Census;
 use crate::{Channels, ClusterStatus, CommandStats, Counters, Pause, Rates, Scripts, Settings};
+use quorate_kvserver::internal::Owner;
 
 /// How to handle a key whose leader is another node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -153,6 +155,40 @@ impl NodeInfo {
             }
             None => replicas.shardmaster_level >= Some(FeatureLevel::SEQUENCER),
         }
+    }
+
+    /// Whether blocked clients, caches and settings are those of the whole store.
+    pub(crate) fn shares_connections(&self) -> bool {
+        match self.replicas.groups().next() {
+            Some(_) => self.replicas.have_level(FeatureLevel::CONNECTIONS),
+            None => self.replicas.shardmaster_level >= Some(FeatureLevel::CONNECTIONS),
+        }
+    }
+
+    /// This gateway's name in attachments, if all groups can read those.
+    pub(crate) fn owner(&self) -> Option<Owner> {
+        // The groups of a store that is sharded by hand raise their levels one by one.
+        let may_lag = self.is_sharded() && self.topology.may_have_older_peer;
+        let life = self.topology.life.filter(|_| self.shares_connections() && !may_lag)?;
+        Some(Owner { node: self.topology.own().node.0, life })
+    }
+
+    /// The subscribers that clients count. A node of Redis Cluster counts only its own.
+    pub(crate) fn subscribers(&self) -> Census<'_> {
+        self.channels.census(!self.redirects())
+    }
+
+    /// Whether a client of this node may get a keyspace event.
+    pub(crate) fn hears_key_events(&self) -> bool {
+        match self.access.users().event_classes() {
+            Some(classes) => classes.sends_any() && self.channels.may_match_key_events(),
+            None => self.channels.hear_key_events(),
+        }
+    }
+
+    /// The seconds after which an idle connection is closed, or 0.
+    pub(crate) fn idle_s_max(&self) -> u64 {
+        self.settings.idle_s_max.max(self.access.users().idle_s_max())
     }
 
     /// The local groups that have no known leader.

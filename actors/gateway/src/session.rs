@@ -59,7 +59,7 @@ pub struct Session {
     /// The database that it has selected.
     pub database: Database,
     /// The state to restore if the pending EXEC fails.
-    pub(crate) before_exec: Option<Box<(Database, Protocol, Identity)>>,
+    pub(crate) before_exec: Option<Box<(Database, Protocol, Identity, Subscriptions)>>,
     /// The time of day of its last command, in microseconds since 1970.
     pub(crate) asked_us: u64,
     /// Its last command, and when it came, in microseconds since 1970.
@@ -104,6 +104,8 @@ pub(crate) struct Outbox {
     pub(crate) monitor_lines: Vec<String>,
     /// The scripts that the connection has loaded.
     pub(crate) scripts: Vec<Bytes>,
+    /// Whether it has flushed the scripts, before it loaded those.
+    pub(crate) flushes_scripts: bool,
     /// The master names that the connection has asked for.
     pub(crate) masters: Vec<Bytes>,
     /// Gateway calls from a transaction. They run once EXEC has taken effect.
@@ -118,6 +120,7 @@ impl Outbox {
         !(self.published.is_empty()
             && self.monitor_lines.is_empty()
             && self.scripts.is_empty()
+            && !self.flushes_scripts
             && self.masters.is_empty()
             && self.own_calls.is_empty())
     }

@@ -1,8 +1,11 @@
 //! Blocking commands and their deadlines.
 
-use quorate_kvserver::{Op, RedisCall, Value, commands};
+use quorate_kvserver::{
+    Op, RedisCall, Value, commands,
+    internal::{Notice, RosterId, Ticket, Waiting, waiters},
+};
 
-use crate::NodeInfo;
+use crate::{NodeInfo, attachments::with_waiting};
 
 /// A blocking command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +14,12 @@ pub(crate) struct BlockingCall {
     /// The deadline in microseconds since 1970; `None` blocks indefinitely.
     pub(crate) until_us: Option<u64>,
     last_attempt: Option<Found>,
+    /// `None` if no group can queue it.
+    pub(crate) ticket: Option<Ticket>,
+    /// Its place among the waiters of its keys.
+    pub(crate) rank: u64,
+    /// `Some` while a group has queued it.
+    pub(crate) roster: Option<RosterId>,
 }
 
 /// What an attempt found that left its client blocked.
@@ -21,16 +30,31 @@ enum Found {
 }
 
 impl BlockingCall {
-    pub(crate) fn of(op: &Op, node: &NodeInfo) -> Option<BlockingCall> {
+    pub(crate) fn of(op: &Op, client: u64, node: &NodeInfo) -> Option<BlockingCall> {
         let Op::Redis(call) = op else { return None };
         call.command().filter(|command| command.may_wait)?;
         let wait_us = commands::waits_us(&call.args)?;
         let until_us = (wait_us > 0).then(|| node.now_us.saturating_add(wait_us));
-        Some(BlockingCall { call: call.clone(), until_us, last_attempt: None })
+        let owner = node.owner().filter(|_| waiters::kind(call).is_some());
+        let ticket = owner.map(|owner| Ticket { owner, client, number: call.unix_us });
+        let (call, rank) = (call.clone(), call.unix_us);
+        Some(BlockingCall { call, until_us, last_attempt: None, ticket, rank, roster: None })
+    }
+
+    /// The first attempt, if the command has a ticket.
+    pub(crate) fn join(&self) -> Option<Op> {
+        self.ticket.map(|ticket| with_waiting(self.call.clone(), Waiting::Join(ticket)))
     }
 
     /// Whether the client is blocked after an attempt with this reply.
     pub(crate) fn goes_on_after(&mut self, reply: &Value) -> bool {
+        let was_queued = self.roster.take().is_some();
+        if let Some(Notice::Queued { roster, rank, .. }) =
+            self.ticket.and_then(|_| Notice::of(reply))
+        {
+            (self.roster, self.rank) = (Some(roster), rank);
+            return true;
+        }
         if !matches!(reply, Value::Error(text) if text.starts_with(b"WRONGTYPE")) {
             self.last_attempt = Some(Found::Nothing);
             return commands::goes_on_waiting(&mut self.call, reply);
@@ -38,6 +62,7 @@ impl BlockingCall {
         // A key may change its type just before a retry. Redis leaves the client blocked then.
         let name = self.call.command().map(|command| command.name);
         match (self.last_attempt.replace(Found::WrongType), name) {
+            _ if was_queued => false,
             (None, _) | (_, Some("xreadgroup")) => false,
             // The source was a list again between the two attempts, so the destination is at fault.
             (Some(Found::WrongType), Some("blmove" | "brpoplpush")) => false,

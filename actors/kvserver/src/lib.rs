@@ -71,6 +71,7 @@ mod sessionless;
 mod shards;
 mod storage;
 mod store;
+mod waiters;
 
 pub use actor::KvServer;
 pub use encoding::translated;
@@ -113,5 +114,10 @@ pub mod internal {
         divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
         glance::{Sight, Sights, glance, is_glance},
         long_replies::may_have_long_reply,
+        waiters::Notice,
+    };
+    pub use quorate_redis::internal::{
+        Attachment, EventClasses, Mark, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting,
+        take_reads, waiters,
     };
 }

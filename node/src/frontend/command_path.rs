@@ -66,6 +66,7 @@ pub(crate) struct Machine {
     pub(crate) usage: Option<fn() -> Usage>,
     pub(crate) on_input: fn(ConnectionId),
     pub(crate) memory_bytes: u64,
+    pub(crate) zone: Option<String>,
     /// Calls [`CommandPath::look`] on the thread of the replicas.
     pub(crate) look: Sender<()>,
     pub(crate) admin: Sender<(Manage, Sender<MembershipOutcome>)>,
@@ -155,10 +156,11 @@ impl CommandPath {
         counts: Counts,
     ) -> impl FnOnce() -> Wiring + Send {
         let CommandPath { settings, name, clerk, gateway, replicas, members, .. } = self;
-        let info = NodeInfo {
+        let mut info = NodeInfo {
             access: AccessControl::new(machine.users, settings.protected_mode == Some(true)),
             ..node_info(&members.peer_directory(), &describe(&settings, &self.reachable))
         };
+        info.topology.set_zone(machine.zone);
         let peers = Peers::new(gateway.clone(), self.transport);
         let others = Sender::from_fn(move |from, (to, message): (Option<NodeId>, ToGateway)| {
             let machines = members.peer_directory().machines().into_iter();

@@ -28,10 +28,12 @@
 //! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot.
 //! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed since.
 
+mod attachment;
 mod call;
 pub mod commands;
 mod delta;
 mod deprecated;
+mod event_classes;
 mod hash_slot;
 mod keyspace;
 mod limits;
@@ -78,5 +80,15 @@ pub use value::{Publication, Value};
 /// What only Quorate's own crates need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::store::{PREFETCH_KEYS_MAX, key_hash::hash};
+    pub use crate::{
+        attachment::{Attachment, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting},
+        commands::waiters,
+        event_classes::EventClasses,
+        store::{
+            PREFETCH_KEYS_MAX,
+            changes::{Mark, Touched},
+            key_hash::hash,
+        },
+        value::take_reads,
+    };
 }

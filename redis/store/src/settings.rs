@@ -1,9 +1,12 @@
 //! The settings of the whole store, other than its memory limit. They travel with the users, as lines of text.
 
-use crate::{Database, Numbering, users::CLUSTER_COMMANDS};
+use crate::{Database, Numbering, event_classes::EventClasses, users::CLUSTER_COMMANDS};
 
 /// The name of the line that has the [`Numbering`].
 const SWAPPED: &str = "swapped";
+
+/// The name of the seconds after which an idle connection is closed.
+pub(crate) const TIMEOUT: &str = "timeout";
 
 /// A setting that is a number. Another value than its default requires feature level 7.
 pub(crate) struct Number {
@@ -37,6 +40,9 @@ pub(crate) struct Settings {
     /// In the order of [`NUMBERS`].
     pub(crate) numbers: [u64; NUMBERS.len()],
     pub(crate) numbering: Numbering,
+    /// `None` until a client sets them. Requires feature level 9, like the next field.
+    pub(crate) event_classes: Option<EventClasses>,
+    pub(crate) idle_s_max: u64,
 }
 
 impl Default for Settings {
@@ -45,6 +51,8 @@ impl Default for Settings {
             hides_cluster: false,
             numbers: NUMBERS.map(|it| it.default),
             numbering: Numbering::default(),
+            event_classes: None,
+            idle_s_max: 0,
         }
     }
 }
@@ -54,7 +62,11 @@ impl Settings {
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let changed = NUMBERS.iter().zip(self.numbers).filter(|(it, value)| *value != it.default);
         let numbers = changed.map(|(it, value)| format!("{} {value}", it.name));
-        self.hides_cluster.then(|| format!("{CLUSTER_COMMANDS} no")).into_iter().chain(numbers)
+        let events =
+            self.event_classes.map(|it| format!("{} {}", EventClasses::SETTING, it.letters()));
+        let timeout = (self.idle_s_max > 0).then(|| format!("{TIMEOUT} {}", self.idle_s_max));
+        let cluster = self.hides_cluster.then(|| format!("{CLUSTER_COMMANDS} no"));
+        cluster.into_iter().chain(numbers).chain(events).chain(timeout)
     }
 
     /// The line of the numbering, if there has been a swap.
@@ -69,6 +81,10 @@ impl Settings {
         match std::str::from_utf8(line).ok()?.split_once(' ')? {
             (CLUSTER_COMMANDS, "no") => self.hides_cluster = true,
             (SWAPPED, text) => self.numbering = Numbering::from_text(text)?,
+            (TIMEOUT, text) => self.idle_s_max = text.parse().ok()?,
+            (EventClasses::SETTING, text) => {
+                self.event_classes = Some(EventClasses::parse(text.as_bytes()).ok()?)
+            }
             (name, text) => {
                 let at = NUMBERS.iter().position(|it| it.name == name)?;
                 let is_valid = |value: &u64| (NUMBERS[at].least..=NUMBERS[at].most).contains(value);

@@ -53,6 +53,23 @@ pub enum Value {
     Telling(Box<Value>, Vec<Publication>),
 }
 
+/// Wraps a script's reply and messages in a further [`Value::Telling`], whose channels are the keys that it has read.
+pub(crate) fn with_reads(answer: Value, keys: impl IntoIterator<Item = Bytes>) -> Value {
+    let answer = match answer {
+        Value::Telling(..) => answer,
+        answer => Value::Telling(Box::new(answer), vec![]),
+    };
+    let read = |channel| Publication { channel, message: Bytes::new(), is_of_shard: false };
+    Value::Telling(Box::new(answer), keys.into_iter().map(read).collect())
+}
+
+/// Takes the keys that a script has read from its reply, if that names them.
+pub fn take_reads(reply: &mut Value) -> Option<Vec<Bytes>> {
+    let is_wrapped =
+        matches!(reply, Value::Telling(inner, _) if matches!(**inner, Value::Telling(..)));
+    is_wrapped.then(|| reply.take_published().into_iter().map(|read| read.channel).collect())
+}
+
 /// No command returns NaN.
 impl Eq for Value {}
 

@@ -38,8 +38,9 @@ const PYTHON: [&str; 20] = [
 const ARQ: [&str; 2] = ["arq==0.28.0", "redis==5.3.1"];
 const GLIDE: [&str; 1] = ["valkey-glide==2.6.2"];
 /// The Node.js packages under test.
-const NODE_JS: [&str; 15] = [
+const NODE_JS: [&str; 16] = [
     "@keyv/redis@5.1.6",
+    "@socket.io/redis-adapter@8.3.0",
     "@socket.io/redis-streams-adapter@0.3.1",
     "bee-queue@2.0.0",
     "bull@4.16.5",

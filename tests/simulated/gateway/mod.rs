@@ -2,11 +2,13 @@
 
 mod batches;
 mod dead_group;
+mod listeners;
 mod order;
 mod overload;
 mod shrinking;
 mod slow_reader;
 mod time_to_live;
+mod waiters;
 
 use std::{pin::Pin, time::Duration};
 

@@ -1,77 +1,132 @@
 //! Clients blocked in BLPOP and similar commands.
 //!
-//! A command that finds no data is queued behind identical commands. Each queue has one readiness
-//! query pending at a replica, which replies as soon as there is data. The clients then retry in
-//! order until one finds nothing. So each element is popped through the log, by exactly one client.
+//! A group queues a command whose keys it has, and serves it. The gateway polls its roster there, and takes the replies. Any
+//! other command waits in `polled.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+mod polled;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_clerk::Outcome;
-use quorate_kvserver::{Database, Op, RedisCall, Reply, Value, commands};
+use quorate_kvserver::{
+    Key, Op, RedisCall, Reply, Value, commands,
+    internal::{Notice, Owner, RosterId, Ticket, Waiting},
+};
 
+use self::polled::{Polled, QueueKey};
 use super::client::Clients;
-use crate::{ConnectionId, GatewayCall, Seq, waiting::BlockingCall};
+use crate::{
+    ConnectionId, GatewayCall, NodeInfo, Seq, attachments::with_waiting, waiting::BlockingCall,
+};
 
-/// The connection id under which the gateway receives replies to readiness queries. No client has
-/// this id.
+/// The connection id under which the gateway receives the answers to its questions. No client has this id.
 pub(super) const OWN: ConnectionId = ConnectionId(u64::MAX - 1);
 
-/// Identifies a queue: the command's database and its arguments without the timeout.
-pub(super) type QueueKey = (Database, Vec<Bytes>);
+/// A roster is renewed at this interval, which is well within its lease.
+const RENEW_US: u64 = 1_500_000;
 
-/// Clients blocked on the same command.
+/// A client and its request.
+type Request = (ConnectionId, Seq);
+
+struct Blocked {
+    seq: Seq,
+    call: BlockingCall,
+    /// It rises with each client that blocks.
+    arrival: u64,
+    state: State,
+}
+
+enum State {
+    Waits,
+    /// Its command is in flight.
+    Tries,
+    /// It gets this reply unless its group has served it. The sender of CLIENT UNBLOCK waits for that.
+    Leaves(Value, Option<Request>),
+}
+
+/// The commands that one group has queued.
 #[derive(Default)]
-struct Queue {
-    /// In arrival order.
-    waiting: VecDeque<(ConnectionId, Seq, BlockingCall)>,
-    /// The id of the pending readiness query.
-    pending_query: Option<u64>,
-    /// The client that is retrying.
-    trying: Option<ConnectionId>,
-    /// The keys that have data. Empty means any key.
-    ready: Vec<Bytes>,
+struct Roster {
+    members: BTreeSet<ConnectionId>,
+    is_polled: bool,
+    /// The number of the last parcel that was announced.
+    seen: u64,
+}
+
+/// What an answer is for.
+enum Question {
+    Ready(QueueKey),
+    Parcels(RosterId),
+    Stay(Ticket),
+    Leave(Ticket),
+    GiveBack,
 }
 
 /// What the gateway must do for the blocked clients.
 pub(super) enum Effect {
-    /// Send this readiness query to the clerk, under this id.
+    /// Send a read that waits, under this id.
     Ask(u64, Op),
+    /// Send a write, under this id.
+    Tell(u64, Op),
     /// Call [`BlockedClients::retry`] if the users are fresh.
-    Retry(QueueKey),
+    Retry,
     /// Submit a client's command again.
-    Submit(ConnectionId, Seq, Op),
+    Submit(Request, Op),
+    /// End a client's wait with this reply.
+    End(ConnectionId, Value),
+    /// Tell the sender of CLIENT UNBLOCK whether it has ended a wait.
+    Unblocked(Request, bool),
     /// Call [`BlockedClients::on_timer`] at this time, in microseconds since 1970.
     Wake(u64),
-}
-
-/// All blocked clients.
-#[derive(Default)]
-pub(super) struct BlockedClients {
-    queues: BTreeMap<QueueKey, Queue>,
-    /// The command of each blocked or retrying client, and its queue.
-    clients: BTreeMap<ConnectionId, (Seq, QueueKey)>,
-    /// The readiness queries in flight, by id.
-    questions: BTreeMap<u64, QueueKey>,
-    last_question: u64,
-    /// The earliest timeout, for which the timer is set.
-    until_us: Option<u64>,
-    /// CLIENT UNBLOCK calls whose target still has its command in flight.
-    unblocking: Vec<UnblockRequest>,
 }
 
 /// CLIENT UNBLOCK and its caller.
 pub(super) struct UnblockRequest {
     pub(super) client: ConnectionId,
-    pub(super) caller: (ConnectionId, Seq),
+    pub(super) caller: Request,
     pub(super) call: GatewayCall,
 }
 
+/// All blocked clients.
+#[derive(Default)]
+pub(super) struct BlockedClients {
+    clients: BTreeMap<ConnectionId, Blocked>,
+    /// Of those that wait.
+    deadlines: BTreeSet<(u64, ConnectionId)>,
+    rosters: BTreeMap<RosterId, Roster>,
+    renewed_us: u64,
+    /// The commands that have parcels.
+    served: BTreeSet<Ticket>,
+    polled: Polled,
+    questions: BTreeMap<u64, Question>,
+    /// It numbers arrivals and questions.
+    last_number: u64,
+    /// The clients that are gone, but that their groups may still serve.
+    giving_back: u64,
+    /// CLIENT UNBLOCK calls whose target still has its command in flight.
+    unblocking: Vec<UnblockRequest>,
+    effects: Vec<Effect>,
+}
+
+/// A request to the group of a key. The command only leads it there.
+fn note(key: &Key, request: Waiting) -> Op {
+    let call = RedisCall::new(vec![Bytes::from_static(b"exists"), key.clone()]);
+    with_waiting(RedisCall { is_read: matches!(request, Waiting::Poll(..)), ..call }, request)
+}
+
+fn first_key(call: &BlockingCall) -> Key {
+    call.call.keys().next().cloned().unwrap_or_default()
+}
+
+/// The notice in an outcome.
+pub(super) fn notice(outcome: &Outcome) -> Option<Notice> {
+    if let Outcome::Done(Reply::Redis(reply)) = outcome { Notice::of(reply) } else { None }
+}
+
 impl BlockedClients {
-    /// Drops the pending queries, which a restarted clerk will never answer.
-    pub(super) fn forget_questions(&mut self) {
-        self.questions.clear();
-        self.queues.values_mut().for_each(|queue| queue.pending_query = None);
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
     }
 
     /// Whether a client is blocked or retrying.
@@ -81,101 +136,345 @@ impl BlockedClients {
 
     /// The number of blocked clients.
     pub(super) fn len(&self) -> u64 {
-        self.clients.len() as u64
+        self.clients.len() as u64 + self.giving_back
     }
 
-    /// Updates the queues when a client has blocked or unblocked.
-    pub(super) fn update(&mut self, id: ConnectionId, clients: &mut Clients) -> Vec<Effect> {
+    /// Whether a group has queued any of them.
+    pub(super) fn has_rosters(&self) -> bool {
+        !self.rosters.is_empty()
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn send(&mut self, question: Option<Question>, op: Op) {
+        let token = self.next_number();
+        self.questions.extend(question.map(|question| (token, question)));
+        self.effects.push(if op.is_read() {
+            Effect::Ask(token, op)
+        } else {
+            Effect::Tell(token, op)
+        });
+    }
+
+    /// Has a group forget a command, and put back what it has got.
+    pub(super) fn give_back(&mut self, ticket: Ticket, key: &Key) {
+        self.giving_back += 1;
+        self.send(Some(Question::GiveBack), note(key, Waiting::GiveBack(ticket)));
+    }
+
+    /// Has all groups drop the waiters of another node.
+    pub(super) fn report_silent(&mut self, owner: Owner, node: &NodeInfo) {
+        let now = node.topology.configuration();
+        let first_shards = now.groups.keys().filter_map(|group| now.shards_of(*group).next());
+        let slots = first_shards
+            .map(|shard| *shard.slots(now.shards()).start())
+            .map(|slot| vec![(slot, slot)]);
+        for slots in slots.chain((!node.is_sharded()).then(Vec::new)) {
+            let call = RedisCall::new(vec![Bytes::from_static(b"dbsize")]);
+            self.send(
+                None,
+                with_waiting(RedisCall { slots, is_read: false, ..call }, Waiting::Silent(owner)),
+            );
+        }
+    }
+
+    /// Follows a client that has blocked or unblocked.
+    pub(super) fn update(&mut self, id: ConnectionId, clients: &mut Clients) {
         let connection = clients.get_mut(&id).map(|client| &mut client.connection);
-        let is_open = |seq| connection.as_ref().is_some_and(|connection| connection.is_open(seq));
-        // If the command has ended, wake the next client, which may find more data. This client may
-        // already be blocked in its next command.
-        let has_ended = self.clients.get(&id).is_some_and(|(seq, _)| !is_open(*seq));
-        let ended = if has_ended { self.clients.remove(&id) } else { None };
-        let next = ended.and_then(|(_, queue_key)| self.try_next(queue_key, id));
-        let Some((seq, waiting)) = connection.and_then(|connection| connection.take_waiting())
-        else {
-            return next.into_iter().collect();
+        let is_open = |it: &Blocked| connection.as_ref().is_some_and(|own| own.is_open(it.seq));
+        // The client may already be blocked in its next command.
+        if self.clients.get(&id).is_some_and(|blocked| !is_open(blocked))
+            && let Some(Blocked { call, state, .. }) = self.remove(id)
+        {
+            call.ticket.iter().for_each(|ticket| _ = self.served.remove(ticket));
+            self.polled.on_ended(id, &call);
+            self.effects.extend(self.polled.has_ready().then_some(Effect::Retry));
+            if let Some(ticket) =
+                call.roster.and(call.ticket).filter(|_| !matches!(state, State::Tries))
+            {
+                self.give_back(ticket, &first_key(&call));
+            }
+            if let State::Leaves(_, Some(caller)) = state {
+                self.effects.push(Effect::Unblocked(caller, false));
+            }
+        }
+        if let Some((seq, call)) = connection.and_then(|connection| connection.take_waiting()) {
+            let arrival =
+                self.remove(id).map_or_else(|| self.next_number(), |former| former.arrival);
+            self.polled.on_nothing(id, &call);
+            self.insert(id, Blocked { seq, call, arrival, state: State::Waits });
+        }
+        self.ask_polled();
+    }
+
+    fn remove(&mut self, id: ConnectionId) -> Option<Blocked> {
+        let blocked = self.clients.remove(&id)?;
+        blocked
+            .call
+            .until_us
+            .iter()
+            .for_each(|until_us| _ = self.deadlines.remove(&(*until_us, id)));
+        match blocked.call.roster {
+            Some(roster) => {
+                _ = self.rosters.entry(roster).and_modify(|it| _ = it.members.remove(&id))
+            }
+            None => self.polled.remove((blocked.arrival, id), &blocked.call),
+        }
+        Some(blocked)
+    }
+
+    /// Adds a client that waits.
+    fn insert(&mut self, id: ConnectionId, blocked: Blocked) {
+        let BlockingCall { until_us, ticket, roster, .. } = blocked.call;
+        if let Some(until_us) = until_us {
+            let is_first = self.deadlines.first().is_none_or(|(first, _)| until_us < *first);
+            self.effects.extend(is_first.then_some(Effect::Wake(until_us)));
+            self.deadlines.insert((until_us, id));
+        }
+        match roster {
+            Some(roster) => _ = self.rosters.entry(roster).or_default().members.insert(id),
+            None => self.polled.insert((blocked.arrival, id), &blocked.call),
+        }
+        self.effects.extend(ticket.filter(|it| self.served.contains(it)).map(|_| Effect::Retry));
+        self.clients.insert(id, blocked);
+        roster.into_iter().for_each(|roster| self.poll(roster));
+    }
+
+    /// The ticket and the first key of any member.
+    fn member_of(&self, roster: &Roster) -> Option<(Ticket, Key)> {
+        let call = &self.clients[roster.members.first()?].call;
+        Some((call.ticket?, first_key(call)))
+    }
+
+    fn poll(&mut self, id: RosterId) {
+        let Some(roster) = self.rosters.get(&id).filter(|roster| !roster.is_polled) else { return };
+        let Some((ticket, key)) = self.member_of(roster) else {
+            return drop(self.rosters.remove(&id));
         };
-        let (_, queue_key) =
-            self.clients.entry(id).or_insert_with(|| (seq, queue_key(&waiting.call))).clone();
-        let queue = self.queues.entry(queue_key.clone()).or_default();
-        let is_first = queue.trying.take_if(|trying| *trying == id).is_some();
-        let until_us = waiting.until_us;
-        match is_first {
-            true => queue.waiting.push_front((id, seq, waiting)),
-            false => queue.waiting.push_back((id, seq, waiting)),
-        }
-        let earlier =
-            until_us.filter(|until_us| self.until_us.is_none_or(|wakes| *until_us < wakes));
-        self.until_us = earlier.or(self.until_us);
-        [next, earlier.map(Effect::Wake), self.ask_for(&queue_key)].into_iter().flatten().collect()
+        self.send(
+            Some(Question::Parcels(id)),
+            note(&key, Waiting::Poll(ticket.owner, id, roster.seen)),
+        );
+        self.rosters.entry(id).and_modify(|roster| roster.is_polled = true);
     }
 
-    /// Handles the reply to a readiness query.
-    pub(super) fn on_ready(&mut self, question: u64, outcome: Outcome) -> Option<Effect> {
-        let queue_key = self.questions.remove(&question)?;
-        let queue = self.queues.get_mut(&queue_key)?;
-        queue.pending_query.take_if(|pending| *pending == question)?;
-        match outcome {
-            Outcome::Done(Reply::Redis(ready @ (Value::Boolean(true) | Value::Array(_)))) => {
-                queue.ready = keys(ready);
-                Some(Effect::Retry(queue_key))
-            }
-            Outcome::Done(_) => self.ask_for(&queue_key),
-            // The query failed. The next periodic poll retries it.
-            _ => None,
+    fn ask_polled(&mut self) {
+        for (queue, id) in self.polled.take_unasked() {
+            let read = RedisCall {
+                is_read: true,
+                user: Bytes::new(),
+                ..self.clients[&id].call.call.clone()
+            };
+            self.send(Some(Question::Ready(queue)), Op::Redis(read));
         }
     }
 
-    /// Retries the first blocked client, or all of them if the command consumes nothing.
-    pub(super) fn retry(
-        &mut self,
-        queue_key: &QueueKey,
-        clients: &mut Clients,
-        clock_us: u64,
-    ) -> Vec<Effect> {
-        let mut effects = vec![];
-        let Some(queue) = self.queues.get_mut(queue_key) else { return effects };
-        let only_reads = queue_key.1[0] == "xread";
-        while let Some((id, seq, waiting)) = queue.waiting.pop_front() {
-            let Some(client) = clients.get_mut(&id) else { continue };
-            let mut args = commands::narrowed(&waiting.call.args, &queue.ready);
-            if only_reads {
-                // As a plain read it needs no log entry, so no replica keeps a reply for each client.
-                args = without_block(&args);
-            }
-            // The original timestamp would set the store's clock back.
-            let unix_us = clock_us;
-            let op =
-                Op::Redis(RedisCall { args, unix_us, is_read: only_reads, ..waiting.call.clone() });
-            if !client.connection.try_again(seq, waiting) {
-                continue;
-            }
-            effects.push(Effect::Submit(id, seq, op));
-            if !only_reads {
-                queue.trying = Some(id);
-                return effects;
-            }
-        }
-        effects.extend(self.ask_for(queue_key));
-        effects
+    /// Asks a group to queue a client that the gateway polls for.
+    fn stay(&mut self, id: ConnectionId) {
+        let BlockingCall { call, ticket: Some(ticket), rank, .. } = &self.clients[&id].call else {
+            return;
+        };
+        self.send(
+            Some(Question::Stay(*ticket)),
+            with_waiting(call.clone(), Waiting::Stay(*ticket, *rank)),
+        );
     }
 
-    /// Returns the clients that have timed out, and the timer for the others.
-    pub(super) fn on_timer(&mut self, now_us: u64) -> (Vec<ConnectionId>, Option<Effect>) {
-        let (mut over, mut next) = (vec![], None);
-        for queue in self.queues.values() {
-            for (id, _, waiting) in &queue.waiting {
-                match waiting.until_us {
-                    Some(until_us) if until_us <= now_us => over.push(*id),
-                    Some(until_us) => next = Some(next.map_or(until_us, |n: u64| n.min(until_us))),
-                    None => {}
+    /// Changes the roster of a command that waits.
+    fn refile(&mut self, id: ConnectionId, roster: Option<RosterId>) {
+        if let Some(mut blocked) = self.remove(id) {
+            (blocked.call.roster, blocked.state) = (roster, State::Waits);
+            self.insert(id, blocked);
+        }
+    }
+
+    fn state_of(&mut self, ticket: Ticket) -> Option<&mut State> {
+        let blocked = self.clients.get_mut(&ConnectionId(ticket.client))?;
+        (blocked.call.ticket == Some(ticket)).then_some(&mut blocked.state)
+    }
+
+    fn on_served(&mut self, ticket: Ticket) {
+        self.served.insert(ticket);
+        self.effects.push(Effect::Retry);
+    }
+
+    /// Handles the answer to a question. One that has failed is asked again by [`BlockedClients::look`].
+    pub(super) fn on_answer(&mut self, token: u64, outcome: Outcome, clients: &Clients) {
+        let Some(question) = self.questions.remove(&token) else { return };
+        match (question, notice(&outcome)) {
+            (Question::Ready(queue), _) => {
+                self.polled.on_answer(&queue, outcome);
+                self.effects.extend(self.polled.has_ready().then_some(Effect::Retry));
+            }
+            (Question::Parcels(id), Some(Notice::Gone)) => {
+                for member in self.rosters.remove(&id).into_iter().flat_map(|roster| roster.members)
+                {
+                    if matches!(self.clients[&member].state, State::Waits) {
+                        self.refile(member, None);
+                        self.stay(member);
+                    }
                 }
             }
+            (Question::Parcels(id), notice) => {
+                let roster = self.rosters.entry(id).or_default();
+                roster.is_polled = false;
+                if let Some(Notice::Parcels(tickets, last)) = notice {
+                    roster.seen = last;
+                    for (ticket, key) in tickets {
+                        // The announcement may overtake the reply to the first attempt.
+                        match self.state_of(ticket).is_some() || is_in_flight(ticket, clients) {
+                            true => self.on_served(ticket),
+                            false => self.give_back(ticket, &key),
+                        }
+                    }
+                }
+                if matches!(outcome, Outcome::Done(_)) {
+                    self.poll(id);
+                }
+            }
+            (Question::Stay(ticket), Some(Notice::Queued { key, roster, .. })) => {
+                let id = ConnectionId(ticket.client);
+                let is_queued = self.clients.get(&id).is_some_and(|it| it.call.roster.is_some());
+                match self.state_of(ticket) {
+                    Some(State::Waits) => self.refile(id, Some(roster)),
+                    Some(_) if is_queued => {}
+                    _ => self.give_back(ticket, &key),
+                }
+            }
+            (Question::Stay(ticket), Some(Notice::Served)) => self.on_served(ticket),
+            (Question::Leave(ticket), notice) => {
+                self.on_left(ticket, notice == Some(Notice::Served))
+            }
+            (Question::GiveBack, _) => self.giving_back -= 1,
+            (Question::Stay(_), _) => {}
         }
-        self.until_us = next;
-        (over, next.map(Effect::Wake))
+        self.ask_polled();
+    }
+
+    fn on_left(&mut self, ticket: Ticket, is_served: bool) {
+        let id = ConnectionId(ticket.client);
+        let Some(state @ State::Leaves(..)) = self.state_of(ticket) else { return };
+        let State::Leaves(reply, caller) = std::mem::replace(state, State::Waits) else { return };
+        match is_served {
+            true => self.on_served(ticket),
+            false => self.end(id, reply),
+        }
+        self.effects.extend(caller.map(|caller| Effect::Unblocked(caller, !is_served)));
+    }
+
+    fn end(&mut self, id: ConnectionId, reply: Value) {
+        if let Some(Blocked { call, .. }) = self.remove(id) {
+            call.ticket.iter().for_each(|ticket| _ = self.served.remove(ticket));
+            self.effects.push(Effect::End(id, reply));
+        }
+    }
+
+    /// Ends a client's wait with this reply, unless it has been served.
+    pub(super) fn leave(&mut self, id: ConnectionId, reply: Value, caller: Option<Request>) {
+        let blocked = self.clients.get_mut(&id).filter(|it| matches!(it.state, State::Waits));
+        let has_waited = blocked.is_some();
+        match blocked {
+            Some(Blocked {
+                call: call @ BlockingCall { roster: Some(_), ticket: Some(_), .. },
+                state,
+                ..
+            }) => {
+                *state = State::Leaves(reply, caller);
+                if let Some((ticket, key)) = call.ticket.map(|ticket| (ticket, first_key(call))) {
+                    self.send(Some(Question::Leave(ticket)), note(&key, Waiting::Leave(ticket)));
+                }
+                return;
+            }
+            Some(_) => self.end(id, reply),
+            None => {}
+        }
+        self.effects.extend(caller.map(|caller| Effect::Unblocked(caller, has_waited)));
+    }
+
+    /// Takes the parcels, and retries the polled clients that may find data.
+    pub(super) fn retry(&mut self, clients: &mut Clients, clock_us: u64) {
+        for ticket in std::mem::take(&mut self.served) {
+            match self.state_of(ticket) {
+                Some(State::Waits) => {
+                    let take = |it: &BlockingCall| {
+                        with_waiting(it.call.clone(), Waiting::Take(ticket, it.rank))
+                    };
+                    self.try_again(ConnectionId(ticket.client), clients, take);
+                }
+                None if !is_in_flight(ticket, clients) => {}
+                _ => _ = self.served.insert(ticket),
+            }
+        }
+        for (id, ready) in self.polled.take_ready() {
+            self.try_again(id, clients, |it| polled::attempt(&it.call, &ready, clock_us));
+        }
+        self.ask_polled();
+    }
+
+    fn try_again(
+        &mut self,
+        id: ConnectionId,
+        clients: &mut Clients,
+        op: impl FnOnce(&BlockingCall) -> Op,
+    ) {
+        let Some(Blocked { seq, call, state, arrival }) = self.clients.get_mut(&id) else { return };
+        if clients.get_mut(&id).is_some_and(|it| it.connection.try_again(*seq, call.clone())) {
+            *state = State::Tries;
+            if call.roster.is_none() {
+                self.polled.remove((*arrival, id), call);
+            }
+            self.effects.push(Effect::Submit((id, *seq), op(call)));
+        }
+    }
+
+    /// Ends the waits that have timed out.
+    pub(super) fn on_timer(&mut self, now_us: u64) {
+        while let Some((_, id)) =
+            self.deadlines.first().copied().filter(|(until_us, _)| *until_us <= now_us)
+        {
+            self.deadlines.pop_first();
+            self.leave(id, commands::NOTHING, None);
+        }
+        self.effects.extend(self.deadlines.first().map(|(until_us, _)| Effect::Wake(*until_us)));
+        self.ask_polled();
+    }
+
+    /// Repeats the questions that have failed.
+    pub(super) fn ask_again(&mut self) {
+        Vec::from_iter(self.rosters.keys().copied()).into_iter().for_each(|id| self.poll(id));
+        self.polled.forget_failures();
+        self.ask_polled();
+        self.effects
+            .extend((!self.served.is_empty() || self.polled.has_ready()).then_some(Effect::Retry));
+    }
+
+    /// Renews the rosters, and offers the groups the polled commands that they may queue by now.
+    pub(super) fn look(&mut self, node: &NodeInfo) {
+        if node.now_us < self.renewed_us + RENEW_US {
+            return;
+        }
+        self.renewed_us = node.now_us;
+        for (ticket, key) in
+            Vec::from_iter(self.rosters.values().filter_map(|it| self.member_of(it)))
+        {
+            self.send(None, note(&key, Waiting::Renew(ticket.owner)));
+        }
+        let is_in_one_group = |id: &ConnectionId| {
+            let BlockingCall { call, ticket, .. } = &self.clients[id].call;
+            ticket.is_some()
+                && (node.has_one_shard() || node.only_group(&Op::Redis(call.clone())).is_some())
+        };
+        Vec::from_iter(self.polled.waiting().filter(is_in_one_group))
+            .into_iter()
+            .for_each(|id| self.stay(id));
+    }
+
+    /// The open questions, which a restarted clerk will never answer.
+    pub(super) fn questions(&self) -> Vec<u64> {
+        self.questions.keys().copied().collect()
     }
 
     /// Defers a CLIENT UNBLOCK until it is known whether the target blocks.
@@ -193,63 +492,10 @@ impl BlockedClients {
         };
         self.unblocking.extract_if(.., is_ready).collect()
     }
-
-    /// The clients that disconnected while blocked.
-    pub(super) fn disconnected(&self, clients: &Clients) -> Vec<ConnectionId> {
-        self.clients.keys().filter(|id| !clients.contains_key(id)).copied().collect()
-    }
-
-    /// Returns a readiness query for each queue that lacks one.
-    pub(super) fn ask_for_all(&mut self) -> Vec<Effect> {
-        let all: Vec<QueueKey> = self.queues.keys().cloned().collect();
-        all.iter().filter_map(|queue_key| self.ask_for(queue_key)).collect()
-    }
-
-    /// Returns a readiness query, which a replica answers once there is data.
-    fn ask_for(&mut self, queue_key: &QueueKey) -> Option<Effect> {
-        let queue = self.queues.get_mut(queue_key)?;
-        let Some((.., waiting)) = queue.waiting.front() else {
-            if queue.trying.is_none() {
-                self.queues.remove(queue_key);
-            }
-            return None;
-        };
-        if queue.pending_query.is_some() || queue.trying.is_some() {
-            return None;
-        }
-        self.last_question += 1;
-        let question = self.last_question;
-        self.questions.insert(question, queue_key.clone());
-        queue.pending_query = Some(question);
-        let read = Op::Redis(RedisCall { is_read: true, ..waiting.call.clone() });
-        Some(Effect::Ask(question, read))
-    }
-
-    fn try_next(&mut self, queue_key: QueueKey, id: ConnectionId) -> Option<Effect> {
-        let queue = self.queues.get_mut(&queue_key)?;
-        let has_tried = queue.trying.take_if(|trying| *trying == id).is_some();
-        queue.waiting.retain(|(waiting, ..)| *waiting != id);
-        match has_tried {
-            true => Some(Effect::Retry(queue_key)),
-            false => self.ask_for(&queue_key),
-        }
-    }
 }
 
-/// Removes the BLOCK options of a valid XREAD. Each of its options has one value.
-fn without_block(args: &[Bytes]) -> Vec<Bytes> {
-    let streams = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"STREAMS")).unwrap_or(1);
-    let options = args[1..streams].chunks(2).filter(|pair| !pair[0].eq_ignore_ascii_case(b"BLOCK"));
-    args[..1].iter().chain(options.flatten()).chain(&args[streams..]).cloned().collect()
-}
-
-/// Extracts the keys from a readiness reply.
-fn keys(answer: Value) -> Vec<Bytes> {
-    let Value::Array(keys) = answer else { return vec![] };
-    let key = |value| if let Value::Bulk(key) = value { Some(key) } else { None };
-    keys.into_iter().filter_map(key).collect()
-}
-
-fn queue_key(call: &RedisCall) -> QueueKey {
-    (call.database, commands::awaited(&call.args))
+fn is_in_flight(ticket: Ticket, clients: &Clients) -> bool {
+    clients
+        .get(&ConnectionId(ticket.client))
+        .is_some_and(|it| it.connection.ticket_in_flight() == Some(ticket))
 }

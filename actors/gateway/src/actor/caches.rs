@@ -3,22 +3,26 @@
 //!
 //! The node's replicas report their changes while any client listens, and other nodes relay those of other groups. A key counts as read once its read goes to the
 //! clerk. If it changes before the answer comes, the answer may have either value. So the client is notified at once,
-//! and again after the answer.
+//! and again after the answer. Only a script's reply tells what it has read, so all changes are remembered until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_kvserver::{HashSlot, KeyEvent};
+use quorate_kvserver::{HashSlot, KeyEvent, internal::EventClasses};
 use quorate_protocol::GroupId;
 
 use super::{client::Clients, feeds::Feeds};
 use crate::{
     ConnectionId, NodeInfo, Publication, Seq, Tracking,
+    connection::Read,
     resp::{Protocol, Value},
 };
 
 /// Maximum number of tracked keys. Excess keys are invalidated.
 const KEYS_MAX: usize = 1_000_000;
+
+/// Beyond this many changes while scripts run, all keys that those read count as changed.
+const CHANGED_MAX: usize = 64 * 1024;
 
 /// The invalidation channel for RESP2 clients.
 const CHANNEL: &str = "__redis__:invalidate";
@@ -32,6 +36,8 @@ pub(super) struct Caches {
     reader_count: u64,
     /// Clients with tracking enabled.
     clients: BTreeSet<ConnectionId>,
+    /// The last request of each that has read anything.
+    last_reads: BTreeMap<ConnectionId, Seq>,
     /// Invalidations to send after the reply to a request. `None` invalidates all keys.
     later: BTreeMap<ConnectionId, Vec<(Seq, Option<Bytes>)>>,
     /// Change reports from the replicas are enabled.
@@ -39,6 +45,13 @@ pub(super) struct Caches {
     /// The local groups without a known leader. Their changes may be missed.
     cut_off: BTreeSet<GroupId>,
     pub(super) feeds: Feeds,
+    /// The requests with scripts that have yet to tell their reads: the number of changes before each, and the keys that it names.
+    scripts: BTreeMap<(ConnectionId, Seq), (u64, Vec<Bytes>)>,
+    /// The last change of each key since the oldest of those, unless `all_changed` is later. Each has the client that is not
+    /// to hear of it, and the change before that client's.
+    changed: BTreeMap<Bytes, (u64, Option<ConnectionId>, u64)>,
+    all_changed: u64,
+    changes: u64,
 }
 
 impl Caches {
@@ -68,6 +81,7 @@ impl Caches {
     pub(super) fn forget(&mut self, id: ConnectionId) {
         // The client's tracked reads are dropped later, when their keys change.
         self.clients.remove(&id);
+        self.last_reads.remove(&id);
         self.later.remove(&id);
     }
 
@@ -110,7 +124,7 @@ impl Caches {
         let prefixes: BTreeSet<&Bytes> =
             prefixes.flat_map(|tracking| tracking.prefixes.iter().flatten()).collect();
         node.gauges.tracking_prefixes = prefixes.len() as u64;
-        let wants = is_relaying || !self.clients.is_empty() || node.channels.hear_key_events();
+        let wants = is_relaying || !self.clients.is_empty() || node.hears_key_events();
         let was_listening = std::mem::replace(&mut self.is_listening, wants);
         (wants || was_listening).then_some(wants)
     }
@@ -124,29 +138,114 @@ impl Caches {
     ) -> Vec<Invalidation> {
         let mut out = vec![];
         let Some(client) = clients.get_mut(&id) else { return out };
-        for (seq, keys) in client.connection.take_reads() {
+        for (seq, read) in client.connection.take_reads() {
+            let (keys, since) = match read {
+                Read::Keys(keys) => (keys, self.changes),
+                Read::Scripts(named) => {
+                    self.scripts.insert((id, seq), (self.changes, named));
+                    continue;
+                }
+                Read::Told(keys) => {
+                    (keys, self.scripts.remove(&(id, seq)).map_or(0, |(since, _)| since))
+                }
+            };
             for key in keys {
+                self.last_reads.entry(id).and_modify(|last| *last = seq.max(*last)).or_insert(seq);
                 let group = node.group_of(HashSlot::among(&node.topology.families, &key));
-                if group.is_some_and(|group| node.has_replica(group) || self.feeds.has(group)) {
+                let last = self
+                    .changed
+                    .get(&key)
+                    .map(|(last, by, before)| if *by == Some(id) { before } else { last });
+                let has_changed = self.all_changed.max(last.copied().unwrap_or(0)) > since;
+                if group.is_some_and(|group| self.follows(group, node)) && !has_changed {
                     self.add_reader(key, id, seq);
                 } else {
-                    // This node could miss a change of the key, so the client must not cache it.
+                    // This node has or could have missed a change of the key, so the client must not cache it.
                     self.later.entry(id).or_default().push((seq, Some(key)));
                 }
             }
         }
+        if self.scripts.is_empty() {
+            self.changed.clear();
+        }
         while self.readers.len() > KEYS_MAX
             && let Some(key) = self.readers.keys().next().cloned()
         {
-            out.extend(self.on_change(&key, clients));
+            out.extend(self.on_change(&key, None, clients));
         }
         out
     }
 
-    /// Invalidates a key for its readers.
-    pub(super) fn on_change(&mut self, key: &Bytes, clients: &Clients) -> Vec<Invalidation> {
+    /// Whether this node hears of a group's changes.
+    pub(super) fn follows(&self, group: GroupId, node: &NodeInfo) -> bool {
+        node.has_replica(group) || self.feeds.has(group)
+    }
+
+    /// Invalidates the keys that scripts have named, if their replies have not told what they read.
+    pub(super) fn expire_scripts(&mut self, clients: &Clients) -> Vec<Invalidation> {
+        let has_ended = |(id, seq): &(ConnectionId, Seq), _: &mut _| {
+            clients.get(id).is_none_or(|client| client.connection.is_answered(*seq))
+        };
+        let ended = self.scripts.extract_if(.., has_ended);
+        ended
+            .flat_map(|((id, _), (_, keys))| {
+                keys.into_iter().map(move |key| Invalidation::of(id, Some(key)))
+            })
+            .collect()
+    }
+
+    /// Invalidates the keys that may have changed unseen, such as those of a shard that moves.
+    pub(super) fn invalidate_some(
+        &mut self,
+        is_chosen: impl Fn(&Bytes) -> bool,
+        clients: &Clients,
+    ) -> Vec<Invalidation> {
+        self.forget_changes();
+        let chosen = Vec::from_iter(self.readers.keys().filter(|key| is_chosen(key)).cloned());
+        chosen.iter().flat_map(|key| self.on_change(key, None, clients)).collect()
+    }
+
+    /// Tells the clients that track prefixes that any key may have changed.
+    pub(super) fn invalidate_prefixes(&self, clients: &Clients) -> Vec<Invalidation> {
+        let has_prefixes = |id: &&ConnectionId| {
+            clients
+                .get(id)
+                .and_then(|it| it.connection.session().tracking.as_ref())
+                .is_some_and(|it| it.prefixes.is_some())
+        };
+        self.clients.iter().filter(has_prefixes).map(|id| Invalidation::of(*id, None)).collect()
+    }
+
+    fn forget_changes(&mut self) {
+        self.changes += 1;
+        (self.all_changed, self.changed) = (self.changes, BTreeMap::new());
+    }
+
+    /// Invalidates a key for its readers. The `author` of the change, with its request, has asked not to hear of it.
+    pub(super) fn on_change(
+        &mut self,
+        key: &Bytes,
+        author: Option<(ConnectionId, Seq)>,
+        clients: &Clients,
+    ) -> Vec<Invalidation> {
+        if self.changed.len() >= CHANGED_MAX {
+            self.forget_changes();
+        } else if !self.scripts.is_empty() {
+            self.changes += 1;
+            let ((last, by, before), now_by) =
+                (self.changed.entry(key.clone()).or_default(), author.map(|(id, _)| id));
+            (*before, *last, *by) =
+                (if *by == now_by { *before } else { *last }, self.changes, now_by);
+        }
         let mut out = vec![];
         for (id, seq) in self.take_readers(key).into_iter().flatten() {
+            if let Some((_, write)) = author.filter(|(author, _)| *author == id) {
+                // The report of a write may come after a later read.
+                if seq >= write {
+                    self.add_reader(key.clone(), id, seq);
+                }
+                continue;
+            }
             let Some(client) = clients.get(&id) else { continue };
             if !client.connection.is_answered(seq) {
                 self.later.entry(id).or_default().push((seq, Some(key.clone())));
@@ -163,10 +262,11 @@ impl Caches {
 
     /// Invalidates all keys for all tracking clients.
     pub(super) fn invalidate_all(&mut self, clients: &Clients) -> Vec<Invalidation> {
+        self.forget_changes();
         (self.readers, self.reader_count) = (BTreeMap::new(), 0);
-        for id in &self.clients {
-            if let Some(last) = clients.get(id).and_then(|client| client.connection.last_open()) {
-                self.later.entry(*id).or_default().push((last, None));
+        for (id, last) in &self.last_reads {
+            if clients.get(id).is_some_and(|client| !client.connection.is_answered(*last)) {
+                self.later.entry(*id).or_default().push((*last, None));
             }
         }
         self.clients.iter().map(|id| Invalidation::of(*id, None)).collect()
@@ -279,6 +379,19 @@ pub(super) fn publications(KeyEvent { database, key, name }: &KeyEvent) -> [Publ
         publication("space", key, Bytes::from_static(name.as_bytes())),
         publication("event", name.as_bytes(), key.clone()),
     ]
+}
+
+/// Whether clients have chosen the class of such a message.
+pub(super) fn is_wanted(
+    Publication { channel, message, .. }: &Publication,
+    classes: EventClasses,
+) -> bool {
+    match channel.starts_with(b"__keyspace") {
+        true => classes.sends(message, true),
+        false => {
+            classes.sends(channel.rsplit(|byte| *byte == b':').next().unwrap_or_default(), false)
+        }
+    }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use super::{
     logins::{self, PendingLogins},
     throttle::Throttle,
 };
+use crate::channels::Subject;
 use crate::{
     ConnectionId, Message, NodeInfo, Session, Socket,
     admission::Room,
@@ -28,6 +29,7 @@ use crate::{
     connection::OUTPUT_BYTES_MAX,
     socket_threads::SocketIo,
 };
+use std::collections::BTreeSet;
 
 /// Redis' error for a client that exceeds the connection limit.
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -52,6 +54,10 @@ pub(super) struct ClientTable {
     closed: Vec<ConnectionId>,
     /// Clients whose output is held back, each with its deadline.
     held: BTreeMap<ConnectionId, Instant>,
+    /// Those that are neither read nor written until the other nodes know of their changes.
+    awaiting_peers: BTreeSet<ConnectionId>,
+    /// The subscriptions that have ended with their clients.
+    pub(super) ended_subscriptions: Vec<Subject>,
 }
 
 impl ClientTable {
@@ -69,6 +75,8 @@ impl ClientTable {
             awaits_readers: false,
             closed: vec![],
             held: BTreeMap::new(),
+            awaiting_peers: BTreeSet::new(),
+            ended_subscriptions: vec![],
         }
     }
 
@@ -148,6 +156,14 @@ impl ClientTable {
         self.held.entry(id).or_insert(deadline);
     }
 
+    pub(super) fn awaits_peers(&self, id: ConnectionId) -> bool {
+        self.awaiting_peers.contains(&id)
+    }
+
+    pub(super) fn set_awaits_peers(&mut self, id: ConnectionId, awaits: bool) {
+        _ = if awaits { self.awaiting_peers.insert(id) } else { self.awaiting_peers.remove(&id) };
+    }
+
     /// Releases and returns the held clients whose deadlines match.
     pub(super) fn release(&mut self, is_due: impl Fn(Instant) -> bool) -> Vec<ConnectionId> {
         let due = self.held.iter().filter(|(_, at)| is_due(**at)).map(|(id, _)| *id).collect();
@@ -165,7 +181,8 @@ impl ClientTable {
         report: impl FnOnce(&mut Client, bool, &mut NodeInfo),
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        if !self.held.contains_key(&id) && client.write(&self.config.counts.totals, ctx).is_err() {
+        let is_held = self.held.contains_key(&id) || self.awaiting_peers.contains(&id);
+        if !is_held && client.write(&self.config.counts.totals, ctx).is_err() {
             return self.close(id, node);
         }
         report(client, self.logins.has(id), node);
@@ -250,7 +267,7 @@ impl ClientTable {
         for id in self.logins.overdue(now, self.config.login_deadline) {
             self.turn_away(id, logins::TOO_LATE, node);
         }
-        let most = Duration::from_secs(node.settings.idle_s_max);
+        let most = Duration::from_secs(node.idle_s_max());
         if !most.is_zero() {
             let idle = self.clients.iter().filter(|(_, client)| client.is_idle(now, most));
             let idle: Vec<ConnectionId> = idle.map(|(id, _)| *id).collect();
@@ -273,6 +290,7 @@ impl ClientTable {
         client.connection.unsubscribe();
         for (subject, listens) in client.connection.take_messages().0 {
             node.channels.set(id.0, &subject, listens);
+            self.ended_subscriptions.push(subject);
         }
         node.monitors.remove(&id.0);
         self.unread -= client.unread;

@@ -55,7 +55,12 @@ mod tests {
     const NODE: NodeId = NodeId(2);
 
     fn feed(since_us: u64, messages: u64, groups: &[u32]) -> Feed {
-        Feed { since_us, messages, groups: groups.iter().copied().map(GroupId).collect() }
+        Feed {
+            since_us,
+            messages,
+            groups: groups.iter().copied().map(GroupId).collect(),
+            news: None,
+        }
     }
 
     /// Returns feeds that have had one report, and one message since.

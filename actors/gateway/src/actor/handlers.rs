@@ -3,5 +3,6 @@
 mod blocked;
 mod calls;
 mod changes;
+mod news;
 mod subscribers;
 mod users;

@@ -26,26 +26,26 @@ pub(super) const COMMANDS: &[Spec] = &[
             pubsub("pubsub|channels", -2, |call| channels(call, Kind::Channel))
                 .flags(ASKS)
                 .since("2.8.0")
-                .says("[pattern]", "Lists the channels that have subscribers on this node"),
+                .says("[pattern]", "Lists the channels that have subscribers"),
             pubsub("pubsub|numpat", 2, |call| {
-                let patterns = call.node.channels.len(Kind::Pattern);
+                let patterns = call.node.subscribers().len(Kind::Pattern);
                 Ok(Action::Answer(Value::count(patterns as u64)))
             })
             .flags(ASKS)
             .since("2.8.0")
-            .says("", "Counts the patterns that have subscribers on this node"),
+            .says("", "Counts the patterns that have subscribers"),
             pubsub("pubsub|numsub", -2, |call| listeners(call, Kind::Channel))
                 .flags(ASKS)
                 .since("2.8.0")
-                .says("[channel...]", "Counts this node's subscribers of each channel"),
+                .says("[channel...]", "Counts the subscribers of each channel"),
             pubsub("pubsub|shardchannels", -2, |call| channels(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
-                .says("[pattern]", "Lists the shard channels that have subscribers on this node"),
+                .says("[pattern]", "Lists the shard channels that have subscribers"),
             pubsub("pubsub|shardnumsub", -2, |call| listeners(call, Kind::Shard))
                 .flags(ASKS)
                 .since("7.0.0")
-                .says("[shardchannel...]", "Counts this node's subscribers of each shard channel"),
+                .says("[shardchannel...]", "Counts the subscribers of each shard channel"),
             Spec::help("pubsub|help", "pubsub").since("6.2.0"),
         ]),
     pubsub("punsubscribe", -1, |call| unsubscribe(call, Kind::Pattern))
@@ -120,8 +120,7 @@ pub(super) fn used<'a>(
 
 fn publish(call: &mut Call<'_>, is_of_shard: bool) -> ParseResult {
     let publication = Publication { channel: call.take(1), message: call.take(2), is_of_shard };
-    let listeners = call.node.channels.listeners(&publication, false);
-    let receivers = listeners.iter().map(|(_, clients)| clients.len() as u64).sum();
+    let receivers = call.node.subscribers().matching(&publication).map(|(_, count)| count).sum();
     call.session.outbox.published.push(publication);
     Ok(Action::Answer(Value::count(receivers)))
 }
@@ -129,14 +128,15 @@ fn publish(call: &mut Call<'_>, is_of_shard: bool) -> ParseResult {
 fn channels(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let pattern = (call.len() > 2).then(|| call.arg(2));
     let fits = |name: &Bytes| pattern.is_none_or(|pattern| glob::fits(pattern, name, false));
-    let names = call.node.channels.active(kind).map(|(name, _)| name).filter(|name| fits(name));
+    let names =
+        call.node.subscribers().active(kind).map(|(name, _)| name).filter(|name| fits(name));
     Ok(Action::Answer(Value::Array(names.cloned().map(Value::Bulk).collect())))
 }
 
 fn listeners(call: &mut Call<'_>, kind: Kind) -> ParseResult {
     let names = call.args.split_off(2).into_iter();
     let counts = names.flat_map(|name| {
-        let count = call.node.channels.count(kind, &name);
+        let count = call.node.subscribers().count(kind, &name);
         [Value::Bulk(name), Value::count(count)]
     });
     Ok(Action::Answer(Value::Array(counts.collect())))

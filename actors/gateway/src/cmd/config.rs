@@ -8,6 +8,7 @@ use quorate_kvserver::{
         config::{PARAMETERS, failed},
         glob,
     },
+    internal::EventClasses,
     users::{CLUSTER_COMMANDS, DEFAULT, Users},
 };
 
@@ -18,7 +19,7 @@ use super::{
     spec::{Call, Spec},
     store, users,
 };
-use crate::{Settings, resp::Value};
+use crate::{NodeInfo, Settings, resp::Value};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("config", "server", SUBCOMMANDS)
     .since("2.0.0")
@@ -35,7 +36,7 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     sub("config|set", -4, set).says(
         "parameter value...",
-        "Sets the memory limit and `cluster-commands` of all nodes, or this node's slow log and idle timeout",
+        "Sets a parameter of all nodes, such as the memory limit, or this node's slow log",
     ),
 ];
 
@@ -44,7 +45,7 @@ const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResu
 }
 
 const PASSWORD: &str = "requirepass";
-const EVENTS: &str = "notify-keyspace-events";
+const EVENTS: &str = EventClasses::SETTING;
 const LATENCY: &str = "latency-monitor-threshold";
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const SLOWLOG_LEN: &str = "slowlog-max-len";
@@ -58,8 +59,6 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("appendonly", "yes"),
         (CLUSTER_COMMANDS, if call.node.access.users().hides_cluster() { "no" } else { "yes" }),
         ("cluster-enabled", if call.node.redirects() { "yes" } else { "no" }),
-        // Subscribers get all events, so there is nothing to configure.
-        (EVENTS, "AKE"),
         // Only the password's hash is stored.
         (PASSWORD, ""),
         ("save", ""),
@@ -69,7 +68,11 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
         (LATENCY, settings.latency_ms.to_string()),
         (SLOWER_THAN, settings.slower_than_us.to_string()),
         (SLOWLOG_LEN, settings.slow_log_len_max.to_string()),
-        (TIMEOUT, settings.idle_s_max.to_string()),
+        (TIMEOUT, call.node.idle_s_max().to_string()),
+        (
+            EVENTS,
+            call.node.access.users().event_classes().map_or("AKE".into(), EventClasses::shown),
+        ),
         ("maxclients", call.node.clients_max.to_string()),
         ("port", call.node.topology.own().port.to_string()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
@@ -84,9 +87,12 @@ fn parameters(call: &Call<'_>) -> Vec<(&'static str, String)> {
 }
 
 /// Whether the store keeps a parameter for all nodes.
-fn is_shared(name: &[u8]) -> bool {
-    PARAMETERS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-        || Users::has_setting(name)
+fn is_shared(name: &[u8], node: &NodeInfo) -> bool {
+    let is = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+    match [EVENTS, TIMEOUT].iter().any(is) {
+        true => node.shares_connections(),
+        false => PARAMETERS.iter().any(is) || Users::has_setting(name),
+    }
 }
 
 /// Redis refuses to set this, even to its current value.
@@ -163,11 +169,16 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         }
         if let Some(set) = set_own(&mut settings, &name, call.arg(at + 1)) {
             set?;
+            if is_shared(name.as_bytes(), call.node) {
+                settings.idle_s_max = 0;
+            }
             named.push(name);
             continue;
         }
         if name == EVENTS {
-            if call.arg(at + 1).iter().any(|class| !b"Ag$lshzxeKEtmdn".contains(class)) {
+            if call.node.shares_connections() {
+                EventClasses::parse(call.arg(at + 1)).map_err(|why| failed(&name, &why))?;
+            } else if call.arg(at + 1).iter().any(|class| !b"Ag$lshzxeKEtmdn".contains(class)) {
                 let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
                 return Err(failed(&name, why));
             }
@@ -175,7 +186,7 @@ fn set(call: &mut Call<'_>) -> ParseResult {
             continue;
         }
         match own.iter().find(|(own, _)| *own == name) {
-            _ if is_shared(name.as_bytes()) => {}
+            _ if is_shared(name.as_bytes(), call.node) => {}
             Some((name, value))
                 if call.arg(at + 1).eq_ignore_ascii_case(value.as_bytes())
                     && *name != IMMUTABLE => {}
@@ -188,16 +199,21 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         named.push(name);
     }
     if settings != call.node.settings {
-        if named.iter().any(|name| is_shared(name.as_bytes())) {
+        named.retain(|name| is_shared(name.as_bytes(), call.node));
+        if named.is_empty() {
+            return Ok(Action::Gateway(GatewayCall::Configure(settings)));
+        }
+        // The store cannot refuse these two any more.
+        if named.iter().any(|name| name != EVENTS && name != TIMEOUT) {
             let error =
                 "ERR CONFIG SET changes parameters of this node or of all nodes, not both at once";
             return Err(error::fixed(error));
         }
-        return Ok(Action::Gateway(GatewayCall::Configure(settings)));
+        call.session.outbox.own_calls.push(GatewayCall::Configure(settings));
     }
     let mut at = 2;
     while at < call.len() {
-        match is_shared(call.arg(at)) {
+        match is_shared(call.arg(at), call.node) {
             true => at += 2,
             false => drop(call.args.drain(at..at + 2)),
         }

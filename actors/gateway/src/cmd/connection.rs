@@ -172,5 +172,7 @@ fn hello(call: &mut Call<'_>) -> ParseResult {
     ];
     // A sentinel has no role.
     let pairs = pairs.into_iter().filter(|(key, _)| *key != "role" || !call.session.is_at_sentinel);
+    let zone = call.node.topology.zone.clone().map(|zone| ("availability_zone", Value::bulk(zone)));
+    let pairs = pairs.chain(zone);
     Ok(Action::Answer(Value::Map(pairs.map(|(key, value)| (Value::bulk(key), value)).collect())))
 }

@@ -70,6 +70,7 @@ fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> 
         ("redis_version", node.redis_version().into()),
         ("quorate_version", node.program.version.clone()),
         ("redis_mode", session.mode(node).into()),
+        ("availability_zone", node.topology.zone.clone().unwrap_or_default()),
         ("os", node.program.system.clone()),
         ("arch_bits", usize::BITS.to_string()),
         ("process_id", node.program.process_id.to_string()),

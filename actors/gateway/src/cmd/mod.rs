@@ -68,14 +68,8 @@ pub type Managed = MembershipOutcome;
 pub type Watching = WatchList;
 
 /// Commands that affect more than the store and are not allowed in a transaction.
-const ALONE: [&str; 18] = [
+const ALONE: [&str; 12] = [
     "acl",
-    "psubscribe",
-    "punsubscribe",
-    "ssubscribe",
-    "subscribe",
-    "sunsubscribe",
-    "unsubscribe",
     "members",
     "shards",
     "client|kill",
@@ -134,7 +128,11 @@ pub fn read(args: Vec<Bytes>, session: &mut Session, node: &NodeInfo) -> Action 
     if let Some(elsewhere) = redirect::elsewhere(spec, &args, session, node) {
         return refused(session, elsewhere);
     }
-    if let Some(error) = channels::refused(spec, session) {
+    if let Some(mut error) = channels::refused(spec, session) {
+        if let (Value::Error(why), "exec") = (&error, spec.name) {
+            error =
+                Value::error([b"EXECABORT Transaction discarded because of: ", &why[4..]].concat());
+        }
         return refused(session, error);
     }
     if node.pauses(false) && transactions::may_write(&TABLE, &args, session, node) {

@@ -34,7 +34,8 @@ pub(super) const COMMANDS: &[Spec] = &[
                 .says("YES|SYNC|NO", "Refuses YES and SYNC: there is no debugger"),
             part("script|exists", -3, exists)
                 .says("sha1...", "Checks which scripts are cached on this node"),
-            part("script|flush", -2, flush).says("[ASYNC|SYNC]", "Clears the script cache"),
+            part("script|flush", -2, flush)
+                .says("[ASYNC|SYNC]", "Clears the script cache of all nodes"),
             Spec::help("script|help", "scripting").since("5.0.0"),
             part("script|kill", 2, |_| {
                 Err(error::fixed("NOTBUSY No scripts in execution right now."))
@@ -99,6 +100,8 @@ fn flush(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     call.node.scripts.forget_all();
+    call.session.outbox.scripts.clear();
+    call.session.outbox.flushes_scripts = true;
     Ok(Action::Answer(Value::OK))
 }
 

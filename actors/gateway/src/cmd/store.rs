@@ -125,6 +125,9 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let is_script = !is_read && call.spec.group == "scripting";
     let user = if is_script { call.session.identity.limited() } else { Bytes::new() };
     let form = Form::default();
-    let op = Op::Redis(RedisCall { args, is_read, database, unix_us, slots, user, form, row });
-    Ok(Action::Operate { op, shape: Shape::Whole })
+    let mut forwarded = RedisCall { args, is_read, database, unix_us, slots, user, form, row };
+    if is_script {
+        crate::attachments::add_subscribers(&mut forwarded, call.node);
+    }
+    Ok(Action::Operate { op: Op::Redis(forwarded), shape: Shape::Whole })
 }

@@ -110,14 +110,18 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
     };
     // If a watched key has changed, SELECT and AUTH must be rolled back too.
     if !conditions.is_empty() {
-        let Session { database, protocol, identity, .. } = &*call.session;
-        call.session.before_exec = Some(Box::new((*database, *protocol, identity.clone())));
+        let Session { database, protocol, identity, subscriptions, .. } = &*call.session;
+        call.session.before_exec =
+            Some(Box::new((*database, *protocol, identity.clone(), subscriptions.clone())));
     }
     let (mut parts, mut ops, mut node) = (vec![], vec![], Cow::Borrowed(call.node));
     let before = std::mem::take(&mut call.session.outbox.published);
     for args in commands {
         let action = match call.table.find(&args) {
             Ok(spec) => match users::check(spec, &args, call.session, &node) {
+                Ok(()) if spec.name == "ssubscribe" => Action::Answer(error::fixed(
+                    "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+                )),
                 Ok(()) => call.table.run(spec, args, call.session, &node),
                 Err(_) => {
                     call.session
@@ -153,6 +157,9 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
                 call.session.outbox.own_calls.push(own);
                 Part::Known(Value::OK)
             }
+            // Several confirmations get an array of their own. Redis would send more elements than it has announced.
+            Action::Each(mut values) if values.len() == 1 => Part::Known(values.remove(0)),
+            Action::Each(values) => Part::Known(Value::Array(values)),
             _ => Part::Known(Value::OK),
         });
     }

@@ -1,6 +1,6 @@
 //! How the gateway queues, retries and ends a connection's blocking command.
 
-use quorate_kvserver::commands;
+use quorate_kvserver::{commands, internal::Ticket};
 
 use super::{Connection, Seq};
 use crate::{resp::Value, waiting::BlockingCall};
@@ -9,6 +9,11 @@ impl Connection {
     /// Whether a command in flight will block if it finds no data.
     pub(crate) fn may_wait(&self) -> bool {
         self.may_wait.is_some()
+    }
+
+    /// The ticket of that command.
+    pub(crate) fn ticket_in_flight(&self) -> Option<Ticket> {
+        self.may_wait.as_ref()?.ticket
     }
 
     /// Whether a command has just blocked, so that [`Connection::take_waiting`] returns it.

@@ -373,7 +373,7 @@ impl ReplyQueue {
         seq < self.first
     }
 
-    pub(super) fn last_open(&self) -> Option<Seq> {
+    fn last_open(&self) -> Option<Seq> {
         let open = self.answers.len() as u64;
         (open > 0).then(|| Seq(self.first.0 + open - 1))
     }

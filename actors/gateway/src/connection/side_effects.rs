@@ -1,9 +1,8 @@
 //! Side effects that reach beyond a connection. The gateway collects them after advancing it.
 
 use bytes::Bytes;
-use quorate_kvserver::Key;
 
-use super::{Connection, Seq};
+use super::{Connection, Read, Seq};
 use crate::{
     GatewayCall, Publication, access_log::Denial, channels::Subject, command_stats::Completion,
     slow_log::SlowCommand,
@@ -43,11 +42,19 @@ impl Connection {
     /// Takes the subscription changes and published messages since the last call.
     pub(crate) fn take_messages(&mut self) -> (Vec<(Subject, bool)>, Vec<Publication>) {
         let published = std::mem::take(&mut self.session.outbox.published);
-        (self.session.subscriptions.take_changes(), published)
+        // A transaction that fails leaves the subscriptions as they were.
+        match self.session.before_exec.as_deref_mut() {
+            Some((.., before)) if !self.ending => {
+                let changes = before.take_changes();
+                self.session.subscriptions.skip_changes(changes.len());
+                (changes, published)
+            }
+            _ => (self.session.subscriptions.take_changes(), published),
+        }
     }
 
     /// Takes the tracked reads since the last call.
-    pub(crate) fn take_reads(&mut self) -> Vec<(Seq, Vec<Key>)> {
+    pub(crate) fn take_reads(&mut self) -> Vec<(Seq, Read)> {
         std::mem::take(&mut self.reads)
     }
 
@@ -69,8 +76,9 @@ impl Connection {
         }
     }
 
-    /// Takes the scripts that the client has loaded since the last time.
-    pub(crate) fn take_scripts(&mut self) -> Vec<Bytes> {
-        std::mem::take(&mut self.session.outbox.scripts)
+    /// Takes whether the client has flushed the scripts since the last time, and those that it has loaded.
+    pub(crate) fn take_scripts(&mut self) -> (bool, Vec<Bytes>) {
+        let outbox = &mut self.session.outbox;
+        (std::mem::take(&mut outbox.flushes_scripts), std::mem::take(&mut outbox.scripts))
     }
 }

@@ -49,6 +49,11 @@ pub struct Topology {
     /// The latest shard configuration. Empty until the first one arrives.
     configuration: Arc<Configuration>,
     pub(crate) families: Arc<Families>,
+    /// A random number that names the running gateway.
+    pub(crate) life: Option<u64>,
+    /// Whether a reachable peer has never sent news.
+    pub(crate) may_have_older_peer: bool,
+    pub(crate) zone: Option<String>,
     /// The known leaders of the groups with a local replica.
     leaders: BTreeMap<GroupId, NodeId>,
     /// The node that has last claimed to lead each group.
@@ -67,6 +72,12 @@ impl Topology {
     /// Creates the view of an unsharded cluster. Its map is not built until the first change.
     pub fn new(own: Member, peers: Vec<Member>) -> Topology {
         Topology { own, peers, ..Topology::default() }
+    }
+
+    /// Sets the zone that clients are told.
+    #[doc(hidden)]
+    pub fn set_zone(&mut self, zone: Option<String>) {
+        self.zone = zone;
     }
 
     /// Sets the configured groups.

@@ -44,7 +44,7 @@ pub(super) fn level(call: &RedisCall) -> Option<FeatureLevel> {
 
 /// The old form of a command, if it has one.
 pub(super) fn old(call: &RedisCall) -> Option<Written> {
-    if call.database != Database::FIRST || call.form == Form::Named {
+    if call.database != Database::FIRST || call.form == Form::Named || !call.user.is_empty() {
         return None;
     }
     let number = |arg: &Bytes| canonical_i64(arg);

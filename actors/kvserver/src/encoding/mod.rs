@@ -33,6 +33,9 @@ pub(crate) fn feature_level(call: &RedisCall) -> FeatureLevel {
 
 /// Selects a call's log encoding for a group at `level`.
 pub(crate) fn enter_log(call: &mut RedisCall, level: FeatureLevel) {
+    if level < FeatureLevel::CONNECTIONS {
+        quorate_redis::internal::Attachment::remove(call);
+    }
     match (call.form, level >= RedisCall::NUMBERED) {
         (Form::Old, false) => call.unix_us = 0,
         (Form::Old, true) | (_, false) => {}

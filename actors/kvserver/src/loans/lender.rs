@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, long_replies::may_have_long_reply,
-    store::Attempt,
+    shards::table::Table, store::Attempt,
 };
 
 /// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
@@ -230,7 +230,14 @@ impl Lender {
         self.locks.reserve((sequencer, 0), places)
     }
 
+    /// Whether a key is served here, and held by nobody but `ticket`.
+    pub(super) fn is_free(&self, key: &Key, ticket: Option<Ticket>, table: &Table) -> bool {
+        table.serves_key(key) && !self.locks.holds(&table.families, key, ticket)
+    }
+
+    /// Ends a lock. The waiters of its keys come before the next one.
     pub(super) fn release(&mut self, ticket: Ticket, turn: &mut Turn<'_>) {
+        turn.waiters.serve(turn.store, |key| self.is_free(key, Some(ticket), turn.table));
         self.locks.release(ticket).into_iter().for_each(|id| self.on_granted(id, turn));
     }
 

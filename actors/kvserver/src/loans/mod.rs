@@ -92,7 +92,9 @@ pub use self::{
     messages::{Envelope, LoanMessage, Peer},
     relay::RelayConfig,
 };
-use crate::{Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt};
+use crate::{
+    Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt, waiters::Waiters,
+};
 
 /// The feature levels that take effect only once all groups have reached them.
 const COMMON_LEVELS: [FeatureLevel; 4] =
@@ -126,11 +128,16 @@ struct Batches {
     support: Support,
     sequencer: Sequencer,
     participant: Participant,
+    /// They are served whenever a lock ends. Requires feature level 9.
+    #[serde(default, skip_serializing_if = "Waiters::is_unused")]
+    waiters: Waiters,
 }
 
 impl Batches {
     fn is_unused(&self) -> bool {
-        self.support == Support::default() && self.participant.is_unused()
+        self.support == Support::default()
+            && self.participant.is_unused()
+            && self.waiters.is_unused()
     }
 }
 
@@ -160,7 +167,24 @@ impl Loans {
 
     /// Whether a checkpoint can leave the state out.
     pub(crate) fn is_unused(&self) -> bool {
-        !self.is_enabled && self.able.is_empty() && self.sharing.is_unused()
+        !self.is_enabled
+            && self.able.is_empty()
+            && self.sharing.is_unused()
+            && self.batches.is_unused()
+    }
+
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.batches.waiters
+    }
+
+    pub(crate) fn waiters_mut(&mut self) -> &mut Waiters {
+        &mut self.batches.waiters
+    }
+
+    /// Serves the waiters whose keys are free.
+    pub(crate) fn serve_waiters(&mut self, store: &mut Store, table: Option<&Table>) {
+        let is_free = |key: &Key| table.is_none_or(|table| self.lender.is_free(key, None, table));
+        self.batches.waiters.serve(store, is_free);
     }
 
     /// Returns the state for a checkpoint that also has `store`.
@@ -493,7 +517,7 @@ impl Loans {
     fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
         let Loans { coordinator, lender, closing, consistent_snapshots, sharing, batches, .. } =
             self;
-        let Batches { sequencer, participant, .. } = batches;
+        let Batches { sequencer, participant, waiters, .. } = batches;
         let Parts { store, table, scopes, outputs } = parts;
         let mut turn = Turn {
             store,
@@ -501,6 +525,7 @@ impl Loans {
             scopes,
             consistent_snapshots,
             sharing,
+            waiters,
             outputs,
             local: VecDeque::new(),
         };
@@ -533,10 +558,14 @@ impl Loans {
     /// Returns whether a shard can migrate now. If not, marks it as closing, and
     /// [`Loans::take_drained`] reports it later.
     pub(crate) fn close(&mut self, shard: ShardId, number: u64, table: &Table) -> bool {
+        self.batches.waiters.dismiss(|_, op| op.keys().any(|key| table.shard_of(key) == shard));
         let is_drained = self.is_drained(shard, table);
-        if !is_drained {
-            self.closing.insert((shard, number));
-        }
+        // Time alone may have drained it, by ending a roster.
+        _ = if is_drained {
+            self.closing.remove(&(shard, number))
+        } else {
+            self.closing.insert((shard, number))
+        };
         is_drained
     }
 
@@ -567,7 +596,8 @@ impl Loans {
 
     fn is_drained(&self, shard: ShardId, table: &Table) -> bool {
         let is_lent = self.lender.locks().wants_any(shard.slots(table.shards()).into_inner());
-        !self.has_any_in(shard) && (!is_lent || is_planted(Bug::LentShardMoves))
+        let has_parcels = self.batches.waiters.has_parcels(|key| table.shard_of(key) == shard);
+        !self.has_any_in(shard) && !has_parcels && (!is_lent || is_planted(Bug::LentShardMoves))
     }
 
     /// Whether an operation is deferred in the scope of this shard.

@@ -10,7 +10,7 @@ use super::{
     messages::{Envelope, Peer, Step},
     shared::Sharing,
 };
-use crate::{Op, Reply, Store, long_replies, shards::table::Table};
+use crate::{Op, Reply, Store, long_replies, shards::table::Table, waiters::Waiters};
 
 /// The outputs of applying entries. They are not part of the replicated state.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +32,7 @@ pub(super) struct Turn<'a> {
     pub(super) scopes: &'a mut Scopes<Reply>,
     pub(super) consistent_snapshots: &'a mut ConsistentSnapshots,
     pub(super) sharing: &'a mut Sharing,
+    pub(super) waiters: &'a mut Waiters,
     pub(super) outputs: &'a mut Outputs,
     /// Messages from the group to itself. They are handled within the same entry.
     pub(super) local: VecDeque<Step>,

@@ -64,8 +64,9 @@ impl Machine {
             }
             None if is_sound && is_complete => {
                 scopes.put(shard.0, arrival.sessions);
+                self.store
+                    .note_mark(quorate_redis::internal::Mark::Moved(*slots.start(), *slots.end()));
                 self.store.resume_expiry(slots);
-                self.store.note_many();
                 (ShardState::Serving, 1)
             }
             // No client has seen the data, so restart the transfer. The sender must keep the shard.

@@ -23,6 +23,7 @@ mod rescue;
 mod rounds;
 pub(crate) mod table;
 mod view;
+mod waiting;
 
 use std::{any::Any, collections::BTreeMap, sync::Arc};
 
@@ -199,7 +200,7 @@ impl StateMachine for Machine {
     }
 
     fn fulfilled(&self) -> u64 {
-        self.store.filled()
+        self.store.filled() + self.loans.waiters().changes()
     }
 
     fn scope(&self, command: &Command) -> u16 {
@@ -273,14 +274,18 @@ impl StateMachine for Machine {
 
     fn on_time(&mut self, at: At) {
         self.store.at(at.index, at.time_ms);
+        // A machine that was just restored has yet to tell its store that there are waiters.
+        self.loans.waiters().watch(&mut self.store);
         self.store.remove_expired(EXPIRED_KEYS_MAX);
+        self.loans.waiters_mut().expire(at.time_ms);
+        self.serve_waiters();
         self.store.forget_old_deletions();
         self.store.page_out();
         self.loans.consistent_snapshots.expire(at.time_ms);
     }
 
     fn due(&self) -> Option<u64> {
-        self.store.due()
+        self.store.due().into_iter().chain(self.loans.waiters().due()).min()
     }
 
     fn read(&self, at: At, command: &Command) -> Option<Reply> {
@@ -305,6 +310,7 @@ impl StateMachine for Machine {
             if self.store.unix_origin_ms() != unix {
                 self.store.remove_expired(EXPIRED_KEYS_MAX);
             }
+            self.serve_waiters();
         }
     }
 
@@ -384,7 +390,7 @@ impl StateMachine for Machine {
         self.store.page_out();
         self.store.allow_edit_lists(self.loans.is_one_store());
         self.store.limit_edit_lists(self.loans.sharing.storage.edit_bytes_max());
-        match command {
+        let reply = match command {
             Command::Op(mut op) => {
                 if self.store.level() >= FeatureLevel::LOW_COSTS {
                     self.loans.sharing.scripts.expand(&mut op);
@@ -437,7 +443,9 @@ impl StateMachine for Machine {
                 Reply::Count(self.store.evict(&chosen))
             }
             read => self.query_at(at.index, &read),
-        }
+        };
+        self.serve_waiters();
+        reply
     }
 
     fn query(&self, command: &Command) -> Reply {
@@ -504,6 +512,8 @@ impl StateMachine for Machine {
             && self.store.level() >= FeatureLevel::ONE_STORE
             && !self.loans.is_one_store();
         let figures = self.store.figures().into_iter().chain(loans.into_iter().flatten());
+        let waiters = Some(self.loans.waiters()).filter(|it| !it.is_unused());
+        let figures = figures.chain(waiters.into_iter().flat_map(|it| it.figures()));
         figures.chain(is_ahead.then_some(("ahead_of_other_groups", 1))).collect()
     }
 

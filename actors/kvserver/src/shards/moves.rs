@@ -3,6 +3,7 @@
 use std::{ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_redis::internal::Mark;
 use quorate_rsm::{Scopes, Sessions};
 use quorate_shardmaster::{Configuration, ShardId};
 
@@ -31,7 +32,11 @@ impl Machine {
             self.store.share(table.share());
             for shard in turn.dropped {
                 scopes.take(shard.0);
+                if let Some(table) = &self.table {
+                    self.loans.waiters_mut().forget(|key| table.shard_of(key) == shard);
+                }
                 self.discard(shard);
+                self.store.note_many();
             }
             self.greet();
         }
@@ -75,7 +80,7 @@ impl Machine {
                 }
                 let way = (**way).clone();
                 let (keys, bytes) = self.store.load(slots.clone());
-                self.store.suspend_expiry(slots);
+                self.store.suspend_expiry(slots.clone());
                 let sessions = match is_planted(Bug::SessionsStayBehind) {
                     true => Sessions::default(),
                     false => scopes.take(shard.0),
@@ -83,7 +88,7 @@ impl Machine {
                 let given = (way, Load { keys, bytes }, sessions.clone());
                 table.set(shard, ShardState::GivenUp(given.into()));
                 // Another group modifies these keys from now on, so invalidate client caches.
-                self.store.note_many();
+                self.store.note_mark(Mark::Moved(*slots.start(), *slots.end()));
                 table.changes += 1;
                 self.begin_last_round(shard, sessions);
                 Reply::Count(1)
@@ -108,7 +113,6 @@ impl Machine {
 
     pub(super) fn discard(&mut self, shard: ShardId) {
         self.discard_slots(self.slots(shard));
-        self.store.note_many();
     }
 
     pub(super) fn discard_slots(&mut self, slots: RangeInclusive<u16>) {

@@ -4,12 +4,12 @@ use quorate_protocol::{
     FeatureLevel, GroupId,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_redis::Access;
+use quorate_redis::{Access, internal::Waiting};
 use quorate_rsm::{Caller, Scopes};
 use quorate_shardmaster::ShardId;
 
 use super::{Machine, table::Table};
-use crate::{KvError, Op, RedisCall, Reply, glance, long_replies, once};
+use crate::{KvError, Op, RedisCall, Reply, Value, glance, long_replies, once};
 
 impl Machine {
     /// The shard of an operation's first key. It keeps the operation's session.
@@ -38,8 +38,8 @@ impl Machine {
             return Some(KvError::CrossShard);
         }
         let shard = self.shard(op, table)?;
-        let ask =
-            table.serves(shard).err().or(self.loans.is_closing(shard).then_some(table.group))?;
+        let is_closed = self.loans.is_closing(shard) && !self.may_end_a_wait(op);
+        let ask = table.serves(shard).err().or(is_closed.then_some(table.group))?;
         Some(KvError::WrongGroup { ask, number })
     }
 
@@ -54,6 +54,9 @@ impl Machine {
 
     /// Executes a read whose keys are within reach.
     pub(super) fn query_op(&self, op: &Op, time_ms: u64) -> Reply {
+        if let Some(Waiting::Poll(owner, roster, after)) = self.waiting_of(op) {
+            return self.loans.waiters().poll(&owner, roster, after);
+        }
         match (op, &self.table) {
             (Op::Fetch { call, need }, Some(table)) if self.is_glance(op) => {
                 let is_lent = |key: &_| self.loans.is_lent(key) && !is_planted(Bug::LentKeyRead);
@@ -70,28 +73,39 @@ impl Machine {
         let table =
             self.table.as_ref().filter(|_| self.loans.is_enabled() && !self.is_glance(read));
         // A poll only tells the client when to retry, so a wrong result is harmless.
-        table.is_some_and(|table| !self.loans.reaches(read, table) && !read.is_poll())
+        let is_poll = || read.is_poll() || self.waiting_of(read).is_some();
+        table.is_some_and(|table| !self.loans.reaches(read, table) && !is_poll())
     }
 
     pub(super) fn apply_op(&mut self, caller: Caller, op: Op, scopes: &mut Scopes<Reply>) -> Reply {
+        let waiting = self.waiting_of(&op);
         let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
-        let access = match table.is_none_or(|table| self.loans.admits(caller, &op, table)) {
-            true => match self.apply_now(&op, caller.scope, scopes) {
-                Ok(reply) => {
-                    if self.loans.is_one_store()
-                        || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
-                    {
-                        let group =
-                            (&self.loans.sharing.storage, self.table.as_ref(), self.store.level());
-                        long_replies::note(scopes, caller, &op, &reply, group);
-                    }
-                    return reply;
-                }
-                Err(access) => Some(access),
-            },
-            false => None,
+        let result = match waiting.filter(|it| !matches!(it, Waiting::Join(_))) {
+            Some(request) => Ok(self.on_waiting(request, &op, scopes)),
+            None if table.is_none_or(|table| self.loans.admits(caller, &op, table)) => {
+                self.apply_now(&op, caller.scope, scopes).map_err(Some)
+            }
+            None => Err(None),
         };
-        self.with_loans(scopes, |loans, parts| loans.defer(caller, op, access.as_deref(), parts))
+        let reply = match (result, waiting) {
+            (
+                Ok(Reply::Redis(Value::Null | Value::NullArray | Value::Push(_))),
+                Some(join @ Waiting::Join(_)),
+            ) => self.on_waiting(join, &op, scopes),
+            (Ok(reply), _) => reply,
+            (Err(access), _) => {
+                return self.with_loans(scopes, |loans, parts| {
+                    loans.defer(caller, op, access.as_deref(), parts)
+                });
+            }
+        };
+        if self.loans.is_one_store()
+            || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
+        {
+            let group = (&self.loans.sharing.storage, self.table.as_ref(), self.store.level());
+            long_replies::note(scopes, caller, &op, &reply, group);
+        }
+        reply
     }
 
     /// Executes an operation, unless it turns out to need a key that is lent or in another group.
@@ -115,14 +129,15 @@ impl Machine {
         if self.store.is_full() && op.may_grow_at(self.store.level()) {
             return Ok(Reply::Error(KvError::OutOfMemory));
         }
-        let Some(table) = &self.table else { return Ok(self.store.apply(op)) };
-        match scope < table.shards() {
-            true => self.store.serve(ShardId(scope).slots(table.shards())),
-            false => self.store.serve_nothing(),
+        if let Some(table) = &self.table {
+            match scope < table.shards() {
+                true => self.store.serve(ShardId(scope).slots(table.shards())),
+                false => self.store.serve_nothing(),
+            }
+            if self.loans.is_enabled() && op.calls().any(RedisCall::may_stray) {
+                return self.loans.attempt(op, &mut self.store, table);
+            }
         }
-        match self.loans.is_enabled() && op.calls().any(RedisCall::may_stray) {
-            true => self.loans.attempt(op, &mut self.store, table),
-            false => Ok(self.store.apply(op)),
-        }
+        Ok(self.apply_in_turns(op))
     }
 }

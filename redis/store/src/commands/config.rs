@@ -10,8 +10,11 @@ use super::{
     context::{Answer, Reader, Writer},
     errors, glob,
 };
-use crate::settings::NUMBERS;
 use crate::{EvictionPolicy, MemoryLimit, Value, users::CLUSTER_COMMANDS};
+use crate::{
+    event_classes::EventClasses,
+    settings::{NUMBERS, TIMEOUT},
+};
 
 /// The Redis names of the parameters.
 pub const PARAMETERS: [&str; 2] = ["maxmemory", "maxmemory-policy"];
@@ -77,6 +80,15 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                     return Err(failed(&name, "argument must be 'yes' or 'no'"));
                 }
                 settings.hides_cluster = is(value, "no");
+            }
+            EventClasses::SETTING if writer.store.level() >= FeatureLevel::CONNECTIONS => {
+                let classes = EventClasses::parse(value).map_err(|why| failed(&name, &why))?;
+                settings.event_classes = Some(classes);
+            }
+            TIMEOUT if writer.store.level() >= FeatureLevel::CONNECTIONS => {
+                let seconds = crate::canonical_i64(value).and_then(|it| u64::try_from(it).ok());
+                let why = "argument couldn't be parsed into an integer";
+                settings.idle_s_max = seconds.ok_or_else(|| failed(&name, why))?;
             }
             _ => {
                 // The reply below that level must be the same as that of older replicas.

@@ -135,7 +135,7 @@ impl Reader<'_> {
 
     /// Returns the float parser for the current feature level.
     pub(super) fn float(&self) -> ReadFloat {
-        read_float(self.is_corrected())
+        read_float(self.store.level())
     }
 
     /// Returns a key's local access frequency. Returns `None` if all replicas execute the command,
@@ -180,6 +180,7 @@ pub(crate) struct Writer<'a> {
     pub(super) slots: &'a [(u16, u16)],
     /// The user whose ACL rules apply to a script's commands. Empty means unrestricted.
     pub(super) user: &'a Bytes,
+    pub(super) attachment: Option<&'a crate::attachment::Attachment>,
     /// Whether the command arrived as a legacy operation.
     pub(super) is_old: bool,
     pub(super) loads: Loads,
@@ -220,7 +221,7 @@ impl Writer<'_> {
 
     /// Returns the float parser for the current feature level.
     pub(super) fn float(&self) -> ReadFloat {
-        read_float(self.is_corrected())
+        read_float(self.store.level())
     }
 
     /// See [`typed`].

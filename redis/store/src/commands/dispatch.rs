@@ -1,5 +1,8 @@
 //! Runs a call: finds its handler and gives it a context.
 
+use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
+
 use super::{
     access,
     blocking::{self, NOTHING},
@@ -7,10 +10,30 @@ use super::{
     context::{ALL_SLOTS, Reader, Writer},
     errors, events, single_key,
 };
-use crate::{Form, RedisCall, Store, Value, store::Loads};
+use crate::{
+    Form, RedisCall, Store, Value,
+    attachment::{Attachment, user_name},
+    store::{Loads, changes::Mark},
+};
 
 /// Executes a command.
 pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
+    if call.user.is_empty() || store.level() < FeatureLevel::CONNECTIONS {
+        return apply_as(store, call, (&call.user, None));
+    }
+    let attachment = Attachment::of(call);
+    let author = attachment.as_ref().and_then(|it| it.author);
+    author.into_iter().for_each(|it| store.note_mark(Mark::By(Some(it))));
+    let reply = apply_as(store, call, (&user_name(call), attachment.as_ref()));
+    author.into_iter().for_each(|_| store.note_mark(Mark::By(None)));
+    reply
+}
+
+fn apply_as(
+    store: &mut Store,
+    call: &RedisCall,
+    (user, attachment): (&Bytes, Option<&Attachment>),
+) -> Value {
     store.page_out();
     let (time_ms, is_old) = (store.time_ms(), call.form == Form::Old);
     if store.records_access()
@@ -49,8 +72,9 @@ pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
             let database = store.numbering().stored(call.database);
             let (unix_us, slots) = (call.unix_us, slots_of(call));
             let write = |store: &mut Store| {
-                let (user, loads) = (&call.user, Loads::default());
-                let mut writer = Writer { store, database, unix_us, slots, user, is_old, loads };
+                let loads = Loads::default();
+                let mut writer =
+                    Writer { store, database, unix_us, slots, user, attachment, is_old, loads };
                 run(&mut writer, &call.args).unwrap_or_else(|error| error)
             };
             match only_key {

@@ -1,5 +1,7 @@
 //! Parses and formats floating-point numbers as Redis does.
 
+use quorate_protocol::FeatureLevel;
+
 /// A parser for floating-point numbers.
 pub(super) type ReadFloat = fn(&[u8]) -> Option<f64>;
 
@@ -22,8 +24,41 @@ fn float_in_range(text: &[u8]) -> Option<f64> {
     is_in_range.then_some(number)
 }
 
-pub(super) fn read_float(is_corrected: bool) -> ReadFloat {
-    if is_corrected { float_in_range } else { float }
+/// Like `float_in_range`, and also takes C's hexadecimal form, such as `-0x1.8p3`.
+fn float_or_hexadecimal(text: &[u8]) -> Option<f64> {
+    float_in_range(text).or_else(|| hexadecimal(std::str::from_utf8(text).ok()?))
+}
+
+fn hexadecimal(text: &str) -> Option<f64> {
+    let (sign, text) = text
+        .strip_prefix('-')
+        .map_or_else(|| (1.0, text.strip_prefix('+').unwrap_or(text)), |rest| (-1.0, rest));
+    let text = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"))?;
+    let (digits, exponent) = text.split_once(['p', 'P']).unwrap_or((text, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let (mut bits, mut exponent) =
+        (0_u64, i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64);
+    for digit in whole.chars().chain(fraction.chars()) {
+        let digit = u64::from(digit.to_digit(16)?);
+        match bits.leading_zeros() >= 4 {
+            true => bits = bits << 4 | digit,
+            // Further digits can only break a tie in rounding.
+            false => (bits, exponent) = (bits | u64::from(digit > 0), exponent + 4),
+        }
+    }
+    // A power of two is exact, and two of them reach every exponent.
+    let power = |exponent: i64| f64::from_bits(((exponent.clamp(-1022, 1023) + 1023) as u64) << 52);
+    let number = sign * bits as f64 * power(exponent / 2) * power(exponent - exponent / 2);
+    let is_in_range = number.is_finite() && (number != 0.0 || bits == 0);
+    (is_in_range && whole.len() + fraction.len() > 0).then_some(number)
+}
+
+pub(super) fn read_float(level: FeatureLevel) -> ReadFloat {
+    match level {
+        _ if level >= FeatureLevel::CONNECTIONS => float_or_hexadecimal,
+        _ if level >= crate::CORRECTIONS => float_in_range,
+        _ => float,
+    }
 }
 
 /// Formats a score as the shortest string that round-trips.
@@ -52,6 +87,25 @@ pub fn digits(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hexadecimal_scores_are_read_as_in_c() {
+        let read = |text: &str| read_float(FeatureLevel::CONNECTIONS)(text.as_bytes());
+        for (text, score) in [
+            ("0x10", 16.0),
+            ("-0X.8", -0.5),
+            ("+0x1.8p1", 3.0),
+            ("0x1p-1074", 5e-324),
+            ("0x1.fffffffffffffp1023", f64::MAX),
+            ("0x1.00000000000008000001", 1.0 + f64::EPSILON),
+        ] {
+            assert_eq!(read(text), Some(score), "{text}");
+        }
+        for text in ["0x", "0x.", "0xg", "0x1p", "0x1p1024", "0x1p-1080", "--0x1", "0x1.2.3"] {
+            assert_eq!(read(text), None, "{text}");
+        }
+        assert_eq!(read_float(FeatureLevel::SEQUENCER)(b"0x10"), None);
+    }
 
     #[test]
     fn scores_are_formatted_as_in_redis() {

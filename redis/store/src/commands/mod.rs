@@ -57,6 +57,8 @@ mod strings;
 mod table;
 mod users;
 mod versions;
+#[doc(hidden)]
+pub mod waiters;
 
 pub use self::{
     blocking::{NOTHING, awaited, awaited_keys, goes_on_waiting, narrowed, waits_us},

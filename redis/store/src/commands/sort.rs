@@ -220,7 +220,12 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
     };
     if let Ok(sort) = Sort::read(&call.args, true, true) {
         // The keys that were looked up before an error count too.
-        let _ = sort.run(&call.args[1], &find, read_float(true), store.loaded_bytes_max());
+        let _ = sort.run(
+            &call.args[1],
+            &find,
+            read_float(store.level().max(crate::CORRECTIONS)),
+            store.loaded_bytes_max(),
+        );
     }
     keys.into_inner()
 }

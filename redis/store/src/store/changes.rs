@@ -3,8 +3,10 @@
 //! The store records changes while it applies entries, but only if a client listens. They are not
 //! replicated state.
 
-use super::{Address, Store};
-use crate::{Database, Key};
+use quorate_protocol::FeatureLevel;
+
+use super::{Address, Store, key_hash::hash};
+use crate::{Database, Key, attachment::Tracker};
 
 /// Maximum buffered events. Further events only set `has_more`.
 const EVENTS_MAX: usize = 64 * 1024;
@@ -27,6 +29,33 @@ pub struct Changes {
     pub events: Vec<KeyEvent>,
     /// Any other key may have changed too.
     pub has_more: bool,
+}
+
+/// A [`KeyEvent`] that is about no key. It requires feature level 9.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Mark {
+    /// The events up to the next such mark come from this connection.
+    By(Option<Tracker>),
+    /// These hash slots have come or gone.
+    Moved(u16, u16),
+}
+
+impl Mark {
+    const NAME: &str = "mark";
+
+    /// Returns the mark that an event stands for.
+    pub fn of(event: &KeyEvent) -> Option<Mark> {
+        (event.name == Mark::NAME).then(|| quorate_protocol::decode(&event.key).ok())?
+    }
+}
+
+/// The keys that have changed, for the clients that are queued for them. It is the same on all replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Touched {
+    /// Their hashes, in the order of the changes.
+    pub hashes: Vec<u32>,
+    /// Whether any key may have changed.
+    pub are_all: bool,
 }
 
 /// The recorded changes and the current event names.
@@ -60,6 +89,53 @@ impl Store {
         (changes != Changes::default()).then_some(changes)
     }
 
+    /// Takes the keys that have changed since the last call, and sets whether to record further ones.
+    #[doc(hidden)]
+    pub fn take_touched(&mut self, is_wanted: bool) -> Touched {
+        std::mem::replace(&mut self.touched, is_wanted.then(Touched::default)).unwrap_or_default()
+    }
+
+    fn touch(&mut self, key: &[u8]) {
+        if let Some(touched) = &mut self.touched {
+            touched.hashes.push(hash(key));
+        }
+    }
+
+    /// Records a mark. Below its feature level, a move counts as a change of any key.
+    #[doc(hidden)]
+    pub fn note_mark(&mut self, mark: Mark) {
+        let Some(ChangeTracker { changes, .. }) = &mut self.notes else { return };
+        if self.level >= FeatureLevel::CONNECTIONS && changes.events.len() < EVENTS_MAX {
+            let (database, key) = (Database::FIRST, quorate_protocol::encode(&mark));
+            changes.events.push(KeyEvent { database, key, name: Mark::NAME });
+        } else {
+            changes.has_more = true;
+        }
+    }
+
+    /// Records that a key is about to be created, if clients have asked for such events.
+    pub(super) fn note_if_new(&mut self, address: Address<'_>) {
+        let Some((notes, classes)) = self.notes.as_ref().zip(self.users.event_classes()) else {
+            return;
+        };
+        // In Redis, these commands delete their destination first.
+        let ([stored, removed], count) = (notes.names, notes.changes.events.len());
+        let replaces = matches!(stored, "copy_to" | "rename_to" | "restore");
+        if (classes.sends(b"new", true) || classes.sends(b"new", false))
+            && (replaces || self.stored(address).is_none_or(|it| it.has_expired(self.now())))
+        {
+            self.note(address, "new");
+            // It also creates the destination before it reports the source.
+            if let Some([.., source, new]) =
+                self.notes.as_mut().map(|it| &mut it.changes.events[count.saturating_sub(1)..])
+                && source.name == removed
+                && removed.ends_with("_from")
+            {
+                std::mem::swap(source, new);
+            }
+        }
+    }
+
     /// Sets the event names for subsequent writes and removals.
     pub(crate) fn name_changes(&mut self, stored: &'static str, removed: &'static str) {
         if let Some(notes) = &mut self.notes {
@@ -83,18 +159,25 @@ impl Store {
         for KeyEvent { database, key, name } in &events {
             self.note(Address::new(*database, key), name);
         }
-        if has_more {
-            self.note_many();
+        if let Some(notes) = &mut self.notes {
+            notes.changes.has_more |= has_more;
         }
     }
 
     pub(super) fn note_stored(&mut self, address: Address<'_>) {
+        self.touch(address.key);
         if let Some(notes) = &self.notes {
             self.note(address, notes.names[0]);
         }
     }
 
+    pub(super) fn note_expired(&mut self, address: Address<'_>) {
+        self.touch(address.key);
+        self.note(address, "expired");
+    }
+
     pub(super) fn note_removed(&mut self, address: Address<'_>) {
+        self.touch(address.key);
         if let Some(notes) = &self.notes {
             self.note(address, notes.names[1]);
         }
@@ -102,6 +185,9 @@ impl Store {
 
     /// Records that unspecified keys have changed.
     pub fn note_many(&mut self) {
+        if let Some(touched) = &mut self.touched {
+            touched.are_all = true;
+        }
         if let Some(notes) = &mut self.notes {
             notes.changes.has_more = true;
         }

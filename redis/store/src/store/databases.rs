@@ -241,8 +241,8 @@ impl Store {
                 true => self.unsaved.note_removed(at, &gone, false),
                 false => self.unsaved.forget(at),
             }
-            self.note_many();
             self.garbage.push(Arc::new(gone));
         }
+        self.note_many();
     }
 }

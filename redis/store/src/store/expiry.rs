@@ -105,7 +105,7 @@ impl Store {
             });
             for entry in &removed {
                 self.mark_key(at, entry.key());
-                self.note(entry.address(), "expired");
+                self.note_expired(entry.address());
             }
             most -= removed.len();
             self.expired += removed.len() as u64;

@@ -8,7 +8,7 @@
 mod access;
 mod attempt;
 mod calling;
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod cold;
 mod collection;
 mod copies;
@@ -194,6 +194,8 @@ pub struct Store {
     pub(crate) script_steps: u64,
     /// Recorded changes; `None` if no client listens.
     notes: Option<ChangeTracker>,
+    /// `None` if no client is queued for a key.
+    touched: Option<changes::Touched>,
 }
 
 /// The state to roll back to. Scripts run within attempts, so these records form a stack.
@@ -260,6 +262,7 @@ impl Store {
             expired: 0,
             evicted: 0,
             filled: 0,
+            touched: None,
             script_steps: 0,
             notes: None,
         }
@@ -584,6 +587,7 @@ impl Store {
         if !is_planted(Bug::WriteNotHandedOver) {
             self.mark_key(at, address.key);
         }
+        self.note_if_new(address);
         let version = self.change(at, |slot| {
             let lost = slot.lost.max(floor);
             slot.put(address, content, deadline, |former| match former {
@@ -623,7 +627,7 @@ impl Store {
         let removed = removed.filter(|entry| !entry.has_expired(now));
         match &removed {
             Some(_) => self.note_removed(address),
-            None => self.note(address, "expired"),
+            None => self.note_expired(address),
         }
         removed
     }

@@ -21,7 +21,8 @@ pub use self::{
 use crate::Value;
 use crate::{
     Database, Numbering,
-    settings::{NUMBERS, Settings},
+    event_classes::EventClasses,
+    settings::{NUMBERS, Settings, TIMEOUT},
 };
 
 /// The user of a connection that has not logged in.
@@ -427,8 +428,24 @@ impl Users {
 
     /// Whether a parameter of CONFIG is among the settings that the users come with.
     pub fn has_setting(name: &[u8]) -> bool {
-        let mut names = NUMBERS.iter().map(|it| it.name).chain([CLUSTER_COMMANDS]);
+        let mut names = NUMBERS.iter().map(|it| it.name).chain([
+            CLUSTER_COMMANDS,
+            TIMEOUT,
+            EventClasses::SETTING,
+        ]);
         names.any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
+    }
+
+    /// The keyspace events that a client has chosen, if any has.
+    #[doc(hidden)]
+    pub fn event_classes(&self) -> Option<EventClasses> {
+        self.settings.event_classes
+    }
+
+    /// The seconds after which all nodes close an idle connection, or 0.
+    #[doc(hidden)]
+    pub fn idle_s_max(&self) -> u64 {
+        self.settings.idle_s_max
     }
 
     /// The settings that are numbers: their names, values and defaults.

@@ -2,23 +2,39 @@
 
 use std::time::Duration;
 
-use quorate_clerk::{Message as ToClerk, Outcomes};
+use quorate_clerk::{Message as ToClerk, Outcome, Outcomes, Refusal};
+use quorate_kvserver::internal::Notice;
 use quorate_runtime::Context;
 
 use crate::{
     ConnectionId,
     actor::{
         Gateway, Timer,
-        blocked::{self, Effect, QueueKey, UnblockRequest},
+        blocked::{self, Effect, UnblockRequest},
         client::outcomes_to,
     },
+    resp::Value,
 };
 
 impl Gateway {
-    /// Updates the queues when a client has blocked or unblocked.
+    /// Follows a client that has blocked or unblocked.
     pub(in crate::actor) fn update_blocked(&mut self, id: ConnectionId, ctx: &mut Context<Self>) {
-        for effect in self.blocked.update(id, &mut self.clients) {
-            self.perform(effect, ctx);
+        self.blocked.update(id, &mut self.clients);
+        self.serve_blocked(ctx);
+    }
+
+    /// Withdraws a command that a group has queued for a client that has left meanwhile.
+    pub(in crate::actor) fn withdraw_if_gone(
+        &mut self,
+        id: ConnectionId,
+        outcome: &Outcome,
+        ctx: &mut Context<Self>,
+    ) {
+        if let Some(Notice::Queued { ticket, key, .. }) = blocked::notice(outcome)
+            && self.clients.get(&id).is_none_or(|client| client.connection.is_ending())
+        {
+            self.blocked.give_back(ticket, &key);
+            self.serve_blocked(ctx);
         }
     }
 
@@ -28,68 +44,75 @@ impl Gateway {
             self.blocked.take_unblocks(&self.clients)
         {
             self.on_call(id, seq, call, ctx);
-            self.advance(id, ctx);
+            self.serve_blocked(ctx);
         }
     }
 
-    /// Handles replies to readiness queries.
+    /// Handles the answers to the gateway's questions about its blocked clients.
     pub(in crate::actor) fn on_ready(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
-        for (question, outcome) in outcomes {
-            if let Some(effect) = self.blocked.on_ready(question, outcome) {
-                self.perform(effect, ctx);
-            }
-        }
+        outcomes
+            .into_iter()
+            .for_each(|(token, outcome)| self.blocked.on_answer(token, outcome, &self.clients));
+        self.serve_blocked(ctx);
     }
 
-    /// Retries the first blocked client, or all of them if the command consumes nothing.
-    fn try_first(&mut self, queue_key: &QueueKey, ctx: &mut Context<Self>) {
-        // The first client's user may have been removed. The query is resent once the users are fresh.
-        if !self.require_fresh_users(ctx) {
-            return;
-        }
-        for effect in self.blocked.retry(queue_key, &mut self.clients, self.info.clock_us) {
-            self.perform(effect, ctx);
-        }
+    /// Fails the questions that a restarted clerk will never answer.
+    pub(in crate::actor) fn forget_questions(&mut self, ctx: &mut Context<Self>) {
+        let fail = |token| (token, Outcome::Refused(Refusal::NotReady));
+        self.on_ready(self.blocked.questions().into_iter().map(fail).collect(), ctx);
     }
 
-    /// Sends a null reply to the clients that have timed out.
-    pub(in crate::actor) fn unblock(&mut self, ctx: &mut Context<Self>) {
-        let (over, wake) = self.blocked.on_timer(self.info.now_us);
-        if let Some(wake) = wake {
-            self.perform(wake, ctx);
-        }
-        for id in over {
-            if let Some(client) = self.clients.get_mut(&id) {
-                client.connection.give_up_waiting();
-            }
-            self.advance(id, ctx);
-            // The client may have disconnected.
-            self.update_blocked(id, ctx);
-        }
-    }
-
-    /// Retries failed readiness queries, and removes clients that disconnected while blocked.
+    /// Repeats the questions that have failed, and the retries that have waited for the users.
     pub(in crate::actor) fn ask_for_blocked(&mut self, ctx: &mut Context<Self>) {
-        for id in self.blocked.disconnected(&self.clients) {
-            self.update_blocked(id, ctx);
-        }
-        for effect in self.blocked.ask_for_all() {
-            self.perform(effect, ctx);
-        }
+        self.blocked.ask_again();
+        self.serve_blocked(ctx);
         self.run_deferred_unblocks(ctx);
     }
 
-    fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
-        match effect {
-            Effect::Ask(token, op) => {
-                let reply = outcomes_to(blocked::OWN, ctx.mailbox());
-                self.config.clerk.send(ctx.name(), ToClerk::Wait { token, op, reply });
+    /// Does what the blocked clients need.
+    pub(in crate::actor) fn serve_blocked(&mut self, ctx: &mut Context<Self>) {
+        while let effects = self.blocked.take_effects()
+            && !effects.is_empty()
+        {
+            let (mut ops, reply) =
+                (vec![], |ctx: &Context<Self>| outcomes_to(blocked::OWN, ctx.mailbox()));
+            for effect in effects {
+                match effect {
+                    Effect::Ask(token, op) => {
+                        self.config
+                            .clerk
+                            .send(ctx.name(), ToClerk::Wait { token, op, reply: reply(ctx) });
+                    }
+                    Effect::Tell(token, op) => ops.push((token, quorate_clerk::UNORDERED, op)),
+                    // A client's user may have been removed. This is repeated once the users are fresh.
+                    Effect::Retry if !self.require_fresh_users(ctx) => {}
+                    Effect::Retry => self.blocked.retry(&mut self.clients, self.info.clock_us),
+                    Effect::Submit((id, seq), op) => self.requests.push(id, seq, op, ctx),
+                    Effect::End(id, reply) => {
+                        self.clients
+                            .get_mut(&id)
+                            .into_iter()
+                            .for_each(|it| _ = it.connection.end_waiting(reply.clone()));
+                        self.advance(id, ctx);
+                    }
+                    Effect::Unblocked((id, seq), has_waited) => {
+                        let reply = || Value::Integer(has_waited.into());
+                        self.clients
+                            .get_mut(&id)
+                            .into_iter()
+                            .for_each(|it| it.connection.complete_call(seq, reply()));
+                        self.advance(id, ctx);
+                    }
+                    Effect::Wake(until_us) => {
+                        let left = Duration::from_micros(until_us.saturating_sub(self.info.now_us));
+                        ctx.set_timer(Timer::Unblock, left);
+                    }
+                }
             }
-            Effect::Retry(queue_key) => self.try_first(&queue_key, ctx),
-            Effect::Submit(id, seq, op) => self.requests.push(id, seq, op, ctx),
-            Effect::Wake(until_us) => {
-                let left = Duration::from_micros(until_us.saturating_sub(self.info.now_us));
-                ctx.set_timer(Timer::Unblock, left);
+            if !ops.is_empty() {
+                self.config
+                    .clerk
+                    .send(ctx.name(), ToClerk::SubmitInStreams { ops, reply: reply(ctx) });
             }
         }
     }

@@ -1,14 +1,12 @@
 //! Executes the commands that concern the node or other clients.
 
-use std::time::Duration;
-
 use quorate_kvserver::commands;
 use quorate_runtime::Context;
 use rand::{TryRngCore, rngs::OsRng};
 
 use crate::{
     CommandStats, ConnectionId, Connections, GatewayCall, Seq,
-    actor::{Gateway, Timer, blocked::UnblockRequest},
+    actor::{Gateway, blocked::UnblockRequest, news::Order},
     resp::Value,
 };
 
@@ -56,12 +54,7 @@ impl Gateway {
                     true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
                     false => commands::NOTHING,
                 };
-                let other = self.clients.get_mut(&client).map(|client| &mut client.connection);
-                let has_waited = other.is_some_and(|connection| connection.end_waiting(answer));
-                if has_waited {
-                    self.advance(client, ctx);
-                }
-                Value::Integer(has_waited.into())
+                return self.blocked.leave(client, answer, Some((id, seq)));
             }
             GatewayCall::ResetCounters => {
                 self.config.counts.reset(&self.info);
@@ -69,9 +62,12 @@ impl Gateway {
                 Value::OK
             }
             GatewayCall::Pause(pause) => {
-                self.info.pause = pause;
-                let left = pause.map_or(0, |pause| pause.until_us.saturating_sub(self.info.now_us));
-                ctx.set_timer(Timer::Resume, Duration::from_micros(left));
+                let left_us =
+                    pause.map_or(0, |pause| pause.until_us.saturating_sub(self.info.now_us));
+                let order =
+                    Order::Pause { left_us, is_for_all: pause.is_some_and(|it| it.is_for_all) };
+                self.obey(&order, ctx);
+                self.order(id, order, ctx);
                 Value::OK
             }
         };

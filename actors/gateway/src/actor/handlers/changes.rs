@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kvserver::{Changes, KeyEvent};
+use quorate_kvserver::{Changes, HashSlot, KeyEvent, internal::Mark};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_runtime::Context;
 
 use crate::{
-    ConnectionId, Message, Publication,
+    ConnectionId, Message, Publication, Seq,
     actor::{
         Gateway,
         caches::{Invalidation, publications},
@@ -30,7 +30,7 @@ impl Gateway {
             self.config.changes.send(ctx.name(), wants);
         }
         // Redirected clients subscribe at each group's leader themselves.
-        let listens = self.caches.clients() > 0 || self.info.channels.hear_key_events();
+        let listens = self.caches.clients() > 0 || self.info.hears_key_events();
         if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
             self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
         }
@@ -80,50 +80,110 @@ impl Gateway {
     ) {
         let Changes { events, has_more } =
             changes.unwrap_or(Changes { events: vec![], has_more: true });
+        let runs = runs(&events);
         let named = |events: &[KeyEvent]| -> Vec<Publication> {
             events.iter().filter(|event| !event.name.is_empty()).flat_map(publications).collect()
         };
         let keys = |events: &[KeyEvent]| -> Vec<Bytes> {
             events.iter().map(|event| event.key.clone()).collect()
         };
-        let messages = events.len().div_ceil(RELAYED_EVENTS_MAX) as u64 + u64::from(has_more);
+        let messages = runs.len() as u64 + u64::from(has_more);
         for node in self.remote_listeners.count(group, messages, &self.info.topology) {
-            let parts = events.chunks(RELAYED_EVENTS_MAX).map(|events| (events, false));
-            for (events, has_more) in parts.chain(has_more.then_some((&[][..], true))) {
-                let message =
-                    Message::Relayed { publications: named(events), keys: keys(events), has_more };
-                self.send_to_node(node, message, ctx);
+            let parts = runs.iter().map(|(mark, events)| (*mark, *events, false));
+            for (mark, events, has_more) in parts.chain(has_more.then_some((None, &[][..], true))) {
+                let (mut publications, reads_marks) = (named(events), self.news.speaks(node));
+                publications.extend(mark.filter(|_| reads_marks).map(relayed_mark));
+                let has_more = has_more || !reads_marks && matches!(mark, Some(Mark::Moved(..)));
+                self.send_to_node(
+                    node,
+                    Message::Relayed { publications, keys: keys(events), has_more },
+                    ctx,
+                );
             }
         }
         // While a replica joins or leaves this node, another node relays the group's events.
-        let hears = self.info.channels.hear_key_events() && !self.info.topology.is_elsewhere(group);
-        let publications = if hears { named(&events) } else { vec![] };
-        let keys = if self.caches.clients() > 0 { keys(&events) } else { vec![] };
-        self.notify(&publications, &keys, has_more, ctx);
+        let hears = self.info.hears_key_events() && !self.info.topology.is_elsewhere(group);
+        // As in Redis, a client that tracks prefixes gets the keys of many commands together.
+        for run in runs.chunk_by(|one, next| one.0 == next.0) {
+            let events = || run.iter().map(|(_, events)| *events);
+            let publications = Vec::from_iter(events().filter(|_| hears).flat_map(named));
+            let keys =
+                Vec::from_iter(events().filter(|_| self.caches.clients() > 0).flat_map(keys));
+            self.notify(run[0].0, &publications, &keys, ctx);
+        }
+        if has_more {
+            self.invalidate_all(ctx);
+        }
+    }
+
+    /// Handles the changes of a group that has no replica here.
+    pub(in crate::actor) fn on_relayed(
+        &mut self,
+        mut publications: Vec<Publication>,
+        keys: &[Bytes],
+        has_more: bool,
+        ctx: &mut Context<Self>,
+    ) {
+        let mark = publications.pop_if(|last| last.is_of_shard);
+        self.notify(
+            mark.and_then(|it| quorate_protocol::decode(&it.message).ok()),
+            &publications,
+            keys,
+            ctx,
+        );
+        if has_more {
+            self.invalidate_all(ctx);
+        }
     }
 
     /// Tells this node's subscribers and caching clients of changes.
-    pub(in crate::actor) fn notify(
+    fn notify(
         &mut self,
+        mark: Option<Mark>,
         publications: &[Publication],
         keys: &[Bytes],
-        has_more: bool,
         ctx: &mut Context<Self>,
     ) {
         publications.iter().for_each(|message| self.deliver(message, true, ctx));
         if self.caches.clients() == 0 {
             return;
         }
+        let author = match mark {
+            Some(Mark::Moved(first, last)) => {
+                let families = self.info.topology.families.clone();
+                return self.invalidate_moved(
+                    |key| (first..=last).contains(&HashSlot::among(&families, key).number()),
+                    ctx,
+                );
+            }
+            Some(Mark::By(Some(it))) if Some(it.owner) == self.info.owner() => {
+                Some((ConnectionId(it.client), Seq(it.seq)))
+            }
+            _ => None,
+        };
         for key in keys {
-            let invalidations = self.caches.on_change(key, &self.clients);
+            let invalidations = self.caches.on_change(key, author, &self.clients);
             self.invalidate(invalidations, ctx);
         }
-        for id in self.caches.trackers() {
+        for id in
+            self.caches.trackers().into_iter().filter(|id| author.is_none_or(|it| it.0 != *id))
+        {
             self.invalidate(Invalidation::of_prefixes(id, keys, &self.clients), ctx);
         }
-        if has_more {
-            self.invalidate_all(ctx);
+    }
+
+    /// Invalidates the keys that have another group now.
+    pub(in crate::actor) fn invalidate_moved(
+        &mut self,
+        has_moved: impl Fn(&Bytes) -> bool,
+        ctx: &mut Context<Self>,
+    ) {
+        let mut invalidations = self.caches.invalidate_some(has_moved, &self.clients);
+        let mut groups = self.info.topology.configuration().groups.keys();
+        if !groups.all(|group| self.caches.follows(*group, &self.info)) {
+            invalidations.extend(self.caches.invalidate_prefixes(&self.clients));
         }
+        self.invalidate(invalidations, ctx);
     }
 
     pub(in crate::actor) fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
@@ -142,5 +202,30 @@ impl Gateway {
                 self.write_pushes_soon(ctx);
             }
         }
+    }
+}
+
+/// Divides events into those of one message to another node, each with the mark that applies to them.
+fn runs(events: &[KeyEvent]) -> Vec<(Option<Mark>, &[KeyEvent])> {
+    let (mut runs, mut author) = (vec![], None);
+    for part in events.split_inclusive(|event| Mark::of(event).is_some()) {
+        let mark = part.last().and_then(Mark::of);
+        let events = &part[..part.len() - usize::from(mark.is_some())];
+        runs.extend(events.chunks(RELAYED_EVENTS_MAX).map(|events| (author, events)));
+        match mark {
+            Some(Mark::By(next)) => author = mark.filter(|_| next.is_some()),
+            Some(Mark::Moved(..)) => runs.push((mark, &[])),
+            None => {}
+        }
+    }
+    runs
+}
+
+/// A mark travels as the last publication, on a shard channel, which no keyspace event has.
+fn relayed_mark(mark: Mark) -> Publication {
+    Publication {
+        channel: Bytes::new(),
+        message: quorate_protocol::encode(&mark),
+        is_of_shard: true,
     }
 }

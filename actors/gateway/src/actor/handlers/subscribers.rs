@@ -4,8 +4,8 @@ use quorate_runtime::Context;
 
 use crate::{
     ConnectionId, Message, Publication,
-    actor::{Gateway, pushes::BACKLOG_BYTES_MAX},
-    channels::KEY_EVENTS,
+    actor::{Gateway, caches::is_wanted, news::Order, pushes::BACKLOG_BYTES_MAX},
+    channels::{KEY_EVENTS, Kind},
 };
 
 impl Gateway {
@@ -17,24 +17,47 @@ impl Gateway {
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
         let (changes, published) = client.connection.take_messages();
-        for text in client.connection.take_scripts() {
+        let (flushes_scripts, scripts) = client.connection.take_scripts();
+        client.connection.take_masters().into_iter().for_each(|name| self.masters.add(name));
+        if flushes_scripts {
+            self.order(id, Order::FlushScripts, ctx);
+            // The scripts that were loaded afterwards must follow it.
+            self.flush_news(ctx);
+        }
+        for text in scripts {
             self.config.others.send(ctx.name(), (None, Message::Script(text)));
         }
-        client.connection.take_masters().into_iter().for_each(|name| self.masters.add(name));
-        let has_changed = !changes.is_empty();
-        if changes.iter().any(|((_, name), listens)| *listens && name.starts_with(KEY_EVENTS)) {
+        let (has_changed, mut may_hear) = (!changes.is_empty(), false);
+        for (subject, listens) in changes {
+            may_hear |=
+                listens && (subject.0 == Kind::Pattern || subject.1.starts_with(KEY_EVENTS));
+            self.info.channels.set(id.0, &subject, listens);
+            self.news.on_changed(subject);
+        }
+        if may_hear && self.info.hears_key_events() {
             self.await_relays(id, ctx);
         }
-        for (subject, listens) in changes {
-            self.info.channels.set(id.0, &subject, listens);
-        }
         for publication in published {
-            let message = Message::Published(publication.clone());
-            self.config.others.send(ctx.name(), (None, message));
+            self.forward(&publication, ctx);
             self.deliver(&publication, false, ctx);
         }
         if has_changed {
+            self.await_peers(id, ctx);
             self.listen_to_changes(ctx);
+        }
+    }
+
+    /// Sends a message to the other nodes that have, or may have, a subscriber of it.
+    fn forward(&self, publication: &Publication, ctx: &Context<Self>) {
+        let (mut nodes, peers) =
+            (self.info.channels.nodes_for(publication), self.info.topology.peers());
+        nodes.extend(peers.iter().map(|peer| peer.node).filter(|node| !self.news.knows(*node)));
+        let send =
+            |to| self.config.others.send(ctx.name(), (to, Message::Published(publication.clone())));
+        match peers.iter().all(|peer| nodes.contains(&peer.node)) {
+            // The message is then encoded once.
+            true => send(None),
+            false => nodes.into_iter().map(Some).for_each(send),
         }
     }
 
@@ -46,8 +69,11 @@ impl Gateway {
         ctx: &mut Context<Self>,
     ) {
         let is_fresh = self.users.judge(&mut self.info);
-        let listeners = self.info.channels.listeners(publication, is_key_event);
-        if listeners.is_empty() {
+        let classes = self.info.access.users().event_classes().filter(|_| is_key_event);
+        let listeners =
+            self.info.channels.listeners(publication, is_key_event && classes.is_none());
+        if listeners.is_empty() || is_fresh && classes.is_some_and(|it| !is_wanted(publication, it))
+        {
             return;
         }
         self.users.on_used(ctx.now());

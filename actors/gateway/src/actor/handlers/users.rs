@@ -85,7 +85,11 @@ impl Gateway {
                 UserEffect::Confirm(to, change) => {
                     self.send_to_node(to, Message::UsersKnown { node: me.node, change }, ctx);
                 }
-                UserEffect::Remember(users) => self.config.remember_users.send(me, users),
+                UserEffect::Remember(users) => {
+                    self.config.remember_users.send(me, users);
+                    // They may have come with a new choice of keyspace events.
+                    self.listen_to_changes(ctx);
+                }
                 UserEffect::Close(id) => {
                     self.clients.close(id, &mut self.info);
                     self.update_blocked(id, ctx);

@@ -2,17 +2,22 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeSet,
     hash::{BuildHasher, RandomState},
     sync::Arc,
 };
 
 use bytes::Bytes;
 use quorate_lua::{Args, Host, Libraries, Machine, Stop, Thrown, Value as Lua, Values};
-use quorate_protocol::planted_bugs::{Bug, is_planted};
+use quorate_protocol::{
+    FeatureLevel,
+    planted_bugs::{Bug, is_planted},
+};
 
-use super::{Registry, former_rights::keys_used, name_of, replies};
+use super::{Registry, former_rights::keys_used, name_of, replies, subscribers};
 use crate::{
     ANSWER_BYTES_MAX, Database, Publication, RedisCall, Value,
+    attachment::Subscribers,
     commands::{self, Keys, command::Run, context::Writer, errors},
     number::mix,
     users::{CommandTraits, Denied, User},
@@ -20,6 +25,9 @@ use crate::{
 
 /// The Redis version that scripts see, as text and as a number: below [`commands::REDIS_8`], and from then on.
 const VERSIONS: [(&str, u32); 2] = [("7.0.15", 0x07_00_0f), ("8.8.0", 0x08_08_00)];
+
+/// About the speed of a script, for `os.clock`.
+const STEPS_PER_SECOND: f64 = 3e8;
 
 /// Blocking commands that scripts may call since Redis 7.2. In a script they return immediately.
 const WAITING: [&str; 6] = ["blmove", "blpop", "brpop", "brpoplpush", "bzpopmax", "bzpopmin"];
@@ -84,8 +92,11 @@ fn elsewhere(name: &str) -> Option<CommandTraits<'_>> {
 }
 
 /// Builds the Lua libraries for scripts, or for function libraries if `may_register` is set.
-pub(super) fn libraries(may_register: bool, is_redis_8: bool) -> Libraries {
+pub(super) fn libraries(may_register: bool, (is_redis_8, has_os): (bool, bool)) -> Libraries {
     let mut libraries = Libraries::new();
+    if has_os {
+        libraries.add_host("os", &["clock"], &[], &[]);
+    }
     let functions = &[
         "acl_check_cmd",
         "breakpoint",
@@ -145,6 +156,8 @@ pub(super) struct Redis<'a, 'w> {
     /// The messages that the script has published.
     pub(super) published: Vec<Publication>,
     published_bytes: usize,
+    /// The keys that the script has read, if its client tracks them.
+    pub(super) reads: Option<BTreeSet<Bytes>>,
     /// `Some` from feature level 7 on: the size beyond which the script must not grow the store.
     store_bytes_max: Option<u64>,
 }
@@ -161,6 +174,7 @@ impl<'a, 'w> Redis<'a, 'w> {
         let user = || writer.store.users().get(writer.user).cloned().unwrap_or_default();
         let user = (!writer.user.is_empty()).then(user);
         Redis {
+            reads: writer.attachment.filter(|it| it.tells_reads).map(|_| BTreeSet::new()),
             writer,
             database,
             work: 0,
@@ -230,6 +244,9 @@ impl<'a, 'w> Redis<'a, 'w> {
                 "ERR Script attempted to access a non local key in a cluster node",
             );
         }
+        if let Some(reads) = self.reads.as_mut().filter(|_| command.is_read()) {
+            reads.extend(command.keys_of(&args).cloned());
+        }
         let (database, unix_us) = (self.database, self.writer.unix_us);
         let call = RedisCall {
             row: crate::Row::of(&args),
@@ -286,8 +303,14 @@ impl<'a, 'w> Redis<'a, 'w> {
         }))
     }
 
-    /// Queues a message, which the client's node publishes after the script. The subscribers are
-    /// not known yet.
+    /// The subscribers when the client's node took the call.
+    fn subscribers(&self) -> &Subscribers {
+        static NONE: Subscribers =
+            Subscribers { channels: vec![], patterns: vec![], shard_channels: vec![] };
+        self.writer.attachment.map_or(&NONE, |it| &it.subscribers)
+    }
+
+    /// Queues a message, which the client's node publishes after the script.
     fn publish(&mut self, channel: &Bytes, message: &Bytes, is_of_shard: bool) -> Value {
         let user = self.user.as_ref();
         if user.is_some_and(|user| !user.may_use_channel(channel, false)) {
@@ -303,14 +326,17 @@ impl<'a, 'w> Redis<'a, 'w> {
             ));
         }
         let (channel, message) = (channel.clone(), message.clone());
+        let receivers = subscribers::receivers(self.subscribers(), &channel, is_of_shard);
         self.published.push(Publication { channel, message, is_of_shard });
-        Value::Integer(0)
+        Value::count(receivers)
     }
 
     /// Executes a command that accesses no key.
     fn run_by_itself(&mut self, args: &[Bytes]) -> Value {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
+        let has_connections = self.writer.store.level() >= FeatureLevel::CONNECTIONS;
         let (flags, group) = match &*name {
+            "pubsub" if has_connections => ("pubsub", "pubsub"),
             "publish" | "spublish" => ("pubsub fast", "pubsub"),
             "time" => ("fast", "server"),
             _ => ("fast", "connection"),
@@ -328,6 +354,12 @@ impl<'a, 'w> Redis<'a, 'w> {
                 let micros = unix_ms % 1000 * 1000 + (self.writer.unix_us % 1000) as i64;
                 let parts = [unix_ms / 1000, micros];
                 Value::Array(parts.map(|part| Value::bulk(part.to_string())).into())
+            }
+            ("pubsub", _) if has_connections => subscribers::pubsub(self.subscribers(), args),
+            // As in Redis, these return at once. No replica can know how far the others are.
+            ("wait", [_, _, _]) if has_connections => Value::Integer(0),
+            ("waitaof", [_, _, _, _]) if has_connections => {
+                Value::Array(vec![Value::Integer(0); 2])
             }
             ("ping", [_]) => Value::simple("PONG"),
             ("ping" | "echo", [_, text]) => Value::Bulk(text.clone()),
@@ -417,6 +449,11 @@ impl Host for Redis<'_, '_> {
                     _ => Value::Simple(text),
                 };
                 replies::to_lua(machine, answer, false)?
+            }
+            // All replicas must agree, so the time is that of the script's steps.
+            "clock" => {
+                let [_, steps, _] = self.writer.store.users().settings.numbers;
+                Lua::Number(steps.saturating_sub(machine.steps_left()) as f64 / STEPS_PER_SECOND)
             }
             "sha1hex" => match args.len() {
                 1 => {

@@ -10,6 +10,7 @@ pub(super) mod functions;
 mod host;
 pub mod portability;
 mod replies;
+mod subscribers;
 mod work;
 
 use std::{
@@ -73,7 +74,7 @@ const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer
 
 thread_local! {
     /// The Lua libraries, by the arguments of [`host::libraries`].
-    static LIBRARIES: RefCell<[[Option<Rc<Libraries>>; 2]; 2]> = RefCell::default();
+    static LIBRARIES: RefCell<[[Option<Rc<Libraries>>; 3]; 2]> = RefCell::default();
 }
 
 /// The name of a script: the SHA-1 sum of its text, in hexadecimal digits.
@@ -216,9 +217,14 @@ impl Job<'_> {
         writer.store.keep_undo();
         let has_resp3 = Cell::new(false);
         let (may_register, is_redis_8) = (registry.is_some(), writer.is_redis_8());
+        // A replica may keep the image of a function library from any earlier level.
+        let has_os = !may_register && writer.store.level() >= FeatureLevel::CONNECTIONS;
         let libraries = LIBRARIES.with_borrow_mut(|all| {
-            let known = &mut all[usize::from(may_register)][usize::from(is_redis_8)];
-            known.get_or_insert_with(|| host::libraries(may_register, is_redis_8).into()).clone()
+            let known =
+                &mut all[usize::from(may_register)][usize::from(is_redis_8) + usize::from(has_os)];
+            known
+                .get_or_insert_with(|| host::libraries(may_register, (is_redis_8, has_os)).into())
+                .clone()
         });
         let mut redis = Redis::new(writer, (only_reads, may_grow), &has_resp3, registry);
         if is_metered {
@@ -239,10 +245,14 @@ impl Job<'_> {
             Some(image) => *image = machine.into_image(),
             None => drop(machine),
         }
-        let published = redis.published;
+        let (published, reads) = (redis.published, redis.reads);
         let result = match result {
             Ok(answer) if !published.is_empty() => Ok(Value::Telling(Box::new(answer), published)),
             result => result,
+        };
+        let result = match (result, reads) {
+            (Ok(answer), Some(reads)) => Ok(crate::value::with_reads(answer, reads)),
+            (result, _) => result,
         };
         let is_too_long = result.as_ref().is_ok_and(|answer| answer.weight() > ANSWER_BYTES_MAX);
         writer.store.end_undo(result.is_err() || is_too_long);

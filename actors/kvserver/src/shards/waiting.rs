@@ -1,0 +1,73 @@
+//! Connects a group's [waiters](crate::waiters) with its operations and shards.
+
+use quorate_protocol::{FeatureLevel, GroupId};
+use quorate_redis::internal::{Attachment, Waiting};
+use quorate_rsm::Scopes;
+
+use super::Machine;
+use crate::{Op, Reply, chain};
+
+impl Machine {
+    /// The request about waiters that an operation carries.
+    pub(super) fn waiting_of(&self, op: &Op) -> Option<Waiting> {
+        match op {
+            Op::Redis(call)
+                if !call.user.is_empty() && self.store.level() >= FeatureLevel::CONNECTIONS =>
+            {
+                Attachment::of(call)?.waiting
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a closing shard takes an operation, since it waits for its parcels (WAITERS-3).
+    pub(super) fn may_end_a_wait(&self, op: &Op) -> bool {
+        match self.waiting_of(op) {
+            Some(Waiting::Stay(ticket, _) | Waiting::Take(ticket, _)) => {
+                self.loans.waiters().is_served(&ticket)
+            }
+            Some(Waiting::Join(_)) | None => false,
+            Some(_) => true,
+        }
+    }
+
+    pub(super) fn on_waiting(
+        &mut self,
+        request: Waiting,
+        op: &Op,
+        scopes: &mut Scopes<Reply>,
+    ) -> Reply {
+        let group = self.table.as_ref().map_or(Some(GroupId(1)), |table| {
+            let stays = |key| table.serves_key(key) && !self.loans.is_closing(table.shard_of(key));
+            op.keys().all(stays).then_some(table.group)
+        });
+        let reply = self.loans.waiters_mut().on_request(request, op, group, self.store.time_ms());
+        self.serve_waiters();
+        // A shard may have waited for this parcel.
+        self.with_loans(scopes, |_, _| Reply::Count(0));
+        reply
+    }
+
+    pub(super) fn serve_waiters(&mut self) {
+        self.loans.serve_waiters(&mut self.store, self.table.as_ref());
+    }
+
+    /// Applies an operation. Waiters come before each command of a pipeline.
+    pub(super) fn apply_in_turns(&mut self, op: &Op) -> Reply {
+        let Op::Atomic { ops, .. } = op else { return self.store.apply(op) };
+        let chained = chain::commands_of(op, self.store.level());
+        // With values on disk, a bundle may have to be undone as a whole.
+        let is_bundle = op.bundled().is_some() && !self.store.is_on_disk();
+        if self.loans.waiters().is_unused() || chained.is_none() && !is_bundle {
+            return self.store.apply(op);
+        }
+        let apply = |op: &Op| {
+            self.serve_waiters();
+            self.store.apply_part(op)
+        };
+        Reply::Each(match chained {
+            Some(commands) => chain::apply(commands, apply),
+            None => ops.iter().map(apply).collect(),
+        })
+    }
+}

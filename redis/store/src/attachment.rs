@@ -1,0 +1,139 @@
+//! What a call says about its connection, besides its arguments. It requires feature level 9.
+//!
+//! An attachment follows the name in [`RedisCall::user`], behind a zero byte, which no name has. So it travels wherever its
+//! call does, and a role that ignores it executes the plain command.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::RedisCall;
+
+/// One life of a node's gateway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Owner {
+    /// The node's number.
+    pub node: u32,
+    /// A random number.
+    pub life: u64,
+}
+
+/// Names one blocking command in the whole store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Ticket {
+    /// Its gateway.
+    pub owner: Owner,
+    /// Its connection there.
+    pub client: u64,
+    /// It differs for each command of the connection.
+    pub number: u64,
+}
+
+/// Names the waiters that one gateway has in one group. The name changes when the group drops any of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RosterId(pub u32, pub u64);
+
+/// A gateway's request about its waiters. The first three come with the blocking command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Waiting {
+    /// Executes the command, and queues it if it finds nothing.
+    Join(Ticket),
+    /// Queues the command at this rank, unless it is known.
+    Stay(Ticket, u64),
+    /// Takes the command's reply. Without one, it is like `Stay`.
+    Take(Ticket, u64),
+    /// Ends the wait, unless the command has been served.
+    Leave(Ticket),
+    /// Ends the wait, and puts back what the command has got.
+    GiveBack(Ticket),
+    /// The gateway is alive.
+    Renew(Owner),
+    /// The gateway seems to be dead.
+    Silent(Owner),
+    /// A read that waits for parcels with a higher number than this.
+    Poll(Owner, RosterId, u64),
+}
+
+/// A connection that has sent `CLIENT TRACKING`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tracker {
+    /// Its gateway.
+    pub owner: Owner,
+    /// Its number there.
+    pub client: u64,
+    /// Its requests below this number have come before the write.
+    pub seq: u64,
+}
+
+/// The subscribers that a script may count: names, each with its number of clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscribers {
+    /// Those of channels.
+    pub channels: Vec<(Bytes, u64)>,
+    /// Those of patterns.
+    pub patterns: Vec<(Bytes, u64)>,
+    /// Those of shard channels.
+    pub shard_channels: Vec<(Bytes, u64)>,
+}
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attachment {
+    /// For a blocking command.
+    pub waiting: Option<Waiting>,
+    /// The changes of this write are marked as those of a connection with `NOLOOP`.
+    pub author: Option<Tracker>,
+    /// Whether a script's reply names the keys that it has read.
+    pub tells_reads: bool,
+    /// For a script.
+    pub subscribers: Subscribers,
+}
+
+fn name_len(call: &RedisCall) -> usize {
+    call.user.iter().position(|byte| *byte == 0).unwrap_or(call.user.len())
+}
+
+/// The name in [`RedisCall::user`].
+pub(crate) fn user_name(call: &RedisCall) -> Bytes {
+    call.user.slice(..name_len(call))
+}
+
+impl Attachment {
+    /// Returns the attachment of a call, if it has one.
+    pub fn of(call: &RedisCall) -> Option<Attachment> {
+        quorate_protocol::decode(call.user.get(name_len(call) + 1..)?).ok()
+    }
+
+    /// Changes the attachment of a call.
+    pub fn change(call: &mut RedisCall, change: impl FnOnce(&mut Attachment)) {
+        let mut attachment = Attachment::of(call).unwrap_or_default();
+        change(&mut attachment);
+        Attachment::remove(call);
+        if attachment != Attachment::default() {
+            call.user =
+                [&call.user[..], &[0], &quorate_protocol::encode(&attachment)].concat().into();
+        }
+    }
+
+    /// Removes the attachment of a call.
+    pub fn remove(call: &mut RedisCall) {
+        call.user.truncate(name_len(call));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attachment_leaves_the_users_name_alone() {
+        let mut call = RedisCall { user: "ada".into(), ..RedisCall::default() };
+        assert_eq!(Attachment::of(&call), None);
+        Attachment::change(&mut call, |it| it.tells_reads = true);
+        Attachment::change(&mut call, |it| it.subscribers.channels.push(("a\0b".into(), 0)));
+        let found = Attachment::of(&call).unwrap();
+        assert!(found.tells_reads && found.subscribers.channels.len() == 1);
+        assert_eq!(user_name(&call), "ada");
+        Attachment::remove(&mut call);
+        assert_eq!(call.user, "ada");
+    }
+}

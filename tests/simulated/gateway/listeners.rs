@@ -1,0 +1,93 @@
+//! Subscribers, caches and settings are those of the whole store.
+
+use quorate_protocol::NodeId;
+use quorate_shardmaster::ShardId;
+use quorate_sim::Options;
+
+use super::{
+    Redis, freeze, on_each_engine, pipeline,
+    waiters::{move_shard, two_groups},
+};
+
+#[test]
+fn subscribers_of_a_dead_or_frozen_node_stop_counting() {
+    on_each_engine(Options::servers(5), async |world| {
+        let mut subscribers = Vec::from_iter((2..=4).map(|node| Redis::at(world, node)));
+        for subscriber in &mut subscribers {
+            subscriber.run("SUBSCRIBE news").await;
+        }
+        let mut publisher = Redis::at(world, 1);
+        assert_eq!(publisher.run("PUBLISH news first").await, "3");
+        assert_eq!(subscribers[1].receive().await, "message news first");
+        world.kill(NodeId(2));
+        freeze(world, 3, true);
+        world.sleep_ms(6000).await;
+        assert_eq!(publisher.run("PUBSUB NUMSUB news").await, "news 1");
+        freeze(world, 3, false);
+        world.sleep_ms(3000).await;
+        assert_eq!(publisher.run("PUBLISH news second").await, "2");
+        assert_eq!(subscribers[1].receive().await, "message news second");
+    });
+}
+
+#[test]
+fn message_goes_only_to_nodes_that_want_it() {
+    on_each_engine(Options { keep_trace: true, ..Options::servers(3) }, async |world| {
+        let mut subscriber = Redis::at(world, 2);
+        subscriber.run("PSUBSCRIBE want*").await;
+        Redis::at(world, 1).run("PUBLISH spurned 1; PUBLISH wanted 2").await;
+        assert_eq!(subscriber.receive().await, "pmessage want* wanted 2");
+        let trace = world.trace.tail(2000).to_string();
+        let sent = Vec::from_iter(trace.lines().filter(|line| line.contains("Published")));
+        assert!(
+            !sent.is_empty() && sent.iter().all(|it| it.contains("wanted") && !it.contains("n3")),
+            "{sent:?}"
+        );
+    });
+}
+
+#[test]
+fn script_counts_the_channels_that_it_names_among_many_subscriptions() {
+    on_each_engine(Options::servers(3), async |world| {
+        let mut subscriber = Redis::at(world, 2);
+        subscriber
+            .run(&pipeline((0..1000).map(|number| format!("SUBSCRIBE channel{number}"))))
+            .await;
+        subscriber.run("PSUBSCRIBE *7").await;
+        let script = "EVAL return{redis.call('publish',ARGV[1],1),redis.call('publish',KEYS[1],1)} 1 channel8 channel7";
+        assert_eq!(Redis::at(world, 1).run(script).await, "2 1");
+    });
+}
+
+#[test]
+fn move_invalidates_only_its_own_keys() {
+    on_each_engine(two_groups(), async |world| {
+        let (mut reader, mut cache) = (Redis::at(world, 1), Redis::at(world, 1));
+        let id = cache.run("CLIENT ID").await;
+        cache.run("SUBSCRIBE __redis__:invalidate").await;
+        reader.run(&format!("CLIENT TRACKING ON REDIRECT {id}")).await;
+        world.sleep_ms(2000).await;
+        reader.run("GET {a}moves; GET {b}stays").await;
+        move_shard(world, ShardId(1)).await;
+        world.sleep_ms(5000).await;
+        assert_eq!(cache.receive().await, "message __redis__:invalidate {a}moves");
+        assert_eq!(cache.run("PING").await, "pong ");
+        Redis::at(world, 2).run("SET {b}stays 1").await;
+        assert_eq!(cache.receive().await, "message __redis__:invalidate {b}stays");
+    });
+}
+
+#[test]
+fn script_flush_and_the_idle_timeout_reach_all_nodes() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut operator, mut other) = (Redis::at(world, 1), Redis::at(world, 2));
+        let digest = other.run("SCRIPT LOAD return").await;
+        operator.run("SCRIPT FLUSH; CONFIG SET timeout 2 slowlog-max-len 5").await;
+        assert_eq!(
+            other.run(&format!("SCRIPT EXISTS {digest}; CONFIG GET timeout")).await,
+            "0; timeout 2"
+        );
+        assert_eq!(operator.run("CONFIG GET slowlog-max-len").await, "slowlog-max-len 5");
+        assert_eq!(other.0.receive().await, None);
+    });
+}

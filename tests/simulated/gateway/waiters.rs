@@ -1,0 +1,189 @@
+//! Blocked clients at different nodes are served in order, and lose nothing when their nodes die.
+
+use std::{cell::RefCell, rc::Rc};
+
+use bytes::Bytes;
+use quorate_protocol::{GroupId, NodeId};
+use quorate_shardmaster::{Command, Reply, ShardId};
+use quorate_sim::{Client, ENGINES, Options, Sharding, World, run};
+
+use super::{Redis, form, freeze, on_each_engine, text};
+
+/// Each way to wait for a job, with the command that adds one.
+const QUEUES: [(&str, &str); 4] = [
+    ("BRPOP {q}other {q}a 0", "LPUSH {q}a"),
+    ("BLMPOP 1.5 1 {q}b LEFT", "RPUSH {q}b"),
+    ("BZPOPMIN {q}c 0", "ZADD {q}c 1"),
+    ("BLMOVE {q}d {q}taken LEFT RIGHT 0", "RPUSH {q}d"),
+];
+/// The shard of `{q}`.
+const SHARD: ShardId = ShardId(1);
+
+/// Two groups on the same nodes.
+pub(super) fn two_groups() -> Options {
+    Options::sharded(Sharding { shards: 2, groups: 2, first: 1, replicas: 3, apart: false })
+}
+
+/// Gives a shard to the other group.
+pub(super) async fn move_shard(world: &World, shard: ShardId) {
+    let admin = Client::new(world, vec![]);
+    let Reply::Configuration(now) = admin.administer(Command::Query { number: None }).await else {
+        panic!()
+    };
+    let group = GroupId(3 - now.owner(shard).unwrap().0);
+    assert!(matches!(admin.administer(Command::Move { shard, group }).await, Reply::Done { .. }));
+}
+
+/// Starts two workers for each queue at a node. They end with their node.
+fn start_workers(world: &World, node: u32, done: &Rc<RefCell<Vec<String>>>) {
+    for (wait, _) in [QUEUES; 2].concat() {
+        let (Redis(mut worker), done) = (Redis::at(world, node), done.clone());
+        let wait = [Vec::from_iter(wait.split(' ').map(Bytes::from))];
+        let clock = world.clone();
+        world.spawn(async move {
+            while worker.send(&wait).await.is_some()
+                && let Some(reply) = worker.receive().await
+            {
+                let reply = text(&reply);
+                done.borrow_mut()
+                    .extend(reply.split(' ').filter(|it| it.starts_with("job")).map(String::from));
+                clock.sleep_ms(20).await;
+            }
+        });
+    }
+}
+
+/// Stops nodes with waiters, adds jobs that those are given, and kills the nodes. Returns the jobs that were not done once.
+async fn misdone_jobs(world: &World) -> Vec<String> {
+    let (done, mut added) = (Rc::default(), vec![]);
+    let servers = world.servers().len() as u64;
+    world.servers().into_iter().for_each(|node| start_workers(world, node.0, &done));
+    for round in 0..4 {
+        world.sleep_ms(3000).await;
+        let victim = 1 + world.below(servers) as u32;
+        // A job that a node has taken from its group dies with it. So the victim gets none just before it stops.
+        match world.below(3) {
+            0 => world.kill(NodeId(victim)),
+            1 => world.net.disconnect(NodeId(victim)),
+            _ => freeze(world, victim, true),
+        }
+        let mut producer = Redis::at(world, victim % servers as u32 + 1);
+        for number in 0..world.below(40) {
+            let job = format!("job{round}.{number}");
+            let once = format!(
+                "QUORATE.ONCE producer {} {} {job}",
+                added.len() + 1,
+                QUEUES[world.below(4) as usize].1
+            );
+            let began = world.elapsed();
+            while let reply = producer.ask(&once).await
+                && reply.starts_with("(error)")
+            {
+                assert!((world.elapsed() - began).as_secs() < 30, "{reply}");
+                world.sleep_ms(20).await;
+            }
+            added.push(job);
+        }
+        if world.options.sharding.is_some() && world.permille(600) {
+            move_shard(world, SHARD).await;
+        }
+        world.sleep_ms(world.below(3000)).await;
+        if world.runs(NodeId(victim)) {
+            world.kill(NodeId(victim));
+        }
+        world.net.connect(NodeId(victim));
+        world.sleep_ms(world.below(3000)).await;
+        world.start(NodeId(victim), false);
+        world.sleep_ms(15_000).await;
+        start_workers(world, victim, &done);
+    }
+    let done = done.borrow();
+    added.retain(|job| done.iter().filter(|it| *it == job).count() != 1);
+    added
+}
+
+fn play(seed: u64) -> Vec<String> {
+    let options = if seed % 4 < 2 { Options::servers(3) } else { two_groups() };
+    run(
+        seed,
+        Options { engine: ENGINES[seed as usize % 2], expects_loss: false, ..options },
+        async |world| {
+            form(&world).await;
+            misdone_jobs(&world).await
+        },
+    )
+}
+
+#[test]
+#[ignore = "long"]
+fn each_job_is_done_once_although_nodes_with_waiters_die() {
+    quorate_sim::for_each_seed("waiters", 8, |seed| assert_eq!(play(seed), [""; 0]));
+}
+
+#[cfg(debug_assertions)]
+#[test]
+#[ignore = "long"]
+fn simulator_finds_the_errors_that_are_planted_in_waiters() {
+    use quorate_protocol::internal::{Flaw, plant_flaw};
+
+    for flaw in [Flaw::ParcelDropped, Flaw::ParcelKept] {
+        plant_flaw(Some(flaw));
+        let is_found = (0..8).any(|seed| !play(seed).is_empty());
+        plant_flaw(None);
+        assert!(is_found, "{flaw:?} was not found");
+    }
+}
+
+/// Blocks a client at each of these nodes in turn.
+async fn line_up(world: &World, nodes: &[u32], wait: &str) -> Vec<Redis> {
+    let mut waiters = vec![];
+    for node in nodes {
+        waiters.push(Redis::at(world, *node));
+        waiters[waiters.len() - 1].send(wait).await;
+        world.sleep_ms(100).await;
+    }
+    waiters
+}
+
+#[test]
+fn waiters_are_served_in_order_before_the_next_command() {
+    on_each_engine(Options::servers(3), async |world| {
+        let mut waiters = line_up(world, &[2, 1, 3, 2], "BLPOP q 0").await;
+        drop(waiters.remove(1));
+        world.sleep_ms(100).await;
+        assert_eq!(
+            Redis::at(world, 1).run("RPUSH q a b; LLEN q; RPUSH q c d; LPOP q").await,
+            "2; 0; 2; d"
+        );
+        for (waiter, job) in waiters.iter_mut().zip(["q a", "q b", "q c"]) {
+            assert_eq!(waiter.receive().await, job);
+        }
+    });
+}
+
+#[test]
+fn waiters_keep_their_order_through_a_move_and_a_restart_of_their_group() {
+    on_each_engine(two_groups(), async |world| {
+        let mut waiters = line_up(world, &[3, 2, 3, 2], "BLPOP {q}a 0").await;
+        move_shard(world, SHARD).await;
+        world.sleep_ms(4000).await;
+        world.kill(NodeId(1));
+        world.start(NodeId(1), false);
+        world.sleep_ms(10_000).await;
+        assert_eq!(Redis::at(world, 1).run("RPUSH {q}a 0 1 2 3; LLEN {q}a").await, "4; 0");
+        for (job, waiter) in waiters.iter_mut().enumerate() {
+            assert_eq!(waiter.receive().await, format!("{{q}}a {job}"));
+        }
+    });
+}
+
+#[test]
+fn waiter_on_keys_of_two_groups_takes_one_element() {
+    on_each_engine(two_groups(), async |world| {
+        let mut waiter = line_up(world, &[2], "BLPOP {a}q {b}q 0").await.remove(0);
+        let mut producer = Redis::at(world, 1);
+        producer.run("MULTI; RPUSH {a}q 1; RPUSH {b}q 2; EXEC").await;
+        assert!(["{a}q 1", "{b}q 2"].contains(&&*waiter.receive().await));
+        assert_eq!(producer.run("EXISTS {a}q {b}q").await, "1");
+    });
+}
