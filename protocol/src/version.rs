@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 /// | 18 | bc5a6619 | no message; its nodes support feature level 6 |
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
-/// | 21 | XXXXXXXX | news between gateways; its nodes support feature level 9 |
+/// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -81,7 +81,7 @@ impl fmt::Display for Protocol {
 /// | 6 | bc5a6619 | an entry puts commands off behind long replies |
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
-/// | 9 | XXXXXXXX | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
+/// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
