@@ -50,10 +50,10 @@ fn published_messages_reach_subscribers_on_all_nodes_in_order() {
         let listens = |node: usize| {
             let count: (String, u64) = ask(&cluster, node, &["PUBSUB", "NUMSUB", "news"]);
             let patterns: u64 = ask(&cluster, node, &["PUBSUB", "NUMPAT"]);
-            (count.1, patterns) == (2, 1)
+            (count.1, patterns) == (6, 1)
         };
         wait_until("all listen", || (0..3).all(listens).then_some(()));
-        assert_eq!(publish(&mut publisher, "news", "begin"), 3, "of this node");
+        assert_eq!(publish(&mut publisher, "news", "begin"), 9);
         assert_eq!(publish(&mut publisher, "none", "text"), 0);
         (0..MESSAGES).for_each(|number| _ = publish(&mut publisher, "news", &number.to_string()));
         // Each transaction publishes its own message, even with several in flight.

@@ -612,7 +612,7 @@ impl Connection {
             }
             Action::Close => return self.ending = true,
             Action::Operate { mut op, shape } => {
-                self.may_wait = BlockingCall::of(&op, self.session.id, node);
+                self.may_wait = BlockingCall::of(&op, &self.session, node);
                 let awaits = changes_users(&op) || self.may_wait.is_some();
                 self.awaits |= awaits || self.session.before_exec.is_some();
                 let links = (awaits && !silent).then(|| self.chain(&mut op, node)).flatten();

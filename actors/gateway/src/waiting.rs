@@ -5,7 +5,7 @@ use quorate_kvserver::{
     internal::{Notice, RosterId, Ticket, Waiting, waiters},
 };
 
-use crate::{NodeInfo, attachments::with_waiting};
+use crate::{NodeInfo, Session, attachments::with_waiting};
 
 /// A blocking command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,14 +30,18 @@ enum Found {
 }
 
 impl BlockingCall {
-    pub(crate) fn of(op: &Op, client: u64, node: &NodeInfo) -> Option<BlockingCall> {
+    pub(crate) fn of(op: &Op, session: &Session, node: &NodeInfo) -> Option<BlockingCall> {
         let Op::Redis(call) = op else { return None };
         call.command().filter(|command| command.may_wait)?;
         let wait_us = commands::waits_us(&call.args)?;
         let until_us = (wait_us > 0).then(|| node.now_us.saturating_add(wait_us));
         let owner = node.owner().filter(|_| waiters::kind(call).is_some());
-        let ticket = owner.map(|owner| Ticket { owner, client, number: call.unix_us });
-        let (call, rank) = (call.clone(), call.unix_us);
+        let ticket = owner.map(|owner| Ticket { owner, client: session.id, number: call.unix_us });
+        let (mut call, rank) = (call.clone(), call.unix_us);
+        if ticket.is_some() {
+            // The group checks the user's rights again when it serves the command.
+            call.user = [session.identity.name(), call.user].concat().into();
+        }
         Some(BlockingCall { call, until_us, last_attempt: None, ticket, rank, roster: None })
     }
 

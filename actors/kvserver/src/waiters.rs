@@ -342,7 +342,8 @@ impl Waiters {
                     break;
                 }
                 self.unqueue(&ticket);
-                let Reply::Redis(reply) = store.apply_part(&op) else { continue };
+                let reply = waiters::refusal(store, call_of(&op))
+                    .unwrap_or_else(|| commands::apply_at_once(store, call_of(&op)));
                 let (number, made_ms) = (self.next_number(), store.time_ms());
                 let roster = self.rosters.get_mut(&ticket.owner).expect("a waiter has a roster");
                 roster.parcel_of.insert(ticket, number);

@@ -27,7 +27,7 @@ pub struct RedisCall {
     /// first range is all slots, the second holds the node's number, and the rest are the slots
     /// that the node leads.
     pub slots: Vec<(u16, u16)>,
-    /// For a script: the user whose rules apply to its commands. Empty means no limits. A gateway may add data of its own
+    /// For a script or a blocking command: the user whose rules apply. Empty means no limits. A gateway may add data of its own
     /// behind a zero byte.
     pub user: Bytes,
     /// The encoding of the call and its reply.

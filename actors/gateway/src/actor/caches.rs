@@ -183,15 +183,15 @@ impl Caches {
 
     /// Invalidates the keys that scripts have named, if their replies have not told what they read.
     pub(super) fn expire_scripts(&mut self, clients: &Clients) -> Vec<Invalidation> {
-        let has_ended = |(id, seq): &(ConnectionId, Seq), _: &mut _| {
-            clients.get(id).is_none_or(|client| client.connection.is_answered(*seq))
-        };
-        let ended = self.scripts.extract_if(.., has_ended);
-        ended
-            .flat_map(|((id, _), (_, keys))| {
-                keys.into_iter().map(move |key| Invalidation::of(id, Some(key)))
-            })
-            .collect()
+        let mut out = vec![];
+        self.scripts.retain(|(id, seq), (_, keys)| {
+            let has_ended = clients.get(id).is_none_or(|it| it.connection.is_answered(*seq));
+            if has_ended {
+                out.extend(keys.drain(..).map(|key| Invalidation::of(*id, Some(key))));
+            }
+            !has_ended
+        });
+        out
     }
 
     /// Invalidates the keys that may have changed unseen, such as those of a shard that moves.

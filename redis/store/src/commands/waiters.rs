@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{apply, awaited_keys, floats, query, streams::ReadOptions};
-use crate::{Key, RedisCall, Store, Value};
+use crate::{Key, RedisCall, Store, Value, attachment::user_name};
 
 /// Commands of one kind on one key are ready together.
 pub type Kind = Bytes;
@@ -24,6 +24,18 @@ pub fn is_ready(store: &Store, call: &RedisCall, key: &Key) -> bool {
     let poll = RedisCall { args, is_read: true, user: Bytes::new(), ..call.clone() };
     awaited_keys(call).any(|own| own == key)
         && matches!(query(store, &poll, store.time_ms()), Value::Array(_))
+}
+
+/// Returns the error for a blocking command whose user has lost the right to it while it waited.
+pub fn refusal(store: &Store, call: &RedisCall) -> Option<Value> {
+    let (name, command) = (user_name(call), call.command()?);
+    let uses = command.keys.uses_in(&call.args);
+    let user = store.users().get(&name);
+    let may_run = name.is_empty()
+        || user.is_some_and(|it| it.check(command.traits(), &call.args, &uses).is_ok());
+    (!may_run).then(|| {
+        Value::error("NOPERM the rules of this user have changed while the command waited")
+    })
 }
 
 /// Puts back what a blocking command has taken, as far as its reply tells that. A stream's entries stay pending.
