@@ -97,7 +97,10 @@ groups() {
     run python3 benches/large_moves.py "$new"
 }
 
-queues() { run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --turns 5 --settle 20; }
+queues() {
+    run python3 benches/queues.py "$new" --libraries bullmq,sidekiq --turns 5 --settle 20
+    run python3 benches/waiters.py "$new" --rounds 2
+}
 
 import() { each import PARTS='single gigabyte'; }
 
