@@ -99,6 +99,7 @@ pub fn gateway(
     reachable: &BTreeSet<NodeId>,
 ) -> Gateway {
     let mut info = config.info.clone();
+    listeners::set_ids(&config.counts.totals, info.topology.own().node);
     info.redirect = config.redirect;
     info.clients_max = config.clients_max as u64;
     info.gauges.memory_bytes = config.memory_bytes;

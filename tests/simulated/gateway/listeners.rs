@@ -91,3 +91,17 @@ fn script_flush_and_the_idle_timeout_reach_all_nodes() {
         assert_eq!(other.0.receive().await, None);
     });
 }
+
+#[test]
+fn invalidations_are_never_redirected_to_a_stranger() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut reader, mut cache) = (Redis::at(world, 1), Redis::at(world, 2));
+        let id = cache.run("CLIENT ID").await;
+        assert!(
+            reader
+                .ask(&format!("CLIENT TRACKING ON REDIRECT {id}"))
+                .await
+                .contains("does not exist")
+        );
+    });
+}

@@ -25,6 +25,8 @@ use crate::{
 pub struct Totals {
     pub(super) clients: AtomicU64,
     pub(super) last_connection: AtomicU64,
+    /// What the ids of connections begin after.
+    pub(super) id_base: AtomicU64,
     pub(super) commands: AtomicU64,
     pub(super) errors: [AtomicU64; Errors::KINDS],
     pub(super) rejected: AtomicU64,

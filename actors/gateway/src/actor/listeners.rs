@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_protocol::NodeId;
 use quorate_runtime::Mailbox;
 use tokio::task::{AbortHandle, spawn_local};
 
@@ -42,7 +43,13 @@ pub fn connect(gateway: &Mailbox<Message>, totals: &Totals) -> Pipe {
 }
 
 fn next_id(totals: &Totals) -> ConnectionId {
-    ConnectionId(totals.last_connection.fetch_add(1, Relaxed) + 1)
+    ConnectionId(totals.id_base.load(Relaxed) + totals.last_connection.fetch_add(1, Relaxed) + 1)
+}
+
+/// Gives a node its own range of ids, so that an id which a client takes to another node names nobody there. All ids are exact
+/// in JavaScript.
+pub(super) fn set_ids(totals: &Totals, node: NodeId) {
+    totals.id_base.store(u64::from(node.0.saturating_sub(1) % 900_000) * 10_000_000_000, Relaxed);
 }
 
 /// The tasks end when this is dropped.
