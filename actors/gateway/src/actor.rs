@@ -367,6 +367,7 @@ impl Gateway {
 
     fn on_status(&mut self, status: &ClusterStatus, ctx: &mut Context<Self>) {
         self.info.on_status(status);
+        self.blocked.look(&self.info);
         let groups = self.info.topology.groups_to_claim();
         if !groups.is_empty() {
             self.config.others.send(ctx.name(), (None, Message::Leading(ctx.name().node, groups)));
@@ -611,8 +612,6 @@ impl Actor for Gateway {
                 self.blocked.look(&self.info);
                 self.ask_for_blocked(ctx);
                 self.look_at_peers(ctx);
-                let invalidations = self.caches.expire_scripts(&self.clients);
-                self.invalidate(invalidations, ctx);
                 self.clients.look(&mut self.info, ctx.now());
                 self.sweep();
                 // This runs without clients too, so a new client's INFO is current.

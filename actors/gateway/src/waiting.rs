@@ -1,8 +1,9 @@
 //! Blocking commands and their deadlines.
 
+use bytes::Bytes;
 use quorate_kvserver::{
     Op, RedisCall, Value, commands,
-    internal::{Notice, RosterId, Ticket, Waiting, waiters},
+    internal::{Notice, Owner, RosterId, Ticket, Waiting, waiters},
 };
 
 use crate::{NodeInfo, Session, attachments::with_waiting};
@@ -14,6 +15,8 @@ pub(crate) struct BlockingCall {
     /// The deadline in microseconds since 1970; `None` blocks indefinitely.
     pub(crate) until_us: Option<u64>,
     last_attempt: Option<Found>,
+    /// The group checks this user's rights again when it serves the command.
+    user: Bytes,
     /// `None` if no group can queue it.
     pub(crate) ticket: Option<Ticket>,
     /// Its place among the waiters of its keys.
@@ -35,14 +38,27 @@ impl BlockingCall {
         call.command().filter(|command| command.may_wait)?;
         let wait_us = commands::waits_us(&call.args)?;
         let until_us = (wait_us > 0).then(|| node.now_us.saturating_add(wait_us));
-        let owner = node.owner().filter(|_| waiters::kind(call).is_some());
-        let ticket = owner.map(|owner| Ticket { owner, client: session.id, number: call.unix_us });
-        let (mut call, rank) = (call.clone(), call.unix_us);
-        if ticket.is_some() {
-            // The group checks the user's rights again when it serves the command.
-            call.user = [session.identity.name(), call.user].concat().into();
+        let mut waiting = BlockingCall {
+            call: call.clone(),
+            until_us,
+            last_attempt: None,
+            user: session.identity.name(),
+            ticket: None,
+            rank: call.unix_us,
+            roster: None,
+        };
+        waiting.draw_ticket(node.owner(), session.id);
+        Some(waiting)
+    }
+
+    /// Gives the command a ticket, if it has none and a group can queue it.
+    pub(crate) fn draw_ticket(&mut self, owner: Option<Owner>, client: u64) {
+        if let Some(owner) =
+            owner.filter(|_| self.ticket.is_none() && waiters::kind(&self.call).is_some())
+        {
+            self.ticket = Some(Ticket { owner, client, number: self.call.unix_us });
+            self.call.user = [&self.user[..], &self.call.user].concat().into();
         }
-        Some(BlockingCall { call, until_us, last_attempt: None, ticket, rank, roster: None })
     }
 
     /// The first attempt, if the command has a ticket.

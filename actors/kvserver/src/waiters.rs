@@ -14,9 +14,10 @@
 //! is not taken in time. Its parcels are then put back. All this requires feature level 9.
 //!
 //! # Invariants
-//! WAITERS-1. After each command, no waiter is ready whose keys are free.
+//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer group.
 //! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken.
-//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels.
+//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and takes
+//!     its waiters along.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,6 +38,10 @@ use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands};
 const LEASE_MS: u64 = 7000;
 /// A parcel whose keys are lent is put back this much later.
 const RETRY_MS: u64 = 100;
+
+/// The waiters of a shard move in one message of at most this size. Each takes so much besides its arguments.
+const MOVED_BYTES_MAX: usize = 512 * 1024;
+const WAITER_BYTES: usize = 96;
 
 /// What a group tells a gateway about its waiters. It travels as a [`Value::Push`], which no command that it queues replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -302,6 +307,32 @@ impl Waiters {
             self.unqueue(&ticket);
             let number = self.next_number();
             self.rosters.entry(ticket.owner).and_modify(|roster| roster.id.1 = number);
+        }
+    }
+
+    /// Drops the waiters on the keys of a shard that leaves, and returns them for its next group. Their gateways queue those
+    /// again that do not fit.
+    pub(crate) fn depart(&mut self, is_leaving: impl Fn(&Key) -> bool) -> Option<Bytes> {
+        let all = self.rosters.values().flat_map(|roster| &roster.waiters);
+        let mut leaving = Vec::from_iter(all.filter(|(_, it)| it.op.keys().all(&is_leaving)));
+        leaving.sort_by_key(|(_, waiter)| waiter.rank);
+        let mut bytes = 0;
+        leaving.retain(|(_, waiter)| {
+            bytes += WAITER_BYTES + waiter.op.weight();
+            bytes <= MOVED_BYTES_MAX
+        });
+        let packed = (!leaving.is_empty()).then(|| quorate_protocol::encode(&leaving));
+        self.dismiss(|_, op| op.keys().any(&is_leaving));
+        packed
+    }
+
+    /// Queues the waiters that [`Waiters::depart`] has returned.
+    pub(crate) fn arrive(&mut self, packed: &[u8], group: GroupId, now_ms: u64) {
+        let arrived: Vec<(Ticket, Waiter)> = quorate_protocol::decode(packed).unwrap_or_default();
+        for (ticket, Waiter { op, rank }) in
+            arrived.into_iter().filter(|(_, it)| it.op.call().is_some())
+        {
+            self.queue((ticket, rank), &op, Some(group), now_ms);
         }
     }
 

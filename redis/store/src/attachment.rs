@@ -62,6 +62,8 @@ pub struct Tracker {
     pub client: u64,
     /// Its requests below this number have come before the write.
     pub seq: u64,
+    /// Whether it hears of this write, unless the request changes the key again.
+    pub hears: bool,
 }
 
 /// The subscribers that a script may count: names, each with its number of clients.

@@ -1,11 +1,12 @@
 //! Subscribers, caches and settings are those of the whole store.
 
+use quorate_kvserver::Value;
 use quorate_protocol::NodeId;
 use quorate_shardmaster::ShardId;
 use quorate_sim::Options;
 
 use super::{
-    Redis, freeze, on_each_engine, pipeline,
+    Redis, freeze, on_each_engine, pipeline, text,
     waiters::{move_shard, two_groups},
 };
 
@@ -82,6 +83,7 @@ fn script_flush_and_the_idle_timeout_reach_all_nodes() {
     on_each_engine(Options::servers(3), async |world| {
         let (mut operator, mut other) = (Redis::at(world, 1), Redis::at(world, 2));
         let digest = other.run("SCRIPT LOAD return").await;
+        assert_eq!(operator.run(&format!("SCRIPT EXISTS {digest}")).await, "1");
         operator.run("SCRIPT FLUSH; CONFIG SET timeout 2 slowlog-max-len 5").await;
         assert_eq!(
             other.run(&format!("SCRIPT EXISTS {digest}; CONFIG GET timeout")).await,
@@ -103,5 +105,54 @@ fn invalidations_are_never_redirected_to_a_stranger() {
                 .await
                 .contains("does not exist")
         );
+    });
+}
+
+#[test]
+fn invalidation_follows_a_reply_that_its_change_has_overtaken() {
+    on_each_engine(Options::servers(3), async |world| {
+        for mode in ["CLIENT TRACKING ON", "CLIENT TRACKING ON BCAST"] {
+            let (mut reader, mut writer) = (Redis::at(world, 2), Redis::at(world, 1));
+            reader.run(mode).await;
+            reader.send("HELLO 3").await;
+            reader.0.receive().await;
+            for round in 1..200 {
+                let read = ["GET k", "EVAL return\tredis.call('get','k') 0"][round % 2];
+                reader.send(read).await;
+                world.sleep_ms(world.below(3)).await;
+                writer.run(&format!("SET k {round}")).await;
+                world.sleep_ms(100).await;
+                reader.send("PING").await;
+                let mut cached = None;
+                while let Some(frame) =
+                    reader.0.receive().await.filter(|it| *it != Value::simple("PONG"))
+                {
+                    cached = (!matches!(frame, Value::Push(_))).then(|| text(&frame));
+                }
+                assert!(
+                    cached.as_ref().is_none_or(|it| *it == round.to_string()),
+                    "{mode}; {read}: {cached:?} in round {round}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn client_with_noloop_hears_of_its_script_unless_it_changes_the_key_again() {
+    on_each_engine(Options::servers(3), async |world| {
+        let mut client = Redis::at(world, 2);
+        world.sleep_ms(2000).await;
+        client.run("CLIENT TRACKING ON BCAST NOLOOP").await;
+        let script = "EVAL redis.call('mset','a',1,'b',1) 2 a b";
+        client.send(&format!("HELLO 3; MULTI; {script}; SET a 2; EXEC")).await;
+        world.sleep_ms(1000).await;
+        client.send("PING").await;
+        let mut heard = vec![];
+        while let Some(frame) = client.0.receive().await.filter(|it| *it != Value::simple("PONG")) {
+            heard.extend(matches!(frame, Value::Push(_)).then_some(frame));
+        }
+        let keys = Value::Array(vec![Value::bulk("b")]);
+        assert_eq!(heard, [Value::Push(vec![Value::bulk("invalidate"), keys])]);
     });
 }

@@ -1,6 +1,9 @@
 //! Blocked clients at different nodes are served in order, and lose nothing when their nodes die.
 
-use std::{cell::RefCell, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
 use bytes::Bytes;
 use quorate_protocol::{GroupId, NodeId};
@@ -201,5 +204,56 @@ fn waiter_whose_user_has_lost_its_right_takes_nothing() {
             "OK; 1; 1"
         );
         assert!(worker.receive().await.contains("NOPERM"));
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn busy_workers_keep_their_turns_and_jobs_while_their_shard_moves() {
+    on_each_engine(two_groups(), async |world| {
+        let (done, is_over) = (Rc::default(), Rc::new(Cell::new(false)));
+        (1..=3).for_each(|node| start_workers(world, node, &done));
+        let mover = world.spawn({
+            let (world, is_over) = (world.clone(), is_over.clone());
+            async move {
+                for _ in 0..20 {
+                    move_shard(&world, SHARD).await;
+                    world.sleep_ms(1500 + world.below(500)).await;
+                }
+                is_over.set(true);
+            }
+        });
+        world.sleep_ms(100).await;
+        let (mut producer, mut added) = (Redis::at(world, 1), vec![]);
+        while !is_over.get() {
+            added.push(format!("job{}", added.len()));
+            // Some workers always wait, so the producer never finds its own job.
+            let replies = producer
+                .run(&format!("LPUSH {{q}}a {}; LLEN {{q}}a", added[added.len() - 1]))
+                .await;
+            assert_eq!(replies, "1; 0");
+            world.sleep_ms(15 + world.below(20)).await;
+        }
+        mover.await.unwrap();
+        world.sleep_ms(1000).await;
+        added.sort();
+        done.borrow_mut().sort();
+        assert_eq!(*done.borrow(), added);
+    });
+}
+
+#[test]
+fn waiter_of_a_rewound_group_waits_for_the_next_entry() {
+    on_each_engine(Options::servers(3), async |world| {
+        let (mut worker, mut other) = (Redis::at(world, 1), Redis::at(world, 2));
+        other.run("XADD s 1-1 f v; XGROUP CREATE s g $").await;
+        world.sleep_ms(1000).await;
+        worker.send("XREADGROUP GROUP g w BLOCK 0 STREAMS s >").await;
+        world.sleep_ms(1000).await;
+        other.run("XGROUP SETID s g 0; EXPIRE s 100; XACK s g 1-1").await;
+        world.sleep_ms(1000).await;
+        other.run("XADD s 2-1 f v").await;
+        let reply = worker.receive().await;
+        assert!(reply.contains("1-1") && reply.contains("2-1"), "{reply}");
     });
 }

@@ -50,6 +50,8 @@ enum State {
 struct Roster {
     members: BTreeSet<ConnectionId>,
     is_polled: bool,
+    /// Whether the group has dropped or renamed it. Its members then ask where they are.
+    is_gone: bool,
     /// The number of the last parcel that was announced.
     seen: u64,
 }
@@ -58,7 +60,7 @@ struct Roster {
 enum Question {
     Ready(QueueKey),
     Parcels(RosterId),
-    Stay(Ticket),
+    Stay(Ticket, Key),
     Leave(Ticket),
     GiveBack,
 }
@@ -95,7 +97,9 @@ pub(super) struct BlockedClients {
     /// Of those that wait.
     deadlines: BTreeSet<(u64, ConnectionId)>,
     rosters: BTreeMap<RosterId, Roster>,
+    /// The last renewal, and the gateway's name at the last look.
     renewed_us: u64,
+    owner: Option<Owner>,
     /// The commands that have parcels.
     served: BTreeSet<Ticket>,
     polled: Polled,
@@ -254,6 +258,9 @@ impl BlockedClients {
         let Some((ticket, key)) = self.member_of(roster) else {
             return drop(self.rosters.remove(&id));
         };
+        if roster.is_gone {
+            return;
+        }
         self.send(
             Some(Question::Parcels(id)),
             note(&key, Waiting::Poll(ticket.owner, id, roster.seen)),
@@ -272,15 +279,13 @@ impl BlockedClients {
         }
     }
 
-    /// Asks a group to queue a client that the gateway polls for.
+    /// Asks the group of a waiting client's keys to queue it, unless it has done so.
     fn stay(&mut self, id: ConnectionId) {
-        let BlockingCall { call, ticket: Some(ticket), rank, .. } = &self.clients[&id].call else {
-            return;
-        };
-        self.send(
-            Some(Question::Stay(*ticket)),
-            with_waiting(call.clone(), Waiting::Stay(*ticket, *rank)),
-        );
+        let Blocked { call: waiting, state: State::Waits, .. } = &self.clients[&id] else { return };
+        if let Some(ticket) = waiting.ticket {
+            let op = with_waiting(waiting.call.clone(), Waiting::Stay(ticket, waiting.rank));
+            self.send(Some(Question::Stay(ticket, first_key(waiting))), op);
+        }
     }
 
     /// Changes the roster of a command that waits.
@@ -310,13 +315,9 @@ impl BlockedClients {
                 self.effects.extend(self.polled.has_ready().then_some(Effect::Retry));
             }
             (Question::Parcels(id), Some(Notice::Gone)) => {
-                for member in self.rosters.remove(&id).into_iter().flat_map(|roster| roster.members)
-                {
-                    if matches!(self.clients[&member].state, State::Waits) {
-                        self.refile(member, None);
-                        self.stay(member);
-                    }
-                }
+                let roster = self.rosters.entry(id).or_default();
+                (roster.is_gone, roster.is_polled) = (true, false);
+                roster.members.clone().into_iter().for_each(|member| self.stay(member));
             }
             (Question::Parcels(id), notice) => {
                 let roster = self.rosters.entry(id).or_default();
@@ -335,21 +336,30 @@ impl BlockedClients {
                     self.poll(id);
                 }
             }
-            (Question::Stay(ticket), Some(Notice::Queued { key, roster, .. })) => {
+            (Question::Stay(ticket, key), notice) => {
                 let id = ConnectionId(ticket.client);
                 let is_queued = self.clients.get(&id).is_some_and(|it| it.call.roster.is_some());
-                match self.state_of(ticket) {
-                    Some(State::Waits) => self.refile(id, Some(roster)),
-                    Some(_) if is_queued => {}
-                    _ => self.give_back(ticket, &key),
+                match (notice, self.state_of(ticket)) {
+                    (Some(Notice::Queued { roster, .. }), Some(State::Waits)) => {
+                        self.rosters.entry(roster).or_default().is_gone = false;
+                        self.refile(id, Some(roster));
+                    }
+                    (Some(Notice::Served), Some(State::Waits)) => self.on_served(ticket),
+                    // Its own request is under way, and tells the same.
+                    (Some(_), Some(_)) if is_queued => {}
+                    (Some(_), _) => self.give_back(ticket, &key),
+                    (None, Some(State::Waits))
+                        if matches!(outcome, Outcome::Done(Reply::Redis(_))) =>
+                    {
+                        self.refile(id, None)
+                    }
+                    (None, _) => {}
                 }
             }
-            (Question::Stay(ticket), Some(Notice::Served)) => self.on_served(ticket),
             (Question::Leave(ticket), notice) => {
                 self.on_left(ticket, notice == Some(Notice::Served))
             }
             (Question::GiveBack, _) => self.giving_back -= 1,
-            (Question::Stay(_), _) => {}
         }
         self.ask_polled();
     }
@@ -451,9 +461,11 @@ impl BlockedClients {
             .extend((!self.served.is_empty() || self.polled.has_ready()).then_some(Effect::Retry));
     }
 
-    /// Renews the rosters, and offers the groups the polled commands that they may queue by now.
+    /// Renews the rosters, and offers the groups the commands that they may not have queued.
     pub(super) fn look(&mut self, node: &NodeInfo) {
-        if node.now_us < self.renewed_us + RENEW_US {
+        let owner = node.owner();
+        let is_new = std::mem::replace(&mut self.owner, owner).is_none() && owner.is_some();
+        if node.now_us < self.renewed_us + RENEW_US && !is_new {
             return;
         }
         self.renewed_us = node.now_us;
@@ -462,14 +474,17 @@ impl BlockedClients {
         {
             self.send(None, note(&key, Waiting::Renew(ticket.owner)));
         }
-        let is_in_one_group = |id: &ConnectionId| {
-            let BlockingCall { call, ticket, .. } = &self.clients[id].call;
-            ticket.is_some()
-                && (node.has_one_shard() || node.only_group(&Op::Redis(call.clone())).is_some())
-        };
-        Vec::from_iter(self.polled.waiting().filter(is_in_one_group))
-            .into_iter()
-            .for_each(|id| self.stay(id));
+        let mut offered = Vec::from_iter(self.polled.waiting());
+        offered.retain(|id| {
+            let Some(Blocked { call, .. }) = self.clients.get_mut(id) else { return false };
+            // It may have blocked before the gateway knew the store's feature level.
+            call.draw_ticket(owner, id.0);
+            call.ticket.is_some()
+                && (node.has_one_shard()
+                    || node.only_group(&Op::Redis(call.call.clone())).is_some())
+        });
+        offered.extend(self.rosters.values().filter(|it| it.is_gone).flat_map(|it| &it.members));
+        offered.into_iter().for_each(|id| self.stay(id));
     }
 
     /// The open questions, which a restarted clerk will never answer.

@@ -21,11 +21,22 @@ use crate::{
 /// Maximum number of tracked keys. Excess keys are invalidated.
 const KEYS_MAX: usize = 1_000_000;
 
-/// Beyond this many changes while scripts run, all keys that those read count as changed.
+/// Beyond this many changes while reads are open, all their keys count as changed.
 const CHANGED_MAX: usize = 64 * 1024;
 
 /// The invalidation channel for RESP2 clients.
 const CHANNEL: &str = "__redis__:invalidate";
+
+/// A request whose keys are compared with the changes since it began.
+#[derive(Default)]
+struct OpenRead {
+    /// The number of changes before it.
+    since: u64,
+    /// The keys that its scripts name, until its reply tells what they have read.
+    untold: Vec<Bytes>,
+    /// What it reads for a client that tracks prefixes. The news of a change may overtake its reply.
+    watched: Vec<Bytes>,
+}
 
 /// Tracks which clients have read which keys.
 #[derive(Default)]
@@ -45,9 +56,8 @@ pub(super) struct Caches {
     /// The local groups without a known leader. Their changes may be missed.
     cut_off: BTreeSet<GroupId>,
     pub(super) feeds: Feeds,
-    /// The requests with scripts that have yet to tell their reads: the number of changes before each, and the keys that it names.
-    scripts: BTreeMap<(ConnectionId, Seq), (u64, Vec<Bytes>)>,
-    /// The last change of each key since the oldest of those, unless `all_changed` is later. Each has the client that is not
+    open: BTreeMap<(ConnectionId, Seq), OpenRead>,
+    /// The last change of each key since the oldest open read, unless `all_changed` is later. Each has the client that is not
     /// to hear of it, and the change before that client's.
     changed: BTreeMap<Bytes, (u64, Option<ConnectionId>, u64)>,
     all_changed: u64,
@@ -82,6 +92,7 @@ impl Caches {
         // The client's tracked reads are dropped later, when their keys change.
         self.clients.remove(&id);
         self.last_reads.remove(&id);
+        self.close_reads(id, |_| false);
         self.later.remove(&id);
     }
 
@@ -139,24 +150,31 @@ impl Caches {
         let mut out = vec![];
         let Some(client) = clients.get_mut(&id) else { return out };
         for (seq, read) in client.connection.take_reads() {
-            let (keys, since) = match read {
-                Read::Keys(keys) => (keys, self.changes),
+            let (now, tracking) = (self.changes, client.connection.session().tracking.as_ref());
+            let new = || OpenRead { since: now, ..OpenRead::default() };
+            let (mut keys, since) = match read {
+                Read::Keys(keys) => (keys, now),
                 Read::Scripts(named) => {
-                    self.scripts.insert((id, seq), (self.changes, named));
+                    self.open.entry((id, seq)).or_insert_with(new).untold = named;
                     continue;
                 }
                 Read::Told(keys) => {
-                    (keys, self.scripts.remove(&(id, seq)).map_or(0, |(since, _)| since))
+                    let open = self.open.entry((id, seq)).or_default();
+                    open.untold.clear();
+                    (keys, open.since)
                 }
             };
+            if let Some(prefixes) = tracking.and_then(|it| it.prefixes.as_ref()) {
+                keys.retain(|key| prefixes.iter().any(|prefix| key.starts_with(prefix)));
+                if !keys.is_empty() {
+                    self.open.entry((id, seq)).or_insert_with(new).watched.extend(keys);
+                }
+                continue;
+            }
             for key in keys {
                 self.last_reads.entry(id).and_modify(|last| *last = seq.max(*last)).or_insert(seq);
                 let group = node.group_of(HashSlot::among(&node.topology.families, &key));
-                let last = self
-                    .changed
-                    .get(&key)
-                    .map(|(last, by, before)| if *by == Some(id) { before } else { last });
-                let has_changed = self.all_changed.max(last.copied().unwrap_or(0)) > since;
+                let has_changed = self.has_changed(&key, id, since);
                 if group.is_some_and(|group| self.follows(group, node)) && !has_changed {
                     self.add_reader(key, id, seq);
                 } else {
@@ -164,9 +182,6 @@ impl Caches {
                     self.later.entry(id).or_default().push((seq, Some(key)));
                 }
             }
-        }
-        if self.scripts.is_empty() {
-            self.changed.clear();
         }
         while self.readers.len() > KEYS_MAX
             && let Some(key) = self.readers.keys().next().cloned()
@@ -181,17 +196,31 @@ impl Caches {
         node.has_replica(group) || self.feeds.has(group)
     }
 
-    /// Invalidates the keys that scripts have named, if their replies have not told what they read.
-    pub(super) fn expire_scripts(&mut self, clients: &Clients) -> Vec<Invalidation> {
-        let mut out = vec![];
-        self.scripts.retain(|(id, seq), (_, keys)| {
-            let has_ended = clients.get(id).is_none_or(|it| it.connection.is_answered(*seq));
-            if has_ended {
-                out.extend(keys.drain(..).map(|key| Invalidation::of(*id, Some(key))));
-            }
-            !has_ended
-        });
-        out
+    /// Whether a key has changed, for a client, after so many changes.
+    fn has_changed(&self, key: &Bytes, id: ConnectionId, since: u64) -> bool {
+        let last = self
+            .changed
+            .get(key)
+            .map(|(last, by, before)| if *by == Some(id) { before } else { last });
+        self.all_changed.max(last.copied().unwrap_or(0)) > since
+    }
+
+    /// Ends a client's open reads up to the first that `stays`, and returns the keys to invalidate.
+    fn close_reads(&mut self, id: ConnectionId, stays: impl Fn(Seq) -> bool) -> Vec<Bytes> {
+        let mut keys = vec![];
+        while let Some(at) = self.open.range((id, Seq(0))..).map(|(at, _)| *at).next()
+            && at.0 == id
+            && !stays(at.1)
+            && let Some(OpenRead { since, untold, watched }) = self.open.remove(&at)
+        {
+            keys.extend(
+                watched.into_iter().filter(|key| self.has_changed(key, id, since)).chain(untold),
+            );
+        }
+        if self.open.is_empty() {
+            self.changed.clear();
+        }
+        keys
     }
 
     /// Invalidates the keys that may have changed unseen, such as those of a shard that moves.
@@ -230,7 +259,7 @@ impl Caches {
     ) -> Vec<Invalidation> {
         if self.changed.len() >= CHANGED_MAX {
             self.forget_changes();
-        } else if !self.scripts.is_empty() {
+        } else if !self.open.is_empty() {
             self.changes += 1;
             let ((last, by, before), now_by) =
                 (self.changed.entry(key.clone()).or_default(), author.map(|(id, _)| id));
@@ -289,7 +318,7 @@ impl Caches {
     }
 
     pub(super) fn has_deferred(&self) -> bool {
-        !self.later.is_empty()
+        !self.later.is_empty() || !self.open.is_empty()
     }
 
     /// Takes the deferred invalidations whose replies have been sent.
@@ -298,14 +327,16 @@ impl Caches {
         id: ConnectionId,
         clients: &Clients,
     ) -> Vec<Invalidation> {
-        let Some(waiting) = self.later.remove(&id) else { return vec![] };
+        let waiting = self.later.remove(&id).unwrap_or_default();
         let Some(client) = clients.get(&id) else { return vec![] };
+        let changed = self.close_reads(id, |seq| !client.connection.is_answered(seq));
         let is_ready = |(seq, _): &(Seq, Option<Bytes>)| client.connection.is_answered(*seq);
         let (due, waiting): (Vec<_>, Vec<_>) = waiting.into_iter().partition(is_ready);
         if !waiting.is_empty() {
             self.later.insert(id, waiting);
         }
-        due.into_iter().map(|(_, key)| Invalidation::of(id, key)).collect()
+        let keys = due.into_iter().map(|(_, key)| key).chain(changed.into_iter().map(Some));
+        keys.map(|key| Invalidation::of(id, key)).collect()
     }
 }
 

@@ -1,7 +1,7 @@
 //! What a caching client reads.
 
 use quorate_kvserver::{
-    Key, Op,
+    Key, Op, RedisCall,
     internal::{Tracker, take_reads},
 };
 
@@ -26,7 +26,8 @@ impl Connection {
         let Some(tracking) = &mut self.session.tracking else { return vec![] };
         let mut reads = vec![];
         if let Action::Operate { op, .. } = action {
-            let (owner, is_counted) = (node.owner(), tracking.counts_reads());
+            let (owner, is_counted) =
+                (node.owner(), tracking.counts_reads() || tracking.prefixes.is_some());
             // The stored reply to QUORATE.ONCE may go to another connection.
             let tells = is_counted && owner.is_some() && !matches!(op, Op::Once { .. });
             let keys = |are_told: bool| {
@@ -41,11 +42,14 @@ impl Connection {
                     .then(|| Read::Scripts(keys(true))),
             );
             let (client, seq) = (self.session.id, self.replies.next_seq().0);
-            let author =
-                owner.filter(|_| tracking.without_own).map(|owner| Tracker { owner, client, seq });
+            let owner = owner.filter(|_| tracking.without_own);
             // As in Redis, a client that tracks prefixes hears of what its scripts change.
-            let has_prefixes = tracking.prefixes.is_some();
-            add_tracking(op, &|call| author.filter(|_| !(has_prefixes && call.is_script())), tells);
+            let hears = |call: &RedisCall| tracking.prefixes.is_some() && call.is_script();
+            add_tracking(
+                op,
+                &|call| owner.map(|owner| Tracker { owner, client, seq, hears: hears(call) }),
+                tells,
+            );
         }
         tracking.is_exception &=
             self.session.last_command == "client|caching" || self.session.transaction.is_some();

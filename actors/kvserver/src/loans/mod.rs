@@ -558,7 +558,9 @@ impl Loans {
     /// Returns whether a shard can migrate now. If not, marks it as closing, and
     /// [`Loans::take_drained`] reports it later.
     pub(crate) fn close(&mut self, shard: ShardId, number: u64, table: &Table) -> bool {
-        self.batches.waiters.dismiss(|_, op| op.keys().any(|key| table.shard_of(key) == shard));
+        // Pushes to their other keys could hold the shard up for ever.
+        let is_in_it = |key: &Key| table.shard_of(key) == shard;
+        self.batches.waiters.dismiss(|_, op| op.keys().any(is_in_it) && !op.keys().all(is_in_it));
         let is_drained = self.is_drained(shard, table);
         // Time alone may have drained it, by ending a roster.
         _ = if is_drained {

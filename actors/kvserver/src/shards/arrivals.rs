@@ -6,6 +6,7 @@ use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, is_planted},
 };
+use quorate_redis::internal::Mark;
 use quorate_redis::{Address, CORRECTIONS, EditList, Entry};
 use quorate_rsm::{At, Scopes};
 use quorate_shardmaster::ShardId;
@@ -64,8 +65,8 @@ impl Machine {
             }
             None if is_sound && is_complete => {
                 scopes.put(shard.0, arrival.sessions);
-                self.store
-                    .note_mark(quorate_redis::internal::Mark::Moved(*slots.start(), *slots.end()));
+                self.unpack_waiters((shard, number), scopes);
+                self.store.note_mark(Mark::Moved(*slots.start(), *slots.end()));
                 self.store.resume_expiry(slots);
                 (ShardState::Serving, 1)
             }

@@ -81,10 +81,12 @@ impl Machine {
                 let way = (**way).clone();
                 let (keys, bytes) = self.store.load(slots.clone());
                 self.store.suspend_expiry(slots.clone());
-                let sessions = match is_planted(Bug::SessionsStayBehind) {
+                let mut sessions = match is_planted(Bug::SessionsStayBehind) {
                     true => Sessions::default(),
                     false => scopes.take(shard.0),
                 };
+                self.pack_waiters((shard, number), &mut sessions);
+                let Some(table) = &mut self.table else { return Reply::Count(0) };
                 let given = (way, Load { keys, bytes }, sessions.clone());
                 table.set(shard, ShardState::GivenUp(given.into()));
                 // Another group modifies these keys from now on, so invalidate client caches.

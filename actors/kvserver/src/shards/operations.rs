@@ -81,7 +81,7 @@ impl Machine {
         let waiting = self.waiting_of(&op);
         let table = self.table.as_ref().filter(|_| self.loans.is_enabled());
         let result = match waiting.filter(|it| !matches!(it, Waiting::Join(_))) {
-            Some(request) => Ok(self.on_waiting(request, &op, scopes)),
+            Some(request) => Ok(self.on_waiting(request, &op)),
             None if table.is_none_or(|table| self.loans.admits(caller, &op, table)) => {
                 self.apply_now(&op, caller.scope, scopes).map_err(Some)
             }
@@ -91,7 +91,7 @@ impl Machine {
             (
                 Ok(Reply::Redis(Value::Null | Value::NullArray | Value::Push(_))),
                 Some(join @ Waiting::Join(_)),
-            ) => self.on_waiting(join, &op, scopes),
+            ) => self.on_waiting(join, &op),
             (Ok(reply), _) => reply,
             (Err(access), _) => {
                 return self.with_loans(scopes, |loans, parts| {

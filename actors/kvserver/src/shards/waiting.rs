@@ -2,10 +2,14 @@
 
 use quorate_protocol::{FeatureLevel, GroupId};
 use quorate_redis::internal::{Attachment, Waiting};
-use quorate_rsm::Scopes;
+use quorate_rsm::{Caller, Scopes, Sessions, Verdict};
+use quorate_shardmaster::ShardId;
 
 use super::Machine;
-use crate::{Op, Reply, chain};
+use crate::{Op, Reply, Value, chain};
+
+/// The client under whose session waiters move. The ids of real clients are random.
+const PACKED: u64 = u64::from_be_bytes(*b"waiters!");
 
 impl Machine {
     /// The request about waiters that an operation carries.
@@ -31,21 +35,47 @@ impl Machine {
         }
     }
 
-    pub(super) fn on_waiting(
-        &mut self,
-        request: Waiting,
-        op: &Op,
-        scopes: &mut Scopes<Reply>,
-    ) -> Reply {
+    pub(super) fn on_waiting(&mut self, request: Waiting, op: &Op) -> Reply {
         let group = self.table.as_ref().map_or(Some(GroupId(1)), |table| {
             let stays = |key| table.serves_key(key) && !self.loans.is_closing(table.shard_of(key));
             op.keys().all(stays).then_some(table.group)
         });
-        let reply = self.loans.waiters_mut().on_request(request, op, group, self.store.time_ms());
-        self.serve_waiters();
-        // A shard may have waited for this parcel.
-        self.with_loans(scopes, |_, _| Reply::Count(0));
-        reply
+        // A shard that has waited for this parcel leaves with a later entry, since its sessions have yet to get this reply.
+        self.loans.waiters_mut().on_request(request, op, group, self.store.time_ms())
+    }
+
+    /// Puts the waiters of a shard that leaves among its sessions, under the number of its move.
+    pub(super) fn pack_waiters(
+        &mut self,
+        (shard, number): (ShardId, u64),
+        sessions: &mut Sessions<Reply>,
+    ) {
+        let Some(table) = &self.table else { return };
+        if let Some(packed) = self.loans.waiters_mut().depart(|key| table.shard_of(key) == shard) {
+            sessions.applied(
+                PACKED,
+                number,
+                number,
+                Reply::Redis(Value::Bulk(packed)),
+                self.store.time_ms(),
+            );
+        }
+    }
+
+    /// Queues the waiters that have come with a shard.
+    pub(super) fn unpack_waiters(
+        &mut self,
+        (shard, number): (ShardId, u64),
+        scopes: &mut Scopes<Reply>,
+    ) {
+        let packed = scopes.get(shard.0).map(|sessions| sessions.check(PACKED, number));
+        if let Some((Verdict::Replay(Reply::Redis(Value::Bulk(packed))), table)) =
+            packed.zip(self.table.as_ref())
+            && self.store.level() >= FeatureLevel::CONNECTIONS
+        {
+            scopes.retract(Caller { scope: shard.0, client_id: PACKED, serial: number, after: 0 });
+            self.loans.waiters_mut().arrive(&packed, table.group, self.store.time_ms());
+        }
     }
 
     pub(super) fn serve_waiters(&mut self) {

@@ -77,10 +77,13 @@ fn apply_as(
                     Writer { store, database, unix_us, slots, user, attachment, is_old, loads };
                 run(&mut writer, &call.args).unwrap_or_else(|error| error)
             };
-            match only_key {
+            store.mute_writes(!events::wakes_waiters(command.name));
+            let reply = match only_key {
                 Some((key, _)) => store.edit(call, key, write),
                 None => write(store),
-            }
+            };
+            store.mute_writes(false);
+            reply
         }
     }
 }

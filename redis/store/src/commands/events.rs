@@ -36,3 +36,12 @@ pub(super) fn name(command: &'static str) -> &'static str {
         name => name,
     }
 }
+
+/// Whether what a command stores may serve waiters. As in Redis, those of a group that was rewound wait for the next entry.
+pub(super) fn wakes_waiters(command: &str) -> bool {
+    match command {
+        "xadd" | "xgroup|destroy" => true,
+        "expire" | "expireat" | "persist" | "pexpire" | "pexpireat" => false,
+        name => !name.starts_with('x'),
+    }
+}

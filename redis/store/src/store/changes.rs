@@ -56,6 +56,8 @@ pub struct Touched {
     pub hashes: Vec<u32>,
     /// Whether any key may have changed.
     pub are_all: bool,
+    /// Whether the running command wakes nobody by what it stores.
+    is_muted: bool,
 }
 
 /// The recorded changes and the current event names.
@@ -98,6 +100,12 @@ impl Store {
     fn touch(&mut self, key: &[u8]) {
         if let Some(touched) = &mut self.touched {
             touched.hashes.push(hash(key));
+        }
+    }
+
+    pub(crate) fn mute_writes(&mut self, is_muted: bool) {
+        if let Some(touched) = &mut self.touched {
+            touched.is_muted = is_muted;
         }
     }
 
@@ -165,7 +173,9 @@ impl Store {
     }
 
     pub(super) fn note_stored(&mut self, address: Address<'_>) {
-        self.touch(address.key);
+        if self.touched.as_ref().is_some_and(|it| !it.is_muted) {
+            self.touch(address.key);
+        }
         if let Some(notes) = &self.notes {
             self.note(address, notes.names[0]);
         }

@@ -1,9 +1,12 @@
 //! Reports changes of keys to subscribers, caching clients and other nodes.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
-use quorate_kvserver::{Changes, HashSlot, KeyEvent, internal::Mark};
+use quorate_kvserver::{
+    Changes, HashSlot, KeyEvent,
+    internal::{Mark, Tracker},
+};
 use quorate_protocol::{GroupId, NodeId};
 use quorate_runtime::Context;
 
@@ -218,7 +221,29 @@ fn runs(events: &[KeyEvent]) -> Vec<(Option<Mark>, &[KeyEvent])> {
             None => {}
         }
     }
-    runs
+    credit_scripts(runs)
+}
+
+/// Leaves a change that its author is to hear of without an author, unless the same request changes the key again.
+fn credit_scripts(runs: Vec<(Option<Mark>, &[KeyEvent])>) -> Vec<(Option<Mark>, &[KeyEvent])> {
+    if !runs.iter().any(|run| matches!(run.0, Some(Mark::By(Some(it))) if it.hears)) {
+        return runs;
+    }
+    let (mut credited, mut later) = (vec![], BTreeSet::new());
+    for (mark, events) in runs.into_iter().rev() {
+        let Some(Mark::By(Some(Tracker { owner, client, seq, hears }))) = mark else {
+            credited.push((mark, events));
+            continue;
+        };
+        if !hears {
+            later.extend(events.iter().map(|event| (owner, client, seq, &event.key)));
+        }
+        let is_own = |event: &KeyEvent| later.contains(&(owner, client, seq, &event.key));
+        let parts = events.chunk_by(|one, next| is_own(one) == is_own(next)).rev();
+        credited.extend(parts.map(|part| (mark.filter(|_| is_own(&part[0])), part)));
+    }
+    credited.reverse();
+    credited
 }
 
 /// A mark travels as the last publication, on a shard channel, which no keyspace event has.

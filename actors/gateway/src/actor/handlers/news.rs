@@ -72,6 +72,7 @@ impl Gateway {
         let mut peers = self.info.topology.peers().iter();
         self.info.topology.may_have_older_peer =
             peers.any(|peer| peer.alive && !self.news.speaks(peer.node));
+        self.blocked.look(&self.info);
         // A released client may cause further news, which must follow these.
         let mut released = vec![];
         for effect in self.news.take_effects() {

@@ -26,6 +26,7 @@ impl Gateway {
         }
         for text in scripts {
             self.config.others.send(ctx.name(), (None, Message::Script(text)));
+            self.await_peers(id, ctx);
         }
         let (has_changed, mut may_hear) = (!changes.is_empty(), false);
         for (subject, listens) in changes {
