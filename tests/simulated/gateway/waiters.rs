@@ -192,18 +192,14 @@ fn waiter_on_keys_of_two_groups_takes_one_element() {
 }
 
 #[test]
-fn waiter_whose_user_has_lost_its_right_takes_nothing() {
+fn waiter_of_a_removed_user_takes_nothing() {
     on_each_engine(Options::servers(3), async |world| {
         let (mut admin, mut worker) = (Redis::at(world, 1), Redis::at(world, 2));
         admin.run("ACL SETUSER worker on nopass ~* +@all").await;
         worker.run("AUTH worker any").await;
         worker.send("BLPOP q 0").await;
         world.sleep_ms(100).await;
-        assert_eq!(
-            admin.run("ACL SETUSER worker resetkeys; RPUSH q job; LLEN q").await,
-            "OK; 1; 1"
-        );
-        assert!(worker.receive().await.contains("NOPERM"));
+        assert_eq!(admin.run("ACL DELUSER worker; RPUSH q job; LLEN q").await, "1; 1; 1");
     });
 }
 

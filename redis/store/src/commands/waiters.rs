@@ -26,16 +26,11 @@ pub fn is_ready(store: &Store, call: &RedisCall, key: &Key) -> bool {
         && matches!(query(store, &poll, store.time_ms()), Value::Array(_))
 }
 
-/// Returns the error for a blocking command whose user has lost the right to it while it waited.
+/// Returns the error for a blocking command whose user was removed while it waited. A change of rules lets it go on.
 pub fn refusal(store: &Store, call: &RedisCall) -> Option<Value> {
-    let (name, command) = (user_name(call), call.command()?);
-    let uses = command.keys.uses_in(&call.args);
-    let user = store.users().get(&name);
-    let may_run = name.is_empty()
-        || user.is_some_and(|it| it.check(command.traits(), &call.args, &uses).is_ok());
-    (!may_run).then(|| {
-        Value::error("NOPERM the rules of this user have changed while the command waited")
-    })
+    let name = user_name(call);
+    (!name.is_empty() && store.users().get(&name).is_none())
+        .then(|| Value::error("NOPERM this user was removed while the command waited"))
 }
 
 /// Puts back what a blocking command has taken, as far as its reply tells that. A stream's entries stay pending.
