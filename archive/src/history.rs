@@ -84,13 +84,12 @@ impl Archive {
                 self.advance(place, &mut cursor, (*within.end(), ANY_INDEX), |cursor, entry| {
                     let (replay, stamp_ms) = (&mut cursor.replay, cursor.stamp_ms);
                     on_bytes(entry.bytes());
-                    let changes =
-                        replay.take_changes().and_then(|it| it.downcast::<Changes>().ok());
+                    let changes = replay.take_changes();
                     if within.contains(&stamp_ms) {
                         for change in changes_of(
                             (*group, entry),
                             stamp_ms,
-                            *changes.unwrap_or_default(),
+                            changes.unwrap_or_default(),
                             chosen,
                         ) {
                             if change.key.is_some() {

@@ -170,12 +170,13 @@ impl Archive {
             self.advance(place, &mut cursor, (at_ms, ANY_INDEX), |_, it| on_bytes(it.bytes()))?;
             let Cursor { replay, stamp_ms, is_current } = cursor;
             let index = Index(replay.next().0 - 1);
+            let machine = replay.into_machine().into_inner();
             // Without a stamp, nothing shows that the group existed at the moment.
             let is_unborn = stamp_ms == 0;
             if !is_unborn && (is_current || takes_lagging) {
                 last.insert(*group, (index, stamp_ms));
-                machines.insert(*group, replay.into_machine());
-            } else if is_unborn || replay.machine().is_vacant() {
+                machines.insert(*group, machine);
+            } else if is_unborn || machine.is_vacant() {
                 vacant.insert(*group);
             }
         }

@@ -131,7 +131,7 @@ struct PendingActors {
     monitor: PendingActor<Monitor>,
     archiver: PendingArchiver,
     /// The gateway will own it.
-    listener: Publisher<Option<Sender<Changed>>>,
+    listener: Publisher<Option<Sender<Changed<quorate_kvserver::Changes>>>>,
 }
 
 /// A node whose replicas run.
@@ -328,7 +328,7 @@ impl<'a> Groups<'a> {
     fn start_gateway(
         &self,
         (actor, http): (PendingGateway, HttpSink),
-        listener: Publisher<Option<Sender<Changed>>>,
+        listener: Publisher<Option<Sender<Changed<quorate_kvserver::Changes>>>>,
         newest: &ConfigurationCache,
         counts: Counts,
     ) -> Result<(), NodeError> {

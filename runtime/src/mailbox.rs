@@ -61,13 +61,13 @@ impl actix::Message for Aside {
     type Result = ();
 }
 
-/// Says that the actors with the message type `M` also take messages of this type. That extends an actor whose message type is a
-/// released enum, which must not gain variants.
+/// Says that the actors with the message type `M` also take messages of this type. It serves the callers whose released
+/// signatures offer only that mailbox. Others use a successor of `M`.
 pub trait AsideTo<M>: Send + 'static {}
 
 /// An actor's address. It stays valid across restarts.
 pub struct Mailbox<M: Message> {
-    pub(crate) recipient: Recipient<Delivery<M>>,
+    pub(crate) deliver: Arc<dyn Fn(Name, M, Cause) + Send + Sync>,
     pub(crate) inspections: Recipient<Inspection>,
     pub(crate) asides: Recipient<Aside>,
     pub(crate) stats: Arc<Stats>,
@@ -76,7 +76,7 @@ pub struct Mailbox<M: Message> {
 impl<M: Message> Clone for Mailbox<M> {
     fn clone(&self) -> Self {
         Mailbox {
-            recipient: self.recipient.clone(),
+            deliver: self.deliver.clone(),
             inspections: self.inspections.clone(),
             asides: self.asides.clone(),
             stats: self.stats.clone(),
@@ -88,13 +88,19 @@ impl<M: Message> Mailbox<M> {
     /// Enqueues a message. Never blocks, and preserves each sender's order. A message to a
     /// terminated actor is dropped, as on a network.
     pub fn send(&self, from: Name, message: M) {
-        self.enqueue(from, message, trace::cause());
+        (self.deliver)(from, message, trace::cause());
     }
 
-    pub(crate) fn enqueue(&self, from: Name, message: M, cause: Cause) {
-        let enqueued_at = self.stats.enqueue(message.kind());
-        #[expect(clippy::disallowed_methods, reason = "the one place that speaks to actix")]
-        self.recipient.do_send(Delivery { from, enqueued_at, cause, message });
+    /// Returns an address of the same actor for messages of another type, which `send` passes on. So an actor whose message type
+    /// has a successor still takes the released one.
+    #[doc(hidden)]
+    pub fn redirect<T: Message>(
+        &self,
+        send: impl Fn(&Mailbox<M>, Name, T) + Send + Sync + 'static,
+    ) -> Mailbox<T> {
+        let (to, Mailbox { inspections, asides, stats, .. }) = (self.clone(), self.clone());
+        let deliver = Arc::new(move |from, message, _| send(&to, from, message));
+        Mailbox { deliver, inspections, asides, stats }
     }
 
     /// Enqueues a message for [`Actor::receive_aside`](crate::Actor::receive_aside), in order with the sender's other messages.

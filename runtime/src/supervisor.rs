@@ -223,8 +223,17 @@ impl<A: Actor> PendingActor<A> {
         context.set_mailbox_capacity(0);
         let stats = Arc::new(Stats::new::<A::Message>(name, node));
         node.register(stats.clone(), context.address().recipient(), context.address().recipient());
+        let (recipient, counts) =
+            (context.address().recipient::<Delivery<A::Message>>(), stats.clone());
         let mailbox = Mailbox {
-            recipient: context.address().recipient(),
+            deliver: Arc::new(move |from, message: A::Message, cause| {
+                let enqueued_at = counts.enqueue(message.kind());
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the one place that speaks to actix"
+                )]
+                recipient.do_send(Delivery { from, enqueued_at, cause, message });
+            }),
             inspections: context.address().recipient(),
             asides: context.address().recipient(),
             stats,

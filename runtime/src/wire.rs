@@ -71,7 +71,7 @@ impl<M: WireMessage> Inbox for MailboxInbox<M> {
             true => Cause::Wire(fingerprint(from, self.0.name(), body)),
             false => Cause::Unknown,
         };
-        self.0.enqueue(from, message, cause);
+        (self.0.deliver)(from, message, cause);
         Ok(())
     }
 }

@@ -114,6 +114,7 @@ pub mod internal {
         divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
         glance::{Sight, Sights, glance, is_glance},
         long_replies::may_have_long_reply,
+        shards::replicated::KvMachine,
         waiters::Notice,
     };
     pub use quorate_redis::internal::{

@@ -66,13 +66,17 @@ pub enum Message {
     Relayed(Answers<Reply>),
 }
 
+impl From<Outbox<Vec<Envelope>>> for Message {
+    fn from(Outbox { messages, is_leader }: Outbox<Vec<Envelope>>) -> Message {
+        Message::Outbox { envelopes: messages.unwrap_or_default(), is_leader }
+    }
+}
+
+/// For a released program that hosts a [`Machine`](crate::Machine) itself.
 impl From<Outbox> for Message {
     fn from(Outbox { messages, is_leader }: Outbox) -> Message {
-        let envelopes = messages.and_then(|messages| messages.downcast().ok());
-        Message::Outbox {
-            envelopes: envelopes.map(|envelopes| *envelopes).unwrap_or_default(),
-            is_leader,
-        }
+        let messages = messages.and_then(|it| it.downcast::<Vec<Envelope>>().ok()).map(|it| *it);
+        Outbox { messages, is_leader }.into()
     }
 }
 

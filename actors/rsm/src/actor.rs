@@ -13,6 +13,7 @@ mod held_events;
 mod idle;
 mod loader;
 mod log_bound;
+pub(crate) mod mail;
 pub(crate) mod mailbox;
 mod ports;
 mod replaying;
@@ -23,6 +24,7 @@ pub(crate) mod stages;
 
 use std::{
     any::Any,
+    marker::PhantomData,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -48,6 +50,7 @@ use self::{
     idle::IdleWatch,
     loader::Loader,
     log_bound::{Loading, LogBound},
+    mail::{Mail, RsmMessage},
     mailbox::{Message, Submit},
     ports::Ports,
     replaying::Replaying,
@@ -66,8 +69,8 @@ const SAVE_AGAIN: Duration = Duration::from_secs(10);
 
 type Rules<M> = RsmCore<M, Client<M>>;
 
-/// The rsm's actor, hosting a machine.
-pub struct RsmActor<M: ReplicatedMachine> {
+/// The rsm's actor, hosting a machine. Its mailbox takes messages of the type `Q`.
+pub struct RsmActor<M: ReplicatedMachine, Q = Message<M>> {
     driver: Driver<Rules<M>>,
     shell: Shell<M>,
     empty: Empty<M>,
@@ -83,6 +86,7 @@ pub struct RsmActor<M: ReplicatedMachine> {
     peers: Option<catch_up::Peers>,
     spool: Spool,
     replaying: Replaying,
+    messages: PhantomData<fn(Q)>,
 }
 
 impl<M: ReplicatedMachine> RsmActor<M> {
@@ -93,8 +97,22 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         empty: Empty<M>,
         ctx: &mut Context<Self>,
     ) -> Self {
+        RsmActor::hosting(config, wiring, empty, ctx)
+    }
+}
+
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+    /// Like [`RsmActor::new`], for either type of mailbox.
+    #[doc(hidden)]
+    pub fn hosting(
+        config: Config,
+        wiring: Wiring<M::Outbox>,
+        empty: Empty<M>,
+        ctx: &mut Context<Self>,
+    ) -> Self {
         let epochs = [ctx.rng().number(), ctx.rng().number()];
-        let (me, mailbox) = (ctx.name(), ctx.mailbox().clone());
+        let (me, mailbox) = (ctx.name(), Q::address(ctx.mailbox()));
+        let plain = Mail::plain(&mailbox);
         let Wiring { proposals, log, files, snapshots, watcher, outbox } = wiring;
         RsmActor {
             driver: Driver::new(RsmCore::new(
@@ -105,7 +123,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                 ctx.uptime(),
             )),
             empty,
-            loader: Loader::new(mailbox.sender()),
+            loader: Loader::new(plain.sender()),
             idle: IdleWatch::new(config.log_bytes_max),
             backlog: Some(Backlog::new(config.waiting_max)),
             follower: None,
@@ -115,6 +133,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             peers: None,
             spool: Spool::default(),
             replaying: Replaying::default(),
+            messages: PhantomData,
             shell: Shell {
                 node: ctx.node().clone(),
                 ports: Ports {
@@ -123,7 +142,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     files,
                     snapshots,
                     log,
-                    reply: mailbox.sender(),
+                    reply: plain.sender(),
                     cold: None,
                     unsaved: Charge::new(ctx.node(), Kind::Unsaved),
                 },
@@ -185,7 +204,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             busy_nodes(ctx.node()).note(ctx.name().node.machine(), ctx.uptime());
         }
         if std::mem::take(&mut self.shell.has_notified) {
-            ctx.observe(self.driver.core().machine());
+            ctx.observe(self.driver.core().machine().observed());
         }
     }
 
@@ -200,6 +219,63 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     fn deliver(&mut self, message: Inbound<M, Client<M>>, ctx: &mut Context<Self>) {
         let me = ctx.name();
         self.step(ctx, |core, out| core.on_message(me, message, out));
+    }
+
+    fn on_mail(&mut self, from: Name, mail: Mail<M>, ctx: &mut Context<Self>) {
+        match mail {
+            Mail::Plain(message) => self.on_message(from, message, ctx),
+            Mail::Archiving(message) => self.on_archiving(message, ctx),
+            Mail::Peer(message) => self.on_peer(message, ctx),
+            Mail::Fetched(fetched) => self.on_fetched(fetched, ctx),
+        }
+    }
+
+    fn on_message(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
+        let (me, core) = (ctx.name(), self.driver.core());
+        if let Some(backlog) = self.backlog.as_mut().filter(|_| Backlog::takes(&message)) {
+            return backlog.push(from, message, me);
+        }
+        match message {
+            Message::Submit(Submit { requests, placing, reply }) => {
+                self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
+            }
+            Message::Peek { commands, reply } => self.on_peek(Peek { commands, reply }, ctx),
+            Message::Engine(event) => {
+                if let Event::Chosen { .. } = event {
+                    self.replaying.stop();
+                }
+                if let Some(event) = self.hold(event) {
+                    self.on_engine(event, ctx);
+                }
+            }
+            Message::File(event) => self.on_file(event, ctx),
+            Message::Restored(state) => self.on_restored(state, ctx),
+            Message::Snapshots(event) => self.on_snapshots(event, ctx),
+            Message::Room(room) => self.deliver(Inbound::Room(room), ctx),
+            Message::TakeCheckpoint => {
+                self.shell.checkpoints.merge_next();
+                self.save(ctx);
+            }
+            Message::Raise { to, reply } => {
+                reply.send(me, core.level());
+                self.deliver(Inbound::Raise(to), ctx);
+            }
+            Message::Listen(listener) => {
+                self.shell.listener = listener;
+                self.deliver(Inbound::TrackChanges(self.shell.listener.is_some()), ctx);
+            }
+            Message::AskChecksum { from, reply } => {
+                if core.level() < checksums::LEVEL || core.is_full() {
+                    reply.send(me, None);
+                } else if self.shell.checksums.ask(from, reply, ctx.uptime(), me) {
+                    self.deliver(Inbound::RequestChecksum, ctx);
+                }
+            }
+            Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
+            Message::Stop => self.deliver(Inbound::Stop, ctx),
+            Message::AskStatus(reply) => reply.send(me, self.status()),
+        }
+        self.watch_files(ctx);
     }
 
     fn on_engine(&mut self, event: Event, ctx: &mut Context<Self>) {
@@ -266,7 +342,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     fn resume(&mut self, ctx: &mut Context<Self>) {
         self.subscribe();
         let Some(Backlog { messages, archiving, .. }) = self.backlog.take() else { return };
-        messages.into_iter().for_each(|(from, message)| self.receive(from, message, ctx));
+        messages.into_iter().for_each(|(from, message)| self.on_message(from, message, ctx));
         archiving.into_iter().for_each(|message| self.on_archiving(message, ctx));
     }
 
@@ -371,8 +447,8 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     }
 }
 
-impl<M: ReplicatedMachine> Actor for RsmActor<M> {
-    type Message = Message<M>;
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> Actor for RsmActor<M, Q> {
+    type Message = Q;
     type Timer = Timer;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
@@ -380,61 +456,16 @@ impl<M: ReplicatedMachine> Actor for RsmActor<M> {
         self.watch_files(ctx);
     }
 
-    fn receive(&mut self, from: Name, message: Message<M>, ctx: &mut Context<Self>) {
-        let (me, core) = (ctx.name(), self.driver.core());
-        if let Some(backlog) = self.backlog.as_mut().filter(|_| Backlog::takes(&message)) {
-            return backlog.push(from, message, me);
-        }
-        match message {
-            Message::Submit(Submit { requests, placing, reply }) => {
-                self.deliver(Inbound::Submit { requests, placing, reply }, ctx)
-            }
-            Message::Peek { commands, reply } => self.on_peek(Peek { commands, reply }, ctx),
-            Message::Engine(event) => {
-                if let Event::Chosen { .. } = event {
-                    self.replaying.stop();
-                }
-                if let Some(event) = self.hold(event) {
-                    self.on_engine(event, ctx);
-                }
-            }
-            Message::File(event) => self.on_file(event, ctx),
-            Message::Restored(state) => self.on_restored(state, ctx),
-            Message::Snapshots(event) => self.on_snapshots(event, ctx),
-            Message::Room(room) => self.deliver(Inbound::Room(room), ctx),
-            Message::TakeCheckpoint => {
-                self.shell.checkpoints.merge_next();
-                self.save(ctx);
-            }
-            Message::Raise { to, reply } => {
-                reply.send(me, core.level());
-                self.deliver(Inbound::Raise(to), ctx);
-            }
-            Message::Listen(listener) => {
-                self.shell.listener = listener;
-                self.deliver(Inbound::TrackChanges(self.shell.listener.is_some()), ctx);
-            }
-            Message::AskChecksum { from, reply } => {
-                if core.level() < checksums::LEVEL || core.is_full() {
-                    reply.send(me, None);
-                } else if self.shell.checksums.ask(from, reply, ctx.uptime(), me) {
-                    self.deliver(Inbound::RequestChecksum, ctx);
-                }
-            }
-            Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
-            Message::Stop => self.deliver(Inbound::Stop, ctx),
-            Message::AskStatus(reply) => reply.send(me, self.status()),
-        }
-        self.watch_files(ctx);
+    fn receive(&mut self, from: Name, message: Q, ctx: &mut Context<Self>) {
+        self.on_mail(from, message.into(), ctx);
     }
 
+    /// Only released programs send these.
     fn receive_aside(&mut self, message: Box<dyn Any + Send>, ctx: &mut Context<Self>) {
-        let message = match message.downcast() {
-            Ok(message) => return self.on_peer(*message, ctx),
-            Err(other) => other,
-        };
-        if let Some(Ok(message)) = self.on_fetched(message, ctx).map(|other| other.downcast()) {
-            self.on_archiving(*message, ctx);
+        let archiving =
+            |other: Box<dyn Any + Send>| other.downcast().map(|it| Mail::Archiving(*it));
+        if let Ok(mail) = message.downcast().map(|mail| *mail).or_else(archiving) {
+            self.on_mail(ctx.name(), mail, ctx);
         }
     }
 

@@ -124,5 +124,7 @@ pub type Stirred = StateChanged;
 /// What only Quorate's own crates need. It may change in any version.
 #[doc(hidden)]
 pub mod internal {
+    #[cfg(feature = "actor")]
+    pub use crate::actor::mail::Mail;
     pub use crate::reply_budget::REPLY_BYTES_MAX;
 }

@@ -90,6 +90,12 @@ pub trait ReplicatedMachine: Sized + Send + Unpin + 'static {
     fn cold_values(&mut self) -> Option<&mut dyn ColdValues<Self::Command, Self::Reply>> {
         None
     }
+
+    /// What the runtime's observer is shown of the machine.
+    #[doc(hidden)]
+    fn observed(&self) -> &dyn std::any::Any {
+        self
+    }
 }
 
 /// A read with its own copy of the state, for another thread.

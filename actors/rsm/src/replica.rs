@@ -68,6 +68,17 @@ pub struct Restored<M: ReplicatedMachine> {
     pub(crate) level: FeatureLevel,
 }
 
+impl<M: ReplicatedMachine> Restored<M> {
+    /// Returns the same state, for a machine that runs in this one's place.
+    pub(crate) fn convert<T: ReplicatedMachine<Reply = M::Reply>>(self) -> Restored<T>
+    where
+        M: Into<T>,
+    {
+        let Restored { machine, scopes, origins, time_ms, position, images, level } = self;
+        Restored { machine: machine.into(), scopes, origins, time_ms, position, images, level }
+    }
+}
+
 /// How a replica is related to a batch. This changes the outcomes that it reports, never the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ownership {

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quorate_protocol::{FeatureLevel, GroupId, NodeId};
-use quorate_rsm::{At, Restore, StateMachine, Writer};
+use quorate_protocol::{GroupId, NodeId};
+use quorate_rsm::{Writer, machine::RestoreError};
 
 use crate::{
     balance::rebalance,
@@ -182,27 +182,8 @@ impl ShardMaster {
         change(&mut next);
         self.configurations.push(Arc::new(next));
     }
-}
 
-impl StateMachine for ShardMaster {
-    type Command = Command;
-    type Reply = Reply;
-
-    fn is_read(command: &Command) -> bool {
-        command.is_read()
-    }
-
-    /// Further nodes are a way out of full disks.
-    fn frees_room(_: &Command) -> bool {
-        true
-    }
-
-    fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
-        let is_about_plan = matches!(command, Command::Revise { .. } | Command::Set(_));
-        is_about_plan.then_some((FeatureLevel::GROWTH, Reply::Refused(Refusal::NoPlan)))
-    }
-
-    fn apply(&mut self, _: At, command: Command) -> Reply {
+    pub(crate) fn execute(&mut self, command: Command) -> Reply {
         let done = match command {
             Command::Form { shards } => self.form(shards),
             Command::Join { groups } => self.by_hand(true, |master| master.join(groups)),
@@ -223,7 +204,7 @@ impl StateMachine for ShardMaster {
         }
     }
 
-    fn query(&self, command: &Command) -> Reply {
+    pub(crate) fn query(&self, command: &Command) -> Reply {
         let number = match command {
             Command::Query { number: Some(number) } => Some(*number),
             Command::Plan => return Reply::Plan(self.plan.clone(), self.newest().clone()),
@@ -236,20 +217,20 @@ impl StateMachine for ShardMaster {
         Reply::Configuration(found.unwrap_or(self.newest()).clone())
     }
 
-    fn change_count(&self) -> u64 {
+    pub(crate) fn change_count(&self) -> u64 {
         // Configuration 0 has two states: before and after the shard count is set.
         2 * self.newest().number + u64::from(self.newest().shards() > 0) + self.plan.number
     }
 
     /// Returns the number of configurations and their approximate size in bytes.
-    fn size(&self) -> (u64, u64) {
+    pub(crate) fn size(&self) -> (u64, u64) {
         let bytes = |configuration: &Arc<Configuration>| {
             4 * configuration.owners.len() as u64 + 64 * configuration.groups.len() as u64
         };
         (self.configurations.len() as u64, self.configurations.iter().map(bytes).sum())
     }
 
-    fn snapshot(&self) -> Writer {
+    pub(crate) fn snapshot(&self) -> Writer {
         let plain: Vec<&Configuration> =
             self.configurations.iter().map(|configuration| &**configuration).collect();
         Writer::of(match self.plan.number {
@@ -258,19 +239,15 @@ impl StateMachine for ShardMaster {
         })
     }
 
-    fn restore() -> Restore<Self> {
-        Restore::whole(|bytes| {
-            let read: Result<(Vec<Configuration>, Arc<Plan>), _> = match bytes {
-                [HAS_PLAN, rest @ ..] => quorate_protocol::decode(rest),
-                _ => quorate_protocol::decode(bytes).map(|plain| (plain, Arc::default())),
-            };
-            let (configurations, plan) = read.map_err(|error| error.to_string())?;
-            let dense = configurations.iter().zip(0..).all(|(one, number)| one.number == number);
-            if configurations.is_empty() || !dense {
-                return Err("SHARDMASTER-1: the configurations have gaps".into());
-            }
-            let configurations = configurations.into_iter().map(Arc::new).collect();
-            Ok(ShardMaster { configurations, plan })
-        })
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RestoreError> {
+        let (configurations, plan): (Vec<Configuration>, Arc<Plan>) = match bytes {
+            [HAS_PLAN, rest @ ..] => quorate_protocol::decode(rest)?,
+            _ => (quorate_protocol::decode(bytes)?, Arc::default()),
+        };
+        let dense = configurations.iter().zip(0..).all(|(one, number)| one.number == number);
+        if configurations.is_empty() || !dense {
+            return Err("SHARDMASTER-1: the configurations have gaps".into());
+        }
+        Ok(ShardMaster { configurations: configurations.into_iter().map(Arc::new).collect(), plan })
     }
 }

@@ -123,7 +123,7 @@ fn persistence(status: &Status) -> Persistence {
 
 /// Returns a sender that turns the replicas' change notifications to the gateway on or off.
 pub(crate) fn changes(
-    owner: Publisher<Option<Sender<Changed>>>,
+    owner: Publisher<Option<Sender<Changed<Changes>>>>,
     replicas: &Replicas,
     gateway: &Mailbox<ToGateway>,
     me: Name,
@@ -131,9 +131,8 @@ pub(crate) fn changes(
     let (replicas, gateway) = (replicas.clone(), gateway.clone());
     Sender::from_fn(move |_, wants: bool| {
         let gateway = gateway.clone();
-        let listener = Sender::from_fn(move |from, Changed(changes): Changed| {
-            let changes = changes.and_then(|changes| changes.downcast::<Changes>().ok());
-            gateway.send(from, ToGateway::Changed(changes.map(|changes| *changes)));
+        let listener = Sender::from_fn(move |from, Changed(changes)| {
+            gateway.send(from, ToGateway::Changed(changes));
         });
         if wants && owner.get().is_none() {
             replicas.tell_listener(|| Some(without_first_notice(&listener)), me);
@@ -145,9 +144,9 @@ pub(crate) fn changes(
 
 /// A replica first tells a new listener that anything may have changed. That would needlessly empty the first client's
 /// cache: the listener reaches the replica before any read that the client may keep.
-fn without_first_notice(listener: &Sender<Changed>) -> Sender<Changed> {
+fn without_first_notice(listener: &Sender<Changed<Changes>>) -> Sender<Changed<Changes>> {
     let (listener, is_first) = (listener.clone(), AtomicBool::new(true));
-    Sender::from_fn(move |from, changed: Changed| {
+    Sender::from_fn(move |from, changed: Changed<Changes>| {
         if !is_first.swap(false, Ordering::Relaxed) || changed.0.is_some() {
             listener.send(from, changed);
         }

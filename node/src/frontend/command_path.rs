@@ -152,7 +152,7 @@ impl CommandPath {
     pub(crate) fn wire_gateway(
         self,
         machine: Machine,
-        listener: Publisher<Option<Sender<Changed>>>,
+        listener: Publisher<Option<Sender<Changed<quorate_kvserver::Changes>>>>,
         counts: Counts,
     ) -> impl FnOnce() -> Wiring + Send {
         let CommandPath { settings, name, clerk, gateway, replicas, members, .. } = self;

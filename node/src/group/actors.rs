@@ -3,7 +3,9 @@
 use std::sync::{Arc, atomic::AtomicU64};
 
 use quorate_clerk::Message as ToClerk;
-use quorate_kvserver::{KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served};
+use quorate_kvserver::{
+    KvServer, Machine, Message as ToKvServer, Peer, RelayConfig, Served, internal::KvMachine,
+};
 use quorate_membership::{Message as ToMembership, Replica};
 use quorate_migrator::{Message as ToMigrator, Migrator, MigratorActor, Wiring as MigratorWiring};
 use quorate_persistence::{ColdTier, FilesMessage, Intake, JournalMessage};
@@ -12,14 +14,16 @@ use quorate_protocol::{
     log::{Event, Testimony},
 };
 use quorate_rsm::{
-    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, Wiring as RsmWiring,
+    Empty, Message as ToRsm, Outbox, RsmActor, StateChanged, Wiring as RsmWiring, internal::Mail,
     machine::ReplicatedMachine,
 };
 use quorate_runtime::{
     Directory, Link, Mailbox, Node, PeerSender, Peers, PendingActor, Sender, Transport,
     internal::command_time,
 };
-use quorate_shardmaster::{Askers, Message as ToMaster, ShardMaster, ShardMasterActor};
+use quorate_shardmaster::{
+    Askers, Message as ToMaster, ShardMaster, ShardMasterActor, internal::MasterMachine,
+};
 use quorate_snapshots::{
     Message as ToSnapshots, SnapshotTransfer, SnapshotTransferActor, Wiring as SnapshotsWiring,
 };
@@ -91,15 +95,8 @@ pub fn replicated<M: ReplicatedMachine>(
     journal: &Mailbox<JournalMessage>,
     files: &Mailbox<FilesMessage>,
 ) -> Group<M> {
-    replica(
-        node,
-        config,
-        empty,
-        (watcher, None),
-        transport,
-        journal,
-        (files, Facilities::default()),
-    )
+    let files = (files, Facilities::default());
+    replica(node, config, (empty, Mail::plain), (watcher, None), transport, journal, files).0
 }
 
 /// What a node may offer its replicas.
@@ -114,20 +111,24 @@ pub(crate) struct Facilities {
 /// The receiver of a machine's messages for other groups.
 type Relay<M> = Sender<Outbox<<M as ReplicatedMachine>::Outbox>>;
 
+/// Makes the address that a [`Group`] of `F` shows for an rsm that hosts `M`.
+type Address<M, F> = fn(&Mailbox<Mail<M>>) -> Mailbox<ToRsm<F>>;
+
 /// Like [`replicated`], for a machine that may send messages to other groups, and leave its values on disk.
-fn replica<M: ReplicatedMachine>(
+fn replica<M: ReplicatedMachine, F: ReplicatedMachine>(
     node: &Node,
     config: &GroupConfig,
-    empty: Empty<M>,
+    (empty, address): (Empty<M>, Address<M, F>),
     (watcher, outbox): (Option<Sender<StateChanged>>, Option<Relay<M>>),
     transport: &Arc<dyn Transport>,
     journal: &Mailbox<JournalMessage>,
     (files, Facilities { cold, consensus }): (&Mailbox<FilesMessage>, Facilities),
-) -> Group<M> {
-    let rsm_actor = PendingActor::<RsmActor<M>>::new(node, config.name(Role::Rsm));
+) -> (Group<F>, Mailbox<Mail<M>>) {
+    let rsm_actor = PendingActor::<RsmActor<M, Mail<M>>>::new(node, config.name(Role::Rsm));
     let snapshots_actor =
         PendingActor::<SnapshotTransferActor>::new(node, config.name(Role::Snapshots));
-    let (rsm, snapshots) = (rsm_actor.mailbox(), snapshots_actor.mailbox());
+    let (mail, snapshots) = (rsm_actor.mailbox(), snapshots_actor.mailbox());
+    let rsm = Mail::plain(&mail);
     let reply = config.room.clone().unwrap_or_else(|| rsm.sender());
     journal.send(rsm.name(), JournalMessage::Watch { group: config.group, reply });
     let events = route_events(rsm.clone(), config.configured.clone(), config.testified.clone());
@@ -156,7 +157,7 @@ fn replica<M: ReplicatedMachine>(
     });
     let replica = Replica { engine: proposals.clone(), room: rsm.sender(), raise };
     inboxes.insert(snapshots.name(), snapshots.inbox());
-    inboxes.insert(rsm.name(), RsmActor::inbox(rsm.clone()));
+    inboxes.insert(rsm.name(), Mail::inbox(mail.clone()));
     let wiring = RsmWiring {
         proposals,
         log,
@@ -180,13 +181,13 @@ fn replica<M: ReplicatedMachine>(
     let (rsm_config, log_bytes) = (config.rsm.clone(), bytes.clone());
     let (transport, machines) = (transport.clone(), config.machines());
     aborts.push(rsm_actor.spawn(move |ctx| {
-        RsmActor::new(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
+        RsmActor::hosting(rsm_config.clone(), wiring.clone(), empty.clone(), ctx)
             .counting(executed.clone())
             .with_cold_tier(cold.clone())
             .with_peers(transport.clone(), machines.clone())
             .with_intake(Some(intake.clone()), log_bytes.clone())
     }));
-    Group { rsm, replica, links, log_bytes: bytes, inboxes, aborts }
+    (Group { rsm: address(&mail), replica, links, log_bytes: bytes, inboxes, aborts }, mail)
 }
 
 /// Looks up, by group, the actors that other groups and nodes send requests to.
@@ -257,31 +258,35 @@ pub struct KvGroup {
 /// ([`GroupConfig::migrator`] names its nodes), it serves its assigned shards. Otherwise it serves
 /// all keys.
 pub fn kv_group(services: &Services, config: &GroupConfig) -> KvGroup {
-    kv_group_with(services, config, Facilities::default())
+    kv_group_with(services, config, Facilities::default()).0
 }
+
+/// The rsm of a replica of the store.
+pub(crate) type KvRsm = Mailbox<Mail<KvMachine>>;
 
 /// Like [`kv_group`], with the node's facilities.
 pub(crate) fn kv_group_with(
     services: &Services,
     config: &GroupConfig,
     facilities: Facilities,
-) -> KvGroup {
+) -> (KvGroup, KvRsm) {
     let Services { node, transport, journal, files, clerk, directories } = services;
     let has_shardmaster = !config.migrator.masters.is_empty();
     let migrator_actor = has_shardmaster
         .then(|| PendingActor::<MigratorActor>::new(node, config.name(Role::Migrator)));
     let migrator = migrator_actor.as_ref().map(|pending| pending.mailbox());
     let id = config.group;
-    let empty: Empty<Machine> = match has_shardmaster && !config.began_whole {
-        true => Arc::new(move || Machine::of_group(id)),
-        false => Arc::new(Machine::whole),
+    let empty: Empty<KvMachine> = match has_shardmaster && !config.began_whole {
+        true => Arc::new(move || Machine::of_group(id).into()),
+        false => Arc::new(|| Machine::whole().into()),
     };
     let watcher = migrator.as_ref().map(Mailbox::sender);
     let server_actor = PendingActor::<KvServer>::new(node, config.name(Role::KvServer));
     let server = server_actor.mailbox();
     let outbox = has_shardmaster.then(|| server.sender());
-    let mut group =
-        replica(node, config, empty, (watcher, outbox), transport, journal, (files, facilities));
+    let (address, files) = (Mail::released::<Machine>, (files, facilities));
+    let (mut group, mail) =
+        replica(node, config, (empty, address), (watcher, outbox), transport, journal, files);
     group.inboxes.insert(server.name(), server.inbox());
     directories.servers.add(server.clone());
     let clerks: PeerSender<Served> = match clerk {
@@ -319,7 +324,7 @@ pub(crate) fn kv_group_with(
             MigratorActor::new(Migrator::new(config.clone(), rng), wiring.clone())
         }));
     }
-    KvGroup { group, server, migrator }
+    (KvGroup { group, server, migrator }, mail)
 }
 
 /// Starts a shardmaster replica and its service on this node.
@@ -339,14 +344,16 @@ pub(crate) fn master_group_with(
     let Services { node, transport, journal, files, clerk, directories } = services;
     let pending = PendingActor::<ShardMasterActor>::new(node, config.name(Role::ShardMaster));
     let service = pending.mailbox();
-    let empty: Empty<ShardMaster> = Arc::new(ShardMaster::default);
+    let empty: Empty<MasterMachine> = Arc::new(MasterMachine::default);
     let (to, revised) = (service.sender(), config.revised.clone());
     let watcher = Some(Sender::from_fn(move |from, changed: StateChanged| {
         to.send(from, changed);
         revised.iter().for_each(|revised| revised.send(from, ()));
     }));
     let files = (files, Facilities { cold: None, consensus });
-    let mut group = replica(node, config, empty, (watcher, None), transport, journal, files);
+    let address = Mail::released::<ShardMaster>;
+    let (mut group, _) =
+        replica(node, config, (empty, address), (watcher, None), transport, journal, files);
     group.inboxes.insert(service.name(), service.inbox());
     directories.masters.add(service.clone());
     let (migrators, own_clerk) = (directories.migrators.clone(), clerk.clone());

@@ -112,22 +112,24 @@ impl Runner {
         let (services, facilities) = (services.clone(), self.facilities.clone());
         let follow = self.archiver.as_ref().map(quorate_archiver::follow);
         let start = move || {
-            let store = kv_group_with(&services, &config, facilities);
+            let (store, rsm) = kv_group_with(&services, &config, facilities);
             // This comes before the replica's first step, so the archiver misses no entry.
-            follow.into_iter().for_each(|follow| store.group.rsm.send_aside(follow));
-            store
+            follow.into_iter().for_each(|follow| rsm.send(rsm.name(), follow.into()));
+            (store, rsm)
         };
         let threads = self.threads.iter_mut().map(|(_, groups)| groups);
         if let Some(groups) = threads.min_by_key(|groups| (!groups.contains(&group), groups.len()))
         {
             groups.insert(group);
         }
-        let store = self.on_thread_of(group, start)?;
+        let (store, rsm) = self.on_thread_of(group, start)?;
         let started = (store.group.inboxes.clone(), store.group.replica.clone());
-        let rsm = store.group.rsm.clone();
-        self.set.update(|set| _ = set.stores.insert(group, Arc::new(store)));
+        self.set.update(|set| {
+            set.stores.insert(group, Arc::new(store));
+            set.rsms.insert(group, rsm.clone());
+        });
         if let Some(listener) = Option::clone(&self.listener.get()) {
-            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)));
+            rsm.send(rsm.name(), ToRsm::Listen(Some(listener)).into());
         }
         Ok(started)
     }
@@ -137,6 +139,7 @@ impl Runner {
         let (mut membership, mut store) = (None, None);
         self.set.update(|set| {
             (membership, store) = (set.memberships.remove(&group), set.stores.remove(&group));
+            set.rsms.remove(&group);
         });
         membership.inspect(|membership| membership.abort.abort());
         let aborts = store.map(|store| store.group.aborts.clone()).unwrap_or_default();

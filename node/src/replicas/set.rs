@@ -9,20 +9,20 @@ use std::{
 };
 
 use quorate_dashboard::{AskCapture, Captured};
-use quorate_kvserver::Machine;
+use quorate_kvserver::{Changes, Machine};
 use quorate_protocol::{
     Configuration, Division, FeatureLevel, GroupId, Name, NodeId, ShardingStage,
     families::Families,
     log::{Index, Request},
 };
-use quorate_rsm::{Changed, Checksum, Message as ToRsm};
+use quorate_rsm::{Archiving, Changed, Checksum, Message as ToRsm};
 use quorate_runtime::{Mailbox, Sender};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
 use crate::{
     group::{
-        actors::{Group, KvGroup},
+        actors::{Group, KvGroup, KvRsm},
         settings::MASTERS,
     },
     published::Published,
@@ -45,6 +45,8 @@ pub struct Replicas {
 #[derive(Clone, Default)]
 pub(super) struct ReplicaSet {
     pub(super) stores: BTreeMap<GroupId, Arc<KvGroup>>,
+    /// The rsms of `stores`.
+    pub(super) rsms: BTreeMap<GroupId, KvRsm>,
     pub(super) master: Option<Arc<Group<ShardMaster>>>,
     /// One per group, including groups that have not admitted the node yet.
     pub(super) memberships: BTreeMap<GroupId, Membership>,
@@ -77,7 +79,7 @@ pub(super) struct Routing {
 }
 
 /// Receives key changes while a client subscribes to them. The gateway owns it.
-pub(crate) type Listener = Published<Option<Sender<Changed>>>;
+pub(crate) type Listener = Published<Option<Sender<Changed<Changes>>>>;
 
 impl Routing {
     pub(super) fn serves(&self, group: GroupId) -> bool {
@@ -119,7 +121,7 @@ impl Replicas {
         self.routing.get()
     }
 
-    pub(crate) fn listener(&self) -> Option<Sender<Changed>> {
+    pub(crate) fn listener(&self) -> Option<Sender<Changed<Changes>>> {
         Option::clone(&self.listener.get())
     }
 
@@ -131,6 +133,12 @@ impl Replicas {
     /// The mailboxes of those replicas' rsms.
     pub fn rsms(&self) -> BTreeMap<GroupId, Mailbox<ToRsm<Machine>>> {
         self.set().stores.iter().map(|(group, store)| (*group, store.group.rsm.clone())).collect()
+    }
+
+    /// Their addresses for an archiver.
+    #[doc(hidden)]
+    pub fn archiving(&self) -> BTreeMap<GroupId, Sender<Archiving>> {
+        self.set().rsms.iter().map(|(group, rsm)| (*group, rsm.sender())).collect()
     }
 
     /// The replica of the shardmaster, if it has started.
@@ -204,10 +212,12 @@ impl Replicas {
     }
 
     /// Gives every replica of the store a listener, or takes it away.
-    pub(crate) fn tell_listener(&self, listener: impl Fn() -> Option<Sender<Changed>>, me: Name) {
-        for store in self.set().stores.values() {
-            store.group.rsm.send(me, ToRsm::Listen(listener()));
-        }
+    pub(crate) fn tell_listener(
+        &self,
+        listener: impl Fn() -> Option<Sender<Changed<Changes>>>,
+        me: Name,
+    ) {
+        self.set().rsms.values().for_each(|rsm| rsm.send(me, ToRsm::Listen(listener()).into()));
     }
 
     /// Returns a sender that triggers a checkpoint on every replica.

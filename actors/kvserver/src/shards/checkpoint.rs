@@ -148,7 +148,7 @@ pub(super) struct MachineRestore {
 }
 
 impl MachineRestore {
-    pub(super) fn decoder() -> Box<dyn Decoder<Machine>> {
+    pub(super) fn decoder<M: From<Machine>>() -> Box<dyn Decoder<M>> {
         Box::new(MachineRestore {
             head: vec![],
             unix: 0,
@@ -167,7 +167,7 @@ impl MachineRestore {
     }
 }
 
-impl Decoder<Machine> for MachineRestore {
+impl<M: From<Machine>> Decoder<M> for MachineRestore {
     fn set_marks(&mut self, otherwise: Index, marks: &[(u32, Index)]) {
         (self.otherwise, self.marks) = (otherwise, marks.to_vec());
     }
@@ -284,7 +284,7 @@ impl Decoder<Machine> for MachineRestore {
         Ok(self.store.feed(&rest)?)
     }
 
-    fn finish(self: Box<Self>) -> Result<Machine, RestoreError> {
+    fn finish(self: Box<Self>) -> Result<M, RestoreError> {
         let MachineRestore { table, unix, limit, store, otherwise, marks, .. } = *self;
         let table = table.ok_or(Invalid::Truncated)?;
         self.delta.map(DeltaRestore::finish).transpose()?;
@@ -329,6 +329,6 @@ impl Decoder<Machine> for MachineRestore {
         machine.copied_slots().into_iter().for_each(|slots| machine.store.record_dirty(slots));
         machine.store.restore_dirty(dirty);
         machine.loans.complete_from(&mut machine.store);
-        Ok(machine)
+        Ok(machine.into())
     }
 }

@@ -10,7 +10,7 @@ use quorate_protocol::{
     families::{Families, FamilyReport},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Scopes, StateMachine};
+use quorate_rsm::{Scopes, machine::Policy};
 use quorate_shardmaster::{Configuration, ShardId};
 
 use super::{Chunk, Machine, table::ShardState};
@@ -32,7 +32,9 @@ impl Machine {
         store.regroup(next.clone());
         table.families = next;
         long_replies::follow(scopes, table, |scopes| {
-            ways.into_iter().for_each(|(_, from, to)| scopes.copy(from, to, Machine::is_deferred));
+            ways.into_iter().for_each(|(_, from, to)| {
+                scopes.copy(from, to, super::replicated::KvMachine::is_deferred)
+            });
         });
         loans.follow_families(table, scopes, store.time_ms());
     }

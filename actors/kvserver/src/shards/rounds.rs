@@ -15,7 +15,7 @@ use std::{cmp::Reverse, collections::BTreeSet, ops::RangeInclusive, sync::Arc};
 
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_redis::{Dirty, DirtySlot, Entry};
-use quorate_rsm::{Scopes, Sessions, StateMachine};
+use quorate_rsm::{Scopes, Sessions, machine::Policy};
 use quorate_shardmaster::ShardId;
 use serde::{Deserialize, Serialize};
 
@@ -125,7 +125,8 @@ impl Machine {
             _ => self.store.dirty(slots),
         };
         let is_handed_over = |_: &u64| !is_planted(Bug::SessionNotHandedOver);
-        let clients = sessions.changed_since(&former.sessions, Machine::is_deferred);
+        let clients =
+            sessions.changed_since(&former.sessions, super::replicated::KvMachine::is_deferred);
         let clients = clients.filter(is_handed_over).collect();
         Round { number: former.number + 1, keys, sessions, clients, large_keys: vec![] }
     }

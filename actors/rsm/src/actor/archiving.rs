@@ -4,7 +4,7 @@ use quorate_persistence::Writer;
 use quorate_protocol::log::{Chosen, Index};
 use quorate_runtime::{AsideTo, Context, Sender};
 
-use super::{RsmActor, mailbox::Message};
+use super::{RsmActor, mail::RsmMessage, mailbox::Message};
 use crate::{checkpoint, core::RsmCore, machine::ReplicatedMachine};
 
 /// A message from the archiver.
@@ -31,7 +31,7 @@ pub struct Base {
     pub writer: Writer,
 }
 
-impl<M: ReplicatedMachine> RsmActor<M> {
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
     pub(super) fn on_archiving(&mut self, message: Archiving, ctx: &mut Context<Self>) {
         match (message, &mut self.backlog) {
             (Archiving::Follow(follower), _) => self.follower = follower,

@@ -17,12 +17,13 @@ use quorate_protocol::{
     log::{Chosen, Index},
     planted_bugs::{Bug, is_planted},
 };
-use quorate_runtime::{AsideTo, Context, DecodeError, Inbox, Link, Mailbox, Transport};
+use quorate_runtime::{Context, DecodeError, Inbox, Link, Mailbox, Transport};
 use serde::{Deserialize, Serialize};
 
 use super::{
     RsmActor,
     log_bound::Loading,
+    mail::{Mail, RsmMessage},
     mailbox::Message,
     spool::{LEASE, Phase},
 };
@@ -81,17 +82,30 @@ impl fmt::Display for PeerMessage {
     }
 }
 
-pub(super) struct FromPeer(NodeId, PeerMessage);
+/// A peer's node, and its message.
+pub struct FromPeer(NodeId, pub(super) PeerMessage);
 
-impl<M: ReplicatedMachine> AsideTo<Message<M>> for FromPeer {}
-
-struct PeerInbox<M: ReplicatedMachine>(Mailbox<Message<M>>);
+struct PeerInbox<M: ReplicatedMachine>(Mailbox<Mail<M>>);
 
 impl<M: ReplicatedMachine> Inbox for PeerInbox<M> {
     fn deliver(&self, from: Name, body: &[u8]) -> Result<(), DecodeError> {
         let message = decode(body).map_err(|error| DecodeError(error.to_string()))?;
-        self.0.send_aside(FromPeer(from.node.machine(), message));
+        self.0.send(from, Mail::Peer(FromPeer(from.node.machine(), message)));
         Ok(())
+    }
+}
+
+impl<M: ReplicatedMachine> Mail<M> {
+    /// Returns the inbox for the messages of the group's other replicas.
+    pub fn inbox(rsm: Mailbox<Self>) -> Arc<dyn Inbox> {
+        Arc::new(PeerInbox(rsm))
+    }
+}
+
+impl<M: ReplicatedMachine> RsmActor<M> {
+    /// Returns the inbox for the messages of the group's other replicas.
+    pub fn inbox(mailbox: Mailbox<Message<M>>) -> Arc<dyn Inbox> {
+        Mail::inbox(Message::address(&mailbox))
     }
 }
 
@@ -102,18 +116,13 @@ pub(super) struct Peers {
     initial: Vec<NodeId>,
 }
 
-impl<M: ReplicatedMachine> RsmActor<M> {
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
     /// Lets the replica exchange old entries with the others of its group, which began on `machines`.
     #[must_use]
     pub fn with_peers(mut self, transport: Arc<dyn Transport>, machines: Vec<NodeId>) -> Self {
         let link = Link::new(self.shell.ports.me.group, Role::Rsm, transport);
         self.peers = Some(Peers { link, initial: machines });
         self
-    }
-
-    /// Returns the inbox for the messages of those replicas.
-    pub fn inbox(mailbox: Mailbox<Message<M>>) -> Arc<dyn Inbox> {
-        Arc::new(PeerInbox(mailbox))
     }
 
     fn tell(&self, nodes: impl IntoIterator<Item = NodeId>, message: &PeerMessage) {

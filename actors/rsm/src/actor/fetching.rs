@@ -4,7 +4,6 @@
 //! whose values are on their way. A value that was not foreseen, or has found no room, is read on this thread.
 
 use std::{
-    any::Any,
     collections::BTreeMap,
     sync::{Arc, OnceLock},
 };
@@ -14,9 +13,13 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager, Transit},
     log::{Chosen, Event},
 };
-use quorate_runtime::{AsideTo, Context, Sender, internal::disk_ledger};
+use quorate_runtime::{Context, Sender, internal::disk_ledger};
 
-use super::{RsmActor, held_events::entries_of, mailbox::Message};
+use super::{
+    RsmActor,
+    held_events::entries_of,
+    mail::{Mail, RsmMessage},
+};
 use crate::{
     batch::Batch,
     cold_reads::DiskWork,
@@ -27,18 +30,17 @@ use crate::{
 /// An entry is in the log, on the links, in the journal and in its decoded forms, and so are the loans that follow it.
 const ENTRY_COPIES: u64 = 10;
 
-/// From the cold tier: some work has ended, perhaps by a failure.
-pub(super) enum Fetched {
-    /// That of the reads with this number.
+/// From the cold tier: some work has ended, perhaps by a failure. The fetched blocks stay in memory until it is handled.
+pub struct Fetched<M: ReplicatedMachine>(Waiting<M>, Option<Pins>);
+
+/// What waits for the cold tier.
+enum Waiting<M: ReplicatedMachine> {
+    /// The reads with this number.
     Reads(u64),
-    /// That of the held event with this number.
+    /// The held event with this number.
     Entries(u64),
+    Peek(Peek<M>),
 }
-
-/// A message from the cold tier, which keeps the fetched blocks in memory until it is handled.
-struct Pinning<T>(T, Option<Pins>);
-
-impl<M: ReplicatedMachine, T: Send + 'static> AsideTo<Message<M>> for Pinning<T> {}
 
 /// Reads of the local state, such as the chunks of a move. The fetcher sends them back once it has their values.
 pub(super) struct Peek<M: ReplicatedMachine> {
@@ -49,12 +51,12 @@ pub(super) struct Peek<M: ReplicatedMachine> {
 /// Where the scanner puts the reply of each long read. It does not travel with the number, which a restarted rsm uses again.
 pub(super) type Scans<R> = BTreeMap<u64, Arc<OnceLock<R>>>;
 
-impl<M: ReplicatedMachine> RsmActor<M> {
-    fn request(&mut self, work: DiskWork<M::Reply>, answer: Fetched) {
-        let (Fetched::Reads(number) | Fetched::Entries(number)) = answer;
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
+    fn request(&mut self, work: DiskWork<M::Reply>, number: u64, waiting: fn(u64) -> Waiting<M>) {
         let (ports, mailbox) = (&self.shell.ports, self.shell.mailbox.clone());
         let Some(tier) = &ports.cold else { return };
-        let done = move |pins| mailbox.send_aside(Pinning(answer, pins));
+        let me = ports.me;
+        let done = move |pins| mailbox.send(me, Mail::Fetched(Fetched(waiting(number), pins)));
         match work {
             DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, |pins| done(Some(pins))),
             DiskWork::Scan(read) => {
@@ -73,7 +75,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
     /// Requests the work for the reads that the core has put aside.
     pub(super) fn fetch_for_reads(&mut self) {
         for (number, work) in self.driver.core_mut().take_disk_work() {
-            self.request(work, Fetched::Reads(number));
+            self.request(work, number, Waiting::Reads);
         }
     }
 
@@ -85,8 +87,10 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         let Some(tier) = self.shell.ports.cold.as_ref().filter(|_| !blocks.is_empty()) else {
             return self.answer_peek(peek, ctx);
         };
-        let mailbox = self.shell.mailbox.clone();
-        tier.fetch(ctx.name(), blocks, move |pins| mailbox.send_aside(Pinning(peek, Some(pins))));
+        let (me, mailbox) = (ctx.name(), self.shell.mailbox.clone());
+        tier.fetch(me, blocks, move |pins| {
+            mailbox.send(me, Mail::Fetched(Fetched(Waiting::Peek(peek), Some(pins))));
+        });
     }
 
     fn answer_peek(&self, Peek { commands, reply }: Peek<M>, ctx: &Context<Self>) {
@@ -121,7 +125,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         }
         let number = self.held.push(event, blocks.is_empty());
         if !blocks.is_empty() {
-            self.request(DiskWork::Fetch(blocks), Fetched::Entries(number));
+            self.request(DiskWork::Fetch(blocks), number, Waiting::Entries);
         }
         None
     }
@@ -133,7 +137,7 @@ impl<M: ReplicatedMachine> RsmActor<M> {
             first = first.or(Some(self.held.push(event, first.is_some())));
         }
         if let Some(number) = first {
-            self.request(DiskWork::Fetch(blocks), Fetched::Entries(number));
+            self.request(DiskWork::Fetch(blocks), number, Waiting::Entries);
         }
     }
 
@@ -155,20 +159,13 @@ impl<M: ReplicatedMachine> RsmActor<M> {
         blocks
     }
 
-    /// Handles the message if it is from the fetcher, and returns any other.
-    pub(super) fn on_fetched(
-        &mut self,
-        message: Box<dyn Any + Send>,
-        ctx: &mut Context<Self>,
-    ) -> Option<Box<dyn Any + Send>> {
-        match message.downcast().map(|fetched| *fetched) {
-            Err(other) => match other.downcast().map(|peek| *peek) {
-                // The rsm has restarted meanwhile, which loses requests.
-                Ok(_) if self.backlog.is_some() => {}
-                Ok(Pinning(peek, _pins)) => self.answer_peek(peek, ctx),
-                Err(other) => return Some(other),
-            },
-            Ok(Pinning(Fetched::Reads(number), _pins)) => {
+    pub(super) fn on_fetched(&mut self, fetched: Fetched<M>, ctx: &mut Context<Self>) {
+        let Fetched(waiting, _pins) = fetched;
+        match waiting {
+            // The rsm has restarted meanwhile, which loses requests.
+            Waiting::Peek(_) if self.backlog.is_some() => {}
+            Waiting::Peek(peek) => self.answer_peek(peek, ctx),
+            Waiting::Reads(number) => {
                 let reply = self
                     .scans
                     .remove(&number)
@@ -176,13 +173,12 @@ impl<M: ReplicatedMachine> RsmActor<M> {
                     .and_then(OnceLock::into_inner);
                 self.step(ctx, |core, out| core.on_fetched(number, reply, out));
             }
-            Ok(Pinning(Fetched::Entries(number), _pins)) => {
+            Waiting::Entries(number) => {
                 self.held.set_ready(number);
                 self.release_held(ctx);
             }
         }
         self.watch_files(ctx);
-        None
     }
 
     /// Drops some values that the last checkpoint has saved, and goes on after the queued messages.

@@ -8,14 +8,17 @@ use quorate_protocol::{
 use quorate_runtime::Context;
 use quorate_snapshots::Event as SnapshotsEvent;
 
-use super::{RsmActor, SAVE_AGAIN, backlog::Backlog, checkpoints::Checkpoints, shell::Shell};
+use super::{
+    RsmActor, SAVE_AGAIN, backlog::Backlog, checkpoints::Checkpoints, mail::RsmMessage,
+    shell::Shell,
+};
 use crate::{
     core::{Inbound, RsmCore, Timer},
     machine::ReplicatedMachine,
     replica::{Restored, check_level},
 };
 
-impl<M: ReplicatedMachine> RsmActor<M> {
+impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
     /// The other nodes have compacted the entries that the engine needs next.
     pub(super) fn on_behind(&mut self, holder: NodeId, index: Index, ctx: &Context<Self>) {
         if index >= self.driver.core().next() {
