@@ -299,6 +299,11 @@ impl Subscriptions {
         self.changes.drain(..count);
     }
 
+    /// The changes that the gateway has not taken yet.
+    pub(crate) fn changes(&self) -> &[(Subject, bool)] {
+        &self.changes
+    }
+
     pub(crate) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }

@@ -34,6 +34,8 @@ const WRITES: &[&str] = &[
     "XGROUP SETID $x g|h 0",
     "SET $s $v",
     "SET $s|$k $v EX 1000",
+    "MSETEX 2 $s $v $s $v EX 1000",
+    "BITFIELD $s SET|INCRBY u8 0 0|49",
     "INCR|GETDEL $s",
     "MSET $s $v $s $v",
     "HSET $h f|g $v",
@@ -227,7 +229,12 @@ impl Steps {
             // With BCAST and NOLOOP, Redis hides another client's push from the waiter that it serves.
             61..74 if may_wait && !is_without_own => self.draw(WAITS),
             74..81 => self.draw(SUBSCRIPTIONS),
-            81 => return vec![line("MULTI"), self.draw(SUBSCRIPTIONS), line("EXEC")],
+            81 => {
+                let (subscription, count) = (self.draw(SUBSCRIPTIONS), self.draw(&MESSAGES[..4]));
+                let count = Some(count).filter(|_| !Step::speaks_resp2(client));
+                let commands = [Some(line("MULTI")), Some(subscription), count, Some(line("EXEC"))];
+                return commands.into_iter().flatten().collect();
+            }
             82..86 if !tracks && !Step::speaks_resp2(client) => {
                 let words = self.draw(TRACKING);
                 self.roles[client] =

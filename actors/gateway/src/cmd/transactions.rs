@@ -116,7 +116,18 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
     }
     let (mut parts, mut ops, mut node) = (vec![], vec![], Cow::Borrowed(call.node));
     let before = std::mem::take(&mut call.session.outbox.published);
+    let mut counted = 0;
     for args in commands {
+        // The node learns of subscriptions after the transaction, but its commands count them at once.
+        if ["PUBLISH", "SPUBLISH", "PUBSUB"]
+            .iter()
+            .any(|it| args[0].eq_ignore_ascii_case(it.as_bytes()))
+        {
+            for (subject, listens) in &call.session.subscriptions.changes()[counted..] {
+                node.to_mut().channels.set(call.session.id, subject, *listens);
+                counted += 1;
+            }
+        }
         let action = match call.table.find(&args) {
             Ok(spec) => match users::check(spec, &args, call.session, &node) {
                 Ok(()) if spec.name == "ssubscribe" => Action::Answer(error::fixed(

@@ -3,6 +3,7 @@
 use std::{iter::zip, ops::Range};
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::string_edits::{Edited, gather};
 use super::{
@@ -464,6 +465,25 @@ pub(super) fn fields_bytes(args: &[Bytes]) -> impl Iterator<Item = Range<usize>>
     steps(args, true, STRING_BYTES_MAX).into_iter().flatten().map(|(field, _)| field.bytes())
 }
 
+impl Step {
+    /// Returns the field's new value, if it gets one, and the reply.
+    fn run(&self, field: Field, stored: i64) -> (Option<i64>, Value) {
+        let next = match *self {
+            Step::Get => return (None, Value::Integer(stored)),
+            // For unsigned fields, Redis reinterprets a negative number as a large one.
+            Step::Set(number, overflow) if !field.is_signed => {
+                field.fit((number as u64).into(), overflow)
+            }
+            Step::Set(number, overflow) => field.fit(number.into(), overflow),
+            Step::Add(delta, overflow) => {
+                field.fit(i128::from(stored) + i128::from(delta), overflow)
+            }
+        };
+        let shown = next.map(|next| if matches!(self, Step::Add(..)) { next } else { stored });
+        (next, shown.map_or(Value::Null, Value::Integer))
+    }
+}
+
 fn get_all(text: Option<&Text>, steps: &[(Field, Step)]) -> Value {
     let get =
         |(field, _): &(Field, Step)| Value::Integer(field.get(read(text, field.bytes().start)));
@@ -477,23 +497,22 @@ fn bitfield(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let Some(len) = writes.map(|(field, _)| field.bytes().end).max() else {
         return Ok(get_all(stored.as_ref(), &steps));
     };
+    // Like SETBIT, it is no write unless it changes the string.
+    let kept = |(field, step): &(Field, Step)| {
+        let before = field.get(read(stored.as_ref(), field.bytes().start));
+        let (next, reply) = step.run(*field, before);
+        next.is_none_or(|next| next == before).then_some(reply)
+    };
+    if writer.store.level() >= FeatureLevel::CONNECTIONS
+        && stored.as_ref().is_some_and(|text| text.len() >= len)
+        && let Some(replies) = steps.iter().map(kept).collect()
+    {
+        return Ok(Value::Array(replies));
+    }
     let run = |string: &mut Edited<'_>, (field, step): (Field, Step)| {
-        let stored = field.get(string.read(field.bytes().start));
-        let next = match step {
-            Step::Get => return Value::Integer(stored),
-            // For unsigned fields, Redis reinterprets a negative number as a large one.
-            Step::Set(number, overflow) if !field.is_signed => {
-                field.fit((number as u64).into(), overflow)
-            }
-            Step::Set(number, overflow) => field.fit(number.into(), overflow),
-            Step::Add(delta, overflow) => {
-                field.fit(i128::from(stored) + i128::from(delta), overflow)
-            }
-        };
-        next.map_or(Value::Null, |next| {
-            field.set(string, next);
-            Value::Integer(if matches!(step, Step::Add(..)) { next } else { stored })
-        })
+        let (next, reply) = step.run(field, field.get(string.read(field.bytes().start)));
+        next.into_iter().for_each(|next| field.set(string, next));
+        reply
     };
     writer.edit_string((&args[1], stored), len, |string| {
         Value::Array(steps.into_iter().map(|step| run(string, step)).collect())

@@ -433,7 +433,18 @@ fn msetex(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             return Ok(Value::Integer(0));
         }
     }
-    pairs.chunks(2).try_for_each(|pair| options.put(writer, &pair[0], &pair[1]).map(drop))?;
+    for pair in pairs.chunks(2) {
+        let Some(at) = options.until else {
+            options.put(writer, &pair[0], &pair[1])?;
+            continue;
+        };
+        // Unlike SET, it reports the deadline before the value.
+        writer.name_changes("expire", "del");
+        live_until(writer, &pair[0], Content::String(&pair[1]), at)?;
+        if writer.notes_changes() && writer.entry(&pair[0]).is_some() {
+            writer.note(&pair[0], "set");
+        }
+    }
     Ok(Value::Integer(1))
 }
 
