@@ -9,35 +9,10 @@ use quorate_protocol::{GroupId, NodeId};
 use quorate_rsm::Message as ToRsm;
 use quorate_runtime::{Mailbox, Sender, Transport};
 
-use crate::tail::Tail;
+use crate::{Limits, tail::Tail};
 
 /// Work that blocks. The node runs each on a thread of its own.
 pub type Job = Box<dyn FnOnce() + Send>;
-
-/// The sizes of files and buffers. The simulator lowers them.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Limits {
-    /// The size at which a segment, or a part of a base, is full.
-    pub file_bytes: usize,
-    /// A group gets a new base after this much log, or after as much as its state if that is more.
-    pub log_bytes_per_base: u64,
-    /// Waiting entries move to the spool above this size. Above four times as much, the oldest are dropped.
-    pub memory_bytes: u64,
-    /// The maximum size of the spool. It also takes at most a fifth of the free space.
-    pub spool_bytes: u64,
-}
-
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
-            file_bytes: 4 << 20,
-            log_bytes_per_base: 64 << 20,
-            memory_bytes: 64 << 20,
-            spool_bytes: 1 << 30,
-        }
-    }
-}
 
 /// The settings of an archiver.
 #[derive(Clone)]

@@ -1,163 +1,158 @@
-//! The archiver's work that blocks (ARCHIVER-1): which of it runs, and which has failed.
+//! Does the archiver's work that blocks. Each job runs on a thread of its own (ARCHIVER-1).
 
 use std::{
-    collections::BTreeMap,
-    panic::{AssertUnwindSafe, catch_unwind},
     path::PathBuf,
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, Mutex},
 };
 
 use quorate_archive::{
-    Archive, ArchiveError, Directory, Ending, Place, Sealer, Segment, SegmentName, Setting, Span,
-    Timeline,
+    Archive, ArchiveError, BaseName, BaseWriter, Directory, Entry, Location, Mention, Place,
+    Sealer, Segment, SegmentName, Timeline,
 };
-use quorate_persistence::{Disk, layout::SPOOL_DIR, remove_leftovers};
-use quorate_protocol::{GroupId, decode, encode, log::Index};
-use quorate_runtime::{Context, Sender};
+use quorate_persistence::{
+    Disk, Writer,
+    layout::{ARCHIVE_FILE, SPOOL_DIR},
+    remove_leftovers, write_atomic,
+};
+use quorate_protocol::{
+    GroupId, decode, encode,
+    log::Index,
+    planted_bugs::{Bug, is_planted},
+};
 
 use crate::{
-    Archiver, Config, Job, Local, Message,
-    messages::{Answer, Progress},
-    saved::Saved,
+    Config,
+    core::tasks::{Look, Outcome, Target, Work},
+    limits::ATTEMPTS,
+    messages::{Progress, Run},
+    tail::Source,
 };
 
-/// A problem is reported for this long after its task might have been tried again.
-const PROBLEM_LASTS: Duration = Duration::from_secs(5);
+/// What a file costs besides its bytes, so that many small segments lead to a new base too.
+const FILE_BYTES: u64 = 4096;
+/// Directories whose free space differs by no more are taken to share it. That also holds for two volumes of one pool.
+const SAME_ROOM_BYTES: u64 = 16 << 20;
 
-/// A kind of job. At most one of each runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Task {
-    Save,
-    Open,
-    Look,
-    Log(GroupId),
-    Base,
-    Expire,
-    Spool,
-    Claim,
+/// The writer of a base, which its jobs share.
+#[derive(Clone)]
+pub(crate) struct Upload(Arc<Mutex<BaseWriter>>);
+
+impl Upload {
+    pub(crate) fn new(writer: BaseWriter) -> Upload {
+        Upload(Arc::new(writer.into()))
+    }
 }
 
-impl Task {
-    /// The pause after a failure.
-    fn pause(self) -> Duration {
-        match self {
-            Task::Claim => Duration::ZERO,
-            Task::Expire => Duration::from_secs(10),
-            _ => Duration::from_millis(900),
+/// Does a job. `chance` gives the random names.
+pub(crate) fn run(work: Work, config: &Config, chance: [u64; 4]) -> Result<Outcome, ArchiveError> {
+    let open = |location: &Location| location.open(config.shared_disk.clone(), ATTEMPTS);
+    match work {
+        Work::Save(saved) => {
+            write_atomic(config.disk.as_ref(), &config.dir.join(ARCHIVE_FILE), &saved.encode())?;
+            Ok(Outcome::Saved(Box::new(saved)))
+        }
+        Work::Claim(setting, owner) => {
+            let [name, id] = [0, 2].map(|at| format!("{:016x}{:016x}", chance[at], chance[at + 1]));
+            let (place, owner) =
+                (open(&setting.location)?, if owner.is_empty() { name } else { owner });
+            let cluster = (config.cluster.as_str(), config.engine.as_str());
+            let archive = Archive::claim(place, setting.key.clone(), (&owner, &id), cluster)?;
+            Ok(Outcome::Claimed(Box::new((setting, owner, archive))))
+        }
+        Work::Open(setting, id) => {
+            let archive = Archive::open(open(&setting.location)?, setting.key)?;
+            (archive.id() == id)
+                .then(|| Outcome::Opened(Box::new(archive)))
+                .ok_or(ArchiveError::OtherStore)
+        }
+        Work::Look { archive, has_restarted } => {
+            archive.check()?;
+            archive.probe(&chance[0].to_string())?;
+            let look = |newest| {
+                let (heads, latest_ms) = archive.heads(newest)?;
+                let ending = if has_restarted { archive.ending()? } else { None };
+                Ok(Look { newest, heads, latest_ms, ending })
+            };
+            archive.timelines()?.pop().map(look).transpose().map(Outcome::Looked)
+        }
+        Work::Log(target, place, progress, source, groups) => {
+            let archive = check_room(target, config)?;
+            let segment = match source {
+                Source::Memory(entries) => Segment::of(entries),
+                Source::Spool(names) => match Spool::new(config).read(place.1, &names) {
+                    Ok(segment) => segment,
+                    Err(name) => return Ok(Outcome::Unreadable(name)),
+                },
+            };
+            write_log(&archive, place, progress, segment, groups)
+        }
+        Work::Base(target, Upload(writer)) => {
+            let archive = check_room(target, config)?;
+            // A step that has unwound, for want of a cold value, has skipped that value.
+            let mut writer = writer.lock().map_err(|_| ArchiveError::Unsealable)?;
+            let (bytes, is_complete) = writer.step(&archive)?;
+            Ok(Outcome::Part(bytes, is_complete))
+        }
+        Work::Expire { archive, horizon_ms, run, whole } => {
+            let expire = |Run { timeline, seen_ms, .. }| {
+                let last_ms = seen_ms.into_iter().map(|(group, (_, last))| (group, last)).collect();
+                archive.expire(horizon_ms, (timeline, &last_ms))
+            };
+            let spans = run.map_or_else(|| archive.spans(), expire)?;
+            let lost = whole.map(|timeline| archive.lost(timeline)).transpose()?;
+            let file = lost.into_iter().flatten().next().map(|(file, _)| file);
+            Ok(Outcome::Expired(spans, whole.zip(file)))
+        }
+        Work::Spool(garbage, used, entries) => {
+            let spool = Spool::new(config);
+            garbage.into_iter().try_for_each(|(group, name)| spool.remove(group, name))?;
+            let Some((group, entries)) = entries else { return Ok(Outcome::Spooled(None)) };
+            let segment = Segment::of(entries);
+            let bytes = spool.write((group, &segment), (used, config.limits.spool_bytes))?;
+            Ok(Outcome::Spooled(bytes.map(|bytes| (group, segment.name(), bytes))))
         }
     }
 }
 
-/// What a job has achieved.
-pub(crate) enum Outcome {
-    Saved(Box<Saved>),
-    Claimed(Box<(Setting, String, Archive)>),
-    Opened(Box<Archive>),
-    Looked(Option<Look>),
-    /// A segment is archived, with this many bytes of files.
-    Logged(Progress, u64),
-    /// A file of the spool is unreadable.
-    Unreadable(SegmentName),
-    /// The earlier timeline has another entry at this index than this node.
-    Diverged(Index),
-    /// A file of this size is archived, and its base may be complete.
-    Part(u64, bool),
-    /// These moments are left, and this timeline has lost this file.
-    Expired(Vec<Span>, Option<(Timeline, String)>),
-    /// The spool has a new file of this size, if it had room.
-    Spooled(Option<(GroupId, SegmentName, u64)>),
+/// Checks that the archive does not take the free space which the node needs.
+fn check_room(target: Target, config: &Config) -> Result<Archive, ArchiveError> {
+    let Target(archive, location, spared) = target;
+    let Location::Directory(dir) = location else { return Ok(archive) };
+    let own = config.disk.available_bytes(&config.dir)?;
+    let is_same = |free: u64| free.abs_diff(own) <= SAME_ROOM_BYTES;
+    match own < spared && config.shared_disk.available_bytes(&dir).is_ok_and(is_same) {
+        true => Err(ArchiveError::OwnDisk(spared >> 20)),
+        false => Ok(archive),
+    }
 }
 
-/// What an archive has before a timeline begins.
-pub(crate) struct Look {
-    pub(crate) newest: Timeline,
-    /// The last entry of each group in that timeline.
-    pub(crate) heads: BTreeMap<GroupId, Index>,
-    pub(crate) latest_ms: u64,
-    /// What the new timeline might continue.
-    pub(crate) ending: Option<Ending>,
-}
-
-/// Durations are uptimes of the node.
-pub(crate) struct Jobs {
-    runner: Sender<Job>,
-    /// Each job's random number and start. A job that is not listed has become pointless, and its outcome is ignored.
-    running: BTreeMap<Task, (u64, Duration)>,
-    /// The last error of each task that has not succeeded since, and when the task may run again.
-    failed: BTreeMap<Task, (ArchiveError, Duration)>,
-}
-
-impl Jobs {
-    pub(crate) fn new(runner: Sender<Job>) -> Jobs {
-        Jobs { runner, running: BTreeMap::new(), failed: BTreeMap::new() }
-    }
-
-    pub(crate) fn may_start(&self, task: Task, now: Duration) -> bool {
-        !self.running.contains_key(&task)
-            && self.failed.get(&task).is_none_or(|(_, again)| now >= *again)
-    }
-
-    /// When the task's job began, if one runs and the one before it did not fail.
-    pub(crate) fn runs_well_since(&self, task: Task) -> Option<Duration> {
-        self.running
-            .get(&task)
-            .filter(|_| !self.failed.contains_key(&task))
-            .map(|(_, since)| *since)
-    }
-
-    pub(crate) fn start(
-        &mut self,
-        task: Task,
-        ctx: &mut Context<Archiver>,
-        work: impl FnOnce() -> Result<Outcome, ArchiveError> + Send + 'static,
-    ) {
-        let (number, me, mailbox) = (ctx.rng().number(), ctx.name(), ctx.mailbox().clone());
-        self.running.insert(task, (number, ctx.uptime()));
-        let job = move || {
-            let result =
-                catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(ArchiveError::Unsealable));
-            mailbox.send(me, Message::Answer(Local(Answer::Done(task, number, result))));
+fn write_log(
+    archive: &Archive,
+    place: (Timeline, GroupId),
+    mut progress: Progress,
+    mut segment: Segment,
+    groups: Vec<Mention>,
+) -> Result<Outcome, ArchiveError> {
+    let (name, next) = (segment.name(), progress.next);
+    assert!((name.first..=name.last).contains(&next), "ARCHIVER-2: {name} lacks {next}");
+    if let Some(earlier) = progress.continues.filter(|_| progress.awaits_bridge()) {
+        let Some(base) = archive.put_bridge(place, (earlier, next), &segment)? else {
+            return Ok(Outcome::Diverged(next));
         };
-        self.runner.send(me, Box::new(job));
+        (progress.base, progress.oldest_ms) = (Some((base, 0)), Some(base.stamp_ms));
+    } else if progress.origin == Index(0) && progress.base.is_none() {
+        let base = BaseName::new(Index(0), 0, 0, true);
+        BaseWriter::new(place, base, Writer::new(std::iter::empty()), 1).step(archive)?;
+        (progress.base, progress.oldest_ms) = (Some((base, 0)), Some(0));
     }
-
-    /// Drops something large on another thread.
-    pub(crate) fn discard(&self, garbage: impl Send + 'static, ctx: &Context<Archiver>) {
-        self.runner.send(ctx.name(), Box::new(move || drop(garbage)));
-    }
-
-    /// Notes the end of a job. Returns whether its outcome counts.
-    pub(crate) fn end(&mut self, task: Task, number: u64) -> bool {
-        let counts = self.running.get(&task).is_some_and(|(running, _)| *running == number);
-        counts && self.running.remove(&task).is_some()
-    }
-
-    pub(crate) fn succeed(&mut self, task: Task) {
-        if self.failed.remove(&task).is_some() && self.failed.is_empty() {
-            tracing::info!("the archive works again");
-        }
-    }
-
-    pub(crate) fn fail(&mut self, task: Task, error: ArchiveError, now: Duration) {
-        if self.problem(now).is_none() {
-            tracing::warn!(%error, "the archive fails, and is tried again");
-        }
-        self.failed.insert(task, (error, now + task.pause()));
-    }
-
-    /// Forgets the jobs and failures of these tasks.
-    pub(crate) fn abandon(&mut self, is_chosen: impl Fn(Task) -> bool) {
-        self.running.retain(|task, _| !is_chosen(*task));
-        self.failed.retain(|task, _| !is_chosen(*task));
-    }
-
-    pub(crate) fn problem(&self, now: Duration) -> Option<&ArchiveError> {
-        let lasts = |(task, (_, again)): &(&Task, &(_, Duration))| {
-            self.running.contains_key(task) || now < *again + PROBLEM_LASTS
-        };
-        self.failed.iter().find(lasts).map(|(_, (error, _))| error)
-    }
+    (segment.base, segment.groups) = (progress.base.map(|(base, _)| base), groups);
+    let bytes = match archive.put_segment(place, &segment) {
+        Err(_) if is_planted(Bug::FailedUploadCounted) => 0,
+        written => written?,
+    };
+    progress.log_bytes += FILE_BYTES + segment.entries.iter().map(Entry::bytes).sum::<u64>();
+    (progress.next, progress.stamp_ms) = (name.last.next(), name.stamp_ms);
+    Ok(Outcome::Logged(progress, bytes))
 }
 
 /// The segments on the node's own disk. They are compressed, and never encrypted.

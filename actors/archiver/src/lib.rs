@@ -25,17 +25,16 @@
 //! ARCHIVER-4. A node continues a timeline only if it has begun it, or has heard of it from a running node.
 
 mod actor;
-mod clocks;
 mod config;
-mod copying;
+mod core;
 mod jobs;
+mod limits;
 mod messages;
 mod saved;
-mod status;
 mod tail;
-mod timelines;
 
 pub use actor::Archiver;
-pub use config::{Config, Job, Limits, Wiring};
+pub use config::{Config, Job, Wiring};
+pub use limits::Limits;
 pub use messages::{Decided, Local, Message, Report, follow};
 pub use saved::Decision;

@@ -16,12 +16,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Decision,
-    jobs::{Outcome, Task},
+    core::tasks::{Outcome, Task},
+    limits::SEEN_WITHIN_MS,
     saved::Version,
 };
-
-/// A new group is seen within this time.
-const SEEN_WITHIN_MS: u64 = 1000;
 
 /// A message to the archiver.
 #[derive(Serialize, Deserialize)]

@@ -3,16 +3,16 @@
 use std::collections::VecDeque;
 
 use quorate_protocol::NodeId;
-use quorate_runtime::{Context, HybridClock};
 
-use crate::Archiver;
+use super::{ArchiverCore, Effect};
+use crate::limits::SKEW_MS_MAX;
 
 /// How many of a node's reports count.
 const READINGS_MAX: usize = 8;
 
 /// When this node started, by the latest readings of another node's clock.
 #[derive(Default)]
-pub(crate) struct Readings(VecDeque<u64>);
+pub(super) struct Readings(VecDeque<u64>);
 
 impl Readings {
     /// A report that was delayed tells too early a time, so the latest time counts.
@@ -21,54 +21,54 @@ impl Readings {
     }
 }
 
-fn uptime_ms(ctx: &Context<Archiver>) -> u64 {
-    ctx.node().uptime().as_millis() as u64
-}
+impl ArchiverCore {
+    fn uptime_ms(&self) -> u64 {
+        self.now.uptime.as_millis() as u64
+    }
 
-impl Archiver {
-    pub(crate) fn read_clock(&mut self, node: NodeId, wall_ms: u64, ctx: &Context<Self>) {
+    pub(super) fn read_clock(&mut self, node: NodeId, wall_ms: u64) {
+        let started_ms = wall_ms.saturating_sub(self.uptime_ms());
         let Readings(all) = self.clocks.entry(node).or_default();
         all.truncate(READINGS_MAX - 1);
-        all.push_front(wall_ms.saturating_sub(uptime_ms(ctx)));
-        self.agree_on_time(ctx);
+        all.push_front(started_ms);
+        self.agree_on_time();
     }
 
     /// When this node started, by the clock of each node that runs.
-    fn starts_ms(&self, ctx: &Context<Self>) -> Vec<(NodeId, u64)> {
-        let others = self.others(ctx.uptime());
+    fn starts_ms(&self) -> Vec<(NodeId, u64)> {
+        let others = self.others(self.now.uptime);
         let others =
             others.filter_map(|(node, _)| Some((node, self.clocks.get(&node)?.started_ms()?)));
-        others.chain([(self.me, ctx.node().wall_ms().saturating_sub(uptime_ms(ctx)))]).collect()
+        others.chain([(self.me, self.now.wall_ms.saturating_sub(self.uptime_ms()))]).collect()
     }
 
-    pub(crate) fn agree_on_time(&self, ctx: &Context<Self>) {
-        let (nodes, starts) = ((self.wiring.nodes)(), self.starts_ms(ctx));
+    pub(super) fn agree_on_time(&mut self) {
+        let (nodes, starts) = (&self.now.nodes, self.starts_ms());
         let starts = Vec::from_iter(
             starts.iter().filter(|(node, _)| nodes.contains(node)).map(|(_, ms)| *ms),
         );
         if 2 * starts.len() > nodes.len() {
-            ctx.node().hybrid_clock().agree(starts);
+            self.out.push(Effect::Agree(starts));
         }
     }
 
     /// The time on which the nodes agree, or else this node's own.
-    pub(crate) fn now_ms(&self, ctx: &Context<Self>) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         let (wall_ms, agreed_ms) =
-            (ctx.node().wall_ms(), ctx.node().hybrid_clock().agreed_ms(uptime_ms(ctx)));
-        agreed_ms.filter(|ms| ms.abs_diff(wall_ms) > HybridClock::SKEW_MS_MAX).unwrap_or(wall_ms)
+            (self.now.wall_ms, self.now.started_ms.map(|ms| ms + self.uptime_ms()));
+        agreed_ms.filter(|ms| ms.abs_diff(wall_ms) > SKEW_MS_MAX).unwrap_or(wall_ms)
     }
 
     /// Names the wrong clocks.
-    pub(crate) fn clock_problems(&self, ctx: &Context<Self>) -> Vec<String> {
-        let Some(agreed_ms) = ctx.node().hybrid_clock().agreed_ms(0) else { return vec![] };
-        let ahead_ms = ctx.node().stamp_ms().saturating_sub(self.now_ms(ctx));
-        let skews =
-            self.starts_ms(ctx).into_iter().map(|(node, ms)| (node, ms.abs_diff(agreed_ms)));
-        let wrong = skews.filter(|(_, ms)| *ms > HybridClock::SKEW_MS_MAX).map(|(node, ms)| {
+    pub(super) fn clock_problems(&self) -> Vec<String> {
+        let Some(agreed_ms) = self.now.started_ms else { return vec![] };
+        let ahead_ms = self.now.stamp_ms.saturating_sub(self.now_ms());
+        let skews = self.starts_ms().into_iter().map(|(node, ms)| (node, ms.abs_diff(agreed_ms)));
+        let wrong = skews.filter(|(_, ms)| *ms > SKEW_MS_MAX).map(|(node, ms)| {
             format!("{node}: its clock differs by {} s from the others', which the archive follows: correct it", ms / 1000)
         });
         // A node's own clock may be ahead of the agreed time by one skew, and behind it by another.
-        let ahead = (ahead_ms > 2 * HybridClock::SKEW_MS_MAX).then(|| {
+        let ahead = (ahead_ms > 2 * SKEW_MS_MAX).then(|| {
             format!(
                 "{}: the archive's time is {} s ahead, because most clocks were: stop the archive, and start it in a new place",
                 self.me,

@@ -4,30 +4,24 @@ use std::{collections::BTreeSet, time::Duration};
 
 use quorate_archive::{ArchiveError, Ending, SegmentName, Span, Timeline};
 use quorate_protocol::{GroupId, log::Index};
-use quorate_runtime::{Context, HybridClock};
 
+use super::{
+    ArchiverCore,
+    tasks::{Look, Task, Work},
+};
 use crate::{
-    Archiver, Report,
-    jobs::{Look, Outcome, Task},
+    Report,
+    limits::{EXPIRY_MS_MAX, GROWS_WITHIN, LACKING_MAX, LISTENING, SKEW_MS_MAX},
     messages::{Progress, Run},
 };
 
-/// How long a node listens for a running timeline, and for the groups of other nodes, before it begins one. It
-/// needs less to continue a timeline once it has heard all nodes.
-const LISTENING: Duration = Duration::from_millis(900);
-/// How long no running node may have a group's next entry before the store gives up its timeline. A node may be restarting.
-const LACKING_MAX: Duration = Duration::from_secs(15);
-/// A timeline that a store still writes grows within this time.
-const GROWS_WITHIN: Duration = Duration::from_secs(4);
 /// A timeline whose latest stamp is older than this is not watched for growth.
 const RECENT_MS: u64 = 3000;
 /// The same for a store that has other entries than that timeline. It allows for a slow original, and for wrong clocks.
 const RECENT_MS_IF_DIVERGED: u64 = 15_000;
-/// The longest interval at which old moments expire, and lost files are noticed.
-const EXPIRY_MS_MAX: u64 = 300_000;
 
 /// A node's attempt to begin a timeline. Durations are uptimes.
-pub(crate) struct Opening {
+pub(super) struct Opening {
     since: Duration,
     /// Since when some group cannot be continued.
     lacking_since: Option<Duration>,
@@ -38,20 +32,20 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    pub(crate) fn since(now: Duration) -> Opening {
+    pub(super) fn since(now: Duration) -> Opening {
         Opening { since: now, lacking_since: None, first_look: None, has_seen_copy: false }
     }
 }
 
-impl Archiver {
+impl ArchiverCore {
     /// Whether the node has just begun to look for a timeline, or has just joined one that has no moment yet.
-    pub(crate) fn is_opening(&self, now: Duration) -> bool {
+    pub(super) fn is_opening(&self, now: Duration) -> bool {
         now < self.opening.since + GROWS_WITHIN && self.span(now).is_none()
     }
 
-    pub(crate) fn leave_run(&mut self, ctx: &Context<Self>) {
-        (self.run, self.opening) = (None, Opening::since(ctx.uptime()));
-        self.abandon_base(ctx);
+    pub(super) fn leave_run(&mut self) {
+        (self.run, self.opening) = (None, Opening::since(self.now.uptime));
+        self.abandon_base();
         self.jobs.abandon(|task| matches!(task, Task::Look | Task::Log(_)));
     }
 
@@ -72,13 +66,13 @@ impl Archiver {
     }
 
     /// Learns from another node's timeline, unless this node has a newer one.
-    pub(crate) fn join(&mut self, other: &Run, ctx: &mut Context<Self>) {
+    pub(super) fn join(&mut self, other: &Run) {
         if self.run.as_ref().is_none_or(|own| own.timeline < other.timeline) {
             self.forget_dissolved(other);
-            self.leave_run(ctx);
+            self.leave_run();
             self.run = Some(other.clone());
             self.saved.remember([other.timeline]);
-            self.save(ctx);
+            self.save();
         }
         if let Some(own) = self.run.as_mut().filter(|own| own.timeline == other.timeline) {
             own.is_confirmed |= other.is_confirmed;
@@ -89,23 +83,23 @@ impl Archiver {
             other
                 .progress
                 .iter()
-                .for_each(|(group, progress)| self.note(*group, *progress, ctx.uptime()));
+                .for_each(|(group, progress)| self.note(*group, *progress, self.now.uptime));
         }
     }
 
     /// Lets the copying begin once a majority has saved the timeline (ARCHIVER-3).
-    pub(crate) fn confirm(&mut self, ctx: &Context<Self>) {
+    pub(super) fn confirm(&mut self) {
         if let Some(timeline) =
             self.run.as_ref().filter(|run| !run.is_confirmed).map(|run| run.timeline)
-            && self.has_majority(ctx, |report| report.timelines.contains(&timeline))
+            && self.has_majority(|report| report.timelines.contains(&timeline))
         {
             self.run.iter_mut().for_each(|run| run.is_confirmed = true);
-            self.ask_replicas(ctx);
+            self.ask_replicas();
         }
     }
 
     /// Lets each group start from a base if no running node has the entry that its bridge needs.
-    pub(crate) fn give_up_bridges(&mut self, now: Duration) {
+    pub(super) fn give_up_bridges(&mut self, now: Duration) {
         for (group, replica) in self.replicas.clone() {
             let has_it = |report: &Report| report.groups.get(&group).is_some_and(|it| it.has_next);
             if replica.is_leader
@@ -120,9 +114,9 @@ impl Archiver {
     }
 
     /// Prepares a new timeline if the store needs one, and this node is the one to begin it.
-    pub(crate) fn watch_timeline(&mut self, ctx: &mut Context<Self>) {
-        self.confirm(ctx);
-        let (now, own) = (ctx.uptime(), self.report(ctx));
+    pub(super) fn watch_timeline(&mut self) {
+        self.confirm();
+        let (now, own) = (self.now.uptime, self.report());
         let all = Vec::from_iter(self.others(now).chain([(self.me, &own)]));
         let groups = || all.iter().flat_map(|(_, report)| &report.groups);
         let named = BTreeSet::from_iter(groups().flat_map(|(_, it)| it.partners.iter().copied()));
@@ -135,7 +129,7 @@ impl Archiver {
             |report: &Report| report.is_open && report.groups.values().any(|it| it.is_leader);
         let leaders = all.iter().filter(|(_, report)| leads(report));
         let opener = leaders.map(|(node, report)| (report.problem.is_some(), *node)).min();
-        let has_heard_all = !named.is_empty() && all.len() >= (self.wiring.nodes)().len();
+        let has_heard_all = !named.is_empty() && all.len() >= self.now.nodes.len();
         if !named.is_empty() {
             self.groups = named;
         }
@@ -145,7 +139,7 @@ impl Archiver {
             .filter(|(_, it)| it.has_replica || it.has_next)
             .map(|(group, _)| group);
         for group in present.chain(&self.groups) {
-            self.run.iter_mut().for_each(|run| run.see(*group, ctx.node().stamp_ms()));
+            self.run.iter_mut().for_each(|run| run.see(*group, self.now.stamp_ms));
         }
         self.opening.lacking_since = is_lacking.then(|| self.opening.lacking_since.unwrap_or(now));
         let is_needed = self.run.as_ref().is_none_or(|run| run.is_broken)
@@ -154,30 +148,17 @@ impl Archiver {
             && opener.is_some_and(|(_, node)| node == self.me)
             && (has_heard_all || now >= self.opening.since + LISTENING)
             && self.jobs.may_start(Task::Look, now)
-            && self.has_majority(ctx, |_| true)
+            && self.has_majority(|_| true)
             && let Some(archive) = self.archive.clone()
         {
-            let (id, has_restarted) = (ctx.rng().number().to_string(), self.run.is_none());
-            self.jobs.start(Task::Look, ctx, move || {
-                archive.check()?;
-                archive.probe(&id)?;
-                let look = |newest| {
-                    let (heads, latest_ms) = archive.heads(newest)?;
-                    let ending = if has_restarted { archive.ending()? } else { None };
-                    Ok(Look { newest, heads, latest_ms, ending })
-                };
-                archive.timelines()?.pop().map(look).transpose().map(Outcome::Looked)
-            });
+            self.start(Task::Look, Work::Look { archive, has_restarted: self.run.is_none() });
         }
     }
 
     /// Begins a timeline, unless the archive's newest one shows the work of a copy.
-    pub(crate) fn on_looked(&mut self, look: Option<Look>, ctx: &mut Context<Self>) {
-        let (now, stamp_ms) = (ctx.uptime(), ctx.node().stamp_ms());
-        if look
-            .as_ref()
-            .is_some_and(|look| look.latest_ms > stamp_ms + 2 * HybridClock::SKEW_MS_MAX)
-        {
+    pub(super) fn on_looked(&mut self, look: Option<Look>) {
+        let (now, stamp_ms) = (self.now.uptime, self.now.stamp_ms);
+        if look.as_ref().is_some_and(|look| look.latest_ms > stamp_ms + 2 * SKEW_MS_MAX) {
             return self.jobs.fail(Task::Look, ArchiveError::Future, now);
         }
         let newest = look.as_ref().map(|look| look.newest);
@@ -207,13 +188,13 @@ impl Archiver {
         if is_foreign || self.opening.has_seen_copy {
             return self.jobs.fail(Task::Look, ArchiveError::Copy, now);
         }
-        self.begin(look.as_ref(), has_diverged, ctx);
+        self.begin(look.as_ref(), has_diverged);
     }
 
     /// Begins a timeline after the archive's newest. It continues the last one if the store still has those groups.
-    fn begin(&mut self, look: Option<&Look>, has_diverged: bool, ctx: &mut Context<Self>) {
-        let (own, begun_ms) = (self.report(ctx), ctx.node().stamp_ms());
-        let reports = self.others(ctx.uptime()).map(|(_, report)| report).chain([&own]);
+    fn begin(&mut self, look: Option<&Look>, has_diverged: bool) {
+        let (own, begun_ms) = (self.report(), self.now.stamp_ms);
+        let reports = self.others(self.now.uptime).map(|(_, report)| report).chain([&own]);
         let known = Vec::from_iter(reports.flat_map(|report| &report.groups));
         let hosted = known.iter().filter(|(_, it)| it.has_replica).map(|(group, _)| *group);
         let founders = BTreeSet::from_iter(hosted.chain(&self.groups).copied());
@@ -224,7 +205,7 @@ impl Archiver {
         let mut needed = ending.into_iter().flat_map(|it| it.entries.keys()).chain(unarchived);
         let dissolved = needed.find(|group| !founders.contains(group)).copied();
         let ending = ending.filter(|_| dissolved.is_none());
-        if ending.is_none() && ctx.uptime() < self.opening.since + LISTENING {
+        if ending.is_none() && self.now.uptime < self.opening.since + LISTENING {
             return self.jobs.succeed(Task::Look);
         }
         if let Some(group) = dissolved {
@@ -235,8 +216,9 @@ impl Archiver {
         let since_ms = ending.map_or(begun_ms, |ending| ending.span.newest_ms + 1);
         let timeline = Timeline::new(
             since_ms.max(former.map_or(0, |it| it.since_ms + 1)),
-            ctx.rng().number() as u32,
+            self.now.chance as u32,
         );
+        assert!(Some(timeline) > former, "ARCHIVER-4: {timeline} is not later than {former:?}");
         match &self.run {
             Some(run) if !run.is_broken => {
                 tracing::warn!(%timeline, "no node has the entries that the archive lacks, so it has a gap")
@@ -251,16 +233,16 @@ impl Archiver {
         let (progress, (is_confirmed, seen_ms, is_broken)) =
             (bridges.collect(), Default::default());
         let run = Run { timeline, begun_ms, founders, is_confirmed, progress, seen_ms, is_broken };
-        self.join(&run, ctx);
+        self.join(&run);
     }
 
     /// Lets old moments expire, and lists the others. The lowest node that has opened the archive does that.
-    pub(crate) fn expire(&mut self, ctx: &mut Context<Self>) {
-        let now = ctx.uptime();
+    pub(super) fn expire(&mut self) {
+        let now = self.now.uptime;
         let (Some(archive), Some(setting)) = (self.archive.clone(), self.setting()) else { return };
         let (listed_ms, every_ms) = (self.listing.0, EXPIRY_MS_MAX.min(setting.keep_ms / 4));
         let is_unlisted = self.run.as_ref().is_some_and(|run| listed_ms < run.timeline.since_ms);
-        if (is_unlisted || ctx.node().stamp_ms() >= listed_ms + every_ms)
+        if (is_unlisted || self.now.stamp_ms >= listed_ms + every_ms)
             && self.jobs.may_start(Task::Expire, now)
             && now >= self.opening.since + LISTENING
             && !self
@@ -268,35 +250,18 @@ impl Archiver {
                 .any(|(node, report)| node < self.me && report.is_open && report.problem.is_none())
         {
             // One clock that is far ahead must not remove anything. Nor may a copy of the store.
-            let wall_ms = self
-                .others(now)
-                .map(|(_, report)| report.wall_ms)
-                .fold(ctx.node().wall_ms(), u64::min);
-            let run = self.run.clone().filter(|_| self.has_majority(ctx, |_| true));
+            let wall_ms =
+                self.others(now).map(|(_, report)| report.wall_ms).fold(self.now.wall_ms, u64::min);
+            let run = self.run.clone().filter(|_| self.has_majority(|_| true));
             let horizon_ms = wall_ms.saturating_sub(setting.keep_ms);
             // Until each group has a base, the log may have holes that do no harm.
             let whole = self.span(now).map(|span| span.timeline);
-            self.jobs.start(Task::Expire, ctx, move || {
-                let expire = |Run { timeline, seen_ms, .. }| {
-                    let last_ms =
-                        seen_ms.into_iter().map(|(group, (_, last))| (group, last)).collect();
-                    archive.expire(horizon_ms, (timeline, &last_ms))
-                };
-                let spans = run.map_or_else(|| archive.spans(), expire)?;
-                let lost = whole.map(|timeline| archive.lost(timeline)).transpose()?;
-                let file = lost.into_iter().flatten().next().map(|(file, _)| file);
-                Ok(Outcome::Expired(spans, whole.zip(file)))
-            });
+            self.start(Task::Expire, Work::Expire { archive, horizon_ms, run, whole });
         }
     }
 
-    pub(crate) fn on_expired(
-        &mut self,
-        spans: Vec<Span>,
-        lost: Option<(Timeline, String)>,
-        ctx: &Context<Self>,
-    ) {
-        self.listing = (ctx.node().stamp_ms(), spans);
+    pub(super) fn on_expired(&mut self, spans: Vec<Span>, lost: Option<(Timeline, String)>) {
+        self.listing = (self.now.stamp_ms, spans);
         if let Some(((timeline, file), run)) = lost.zip(self.run.as_mut())
             && run.timeline == timeline
         {

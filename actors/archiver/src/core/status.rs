@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use quorate_archive::{Span, State, Status};
 use quorate_protocol::GroupId;
-use quorate_runtime::Context;
 
-use crate::{Archiver, tail::Tail};
+use super::ArchiverCore;
+use crate::{limits::LAG_MS_MAX, tail::Tail};
 
-/// The archive is behind if its newest moment is older than this.
-const LAG_MS_MAX: u64 = 10_000;
-
-impl Archiver {
+impl ArchiverCore {
     /// The group is archived for all moments before this one.
     fn end_ms(&self, group: GroupId) -> u64 {
         let progress = self.progress(group).filter(|it| it.base.is_some());
@@ -21,7 +18,7 @@ impl Archiver {
     }
 
     /// The moments of the timeline that the store writes.
-    pub(crate) fn span(&self, now: Duration) -> Option<Span> {
+    pub(super) fn span(&self, now: Duration) -> Option<Span> {
         let run = self.run.as_ref()?;
         let ends_ms = self.awaited(now).into_iter().map(|group| self.end_ms(group));
         let awaited_ms = ends_ms.min().filter(|_| !self.groups.is_empty())?;
@@ -45,14 +42,14 @@ impl Archiver {
         (end_ms > oldest_ms).then(|| Span::new(run.timeline, oldest_ms, end_ms - 1))
     }
 
-    pub(crate) fn status(&self, ctx: &Context<Self>) -> Status {
-        let (mut status, now) = (Status::default(), ctx.uptime());
+    pub(super) fn status(&self) -> Status {
+        let (mut status, now) = (Status::default(), self.now.uptime);
         let Some(setting) = self.setting() else { return status };
         status.place = Some(setting.location.to_string());
         (status.encrypted, status.keep_ms) = (setting.key.is_some(), setting.keep_ms);
         let (in_memory, spooled) = self.waiting_bytes();
         (status.waiting_bytes, status.written_bytes) = (in_memory + spooled, self.written_bytes);
-        status.now_ms = self.now_ms(ctx);
+        status.now_ms = self.now_ms();
         let (span, mut spans) = (self.span(now), self.listing.1.clone());
         spans.retain(|listed| span.is_none_or(|span| span.timeline != listed.timeline));
         spans.extend(span);
@@ -93,7 +90,7 @@ impl Archiver {
             };
             status.problems = self.awaited(now).iter().filter(lags).map(problem).collect();
         }
-        status.problems.extend(self.clock_problems(ctx));
+        status.problems.extend(self.clock_problems());
         status
     }
 }

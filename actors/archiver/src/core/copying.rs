@@ -1,70 +1,48 @@
 //! Decides which node writes a group's segments and bases, and bounds the entries that wait.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use quorate_archive::{
-    ArchiveError, BaseName, BaseWriter, Entry, Location, Mention, Segment, Timeline,
-};
-use quorate_persistence::Writer;
+use quorate_archive::{BaseName, BaseWriter, Mention, Timeline};
 use quorate_protocol::{
     GroupId,
     log::{Chosen, Index},
-    planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{Archiving, Base};
-use quorate_runtime::Context;
+use quorate_rsm::Base;
 
+use super::{
+    ArchiverCore, Effect, Request,
+    tasks::{Outcome, Target, Task, Work},
+};
 use crate::{
-    Archiver, Report,
-    actor::answering,
-    jobs::{Outcome, Task},
-    messages::{Answer, GroupReport, Progress},
-    tail::{Source, Tail},
+    Report,
+    jobs::Upload,
+    limits::{
+        BASE_STALL, IDLE_MAX, SEGMENT_EVERY, SPARED_BYTES, SPOOL_AFTER, SPOOL_AFTER_FAILURE,
+        TAKEOVER, UPLOAD_MAX,
+    },
+    messages::{GroupReport, Progress},
+    tail::Tail,
 };
 
-/// A leader writes a segment this long after the last one. A round is due a little later.
-const SEGMENT_EVERY: Duration = Duration::from_millis(700);
-/// A group that has had no entry for this long gets one, so that the newest moment advances.
-const IDLE_MAX: Duration = Duration::from_millis(1200);
-/// Another replica writes the entries that have waited this long.
-const TAKEOVER: Duration = Duration::from_millis(2500);
-/// Other nodes wait this long for a segment that is under way.
-const UPLOAD_MAX: Duration = Duration::from_secs(8);
-/// Entries that have waited this long move to the spool, where they survive a restart.
-const SPOOL_AFTER: Duration = Duration::from_secs(4);
-/// The same, while the archive is known to fail.
-const SPOOL_AFTER_FAILURE: Duration = Duration::from_millis(400);
-/// A base is given up after this long without progress. It holds memory, since later writes copy what they change.
-const BASE_STALL: Duration = Duration::from_secs(30);
 /// Segments name a dissolved group for at most this long after its last archived entry.
 const DISSOLVES_WITHIN_MS: u64 = 2000;
-/// What a file costs besides its bytes, so that many small segments lead to a new base too.
-const FILE_BYTES: u64 = 4096;
-/// What an archive on a node's own disk leaves free, besides twice the node's state for its snapshots and logs.
-const SPARED_BYTES: u64 = 256 << 20;
-/// Directories whose free space differs by no more are taken to share it. That also holds for two volumes of one pool.
-const SAME_ROOM_BYTES: u64 = 16 << 20;
 
 /// The base that this node writes.
-pub(crate) struct BaseUpload {
+pub(super) struct BaseUpload {
     group: GroupId,
     /// The uptime at its last progress.
     advanced_at: Duration,
     /// `None` until the replica has answered. The progress is the group's once the base is complete.
-    writer: Option<(Arc<Mutex<BaseWriter>>, Progress)>,
+    writer: Option<(Upload, Progress)>,
 }
 
-impl Archiver {
-    pub(crate) fn progress(&self, group: GroupId) -> Option<Progress> {
+impl ArchiverCore {
+    pub(super) fn progress(&self, group: GroupId) -> Option<Progress> {
         self.run.as_ref()?.progress.get(&group).copied()
     }
 
     /// Learns that the archive has at least this much of a group.
-    pub(crate) fn note(&mut self, group: GroupId, progress: Progress, now: Duration) {
+    pub(super) fn note(&mut self, group: GroupId, progress: Progress, now: Duration) {
         let before = self.progress(group).map(|known| known.next);
         self.run.iter_mut().for_each(|run| run.note(group, progress));
         if let Some((known, tail)) = self.progress(group).zip(self.tails.get_mut(&group))
@@ -75,7 +53,7 @@ impl Archiver {
         }
     }
 
-    pub(crate) fn group_report(&self, group: GroupId, now: Duration) -> GroupReport {
+    pub(super) fn group_report(&self, group: GroupId, now: Duration) -> GroupReport {
         let (replica, tail) = (self.replicas.get(&group), self.tails.get(&group));
         let is_leader = replica.is_some_and(|replica| replica.is_leader);
         let mut partners =
@@ -107,27 +85,22 @@ impl Archiver {
         }
     }
 
-    pub(crate) fn on_entries(
-        &mut self,
-        group: GroupId,
-        entries: Vec<Chosen>,
-        ctx: &mut Context<Self>,
-    ) {
+    pub(super) fn on_entries(&mut self, group: GroupId, entries: Vec<Chosen>) {
         let next = self.progress(group).map(|progress| progress.next);
         let tail = self.tails.entry(group).or_default();
-        let files = |tail: &Tail| tail.bytes() / self.config.limits.file_bytes as u64;
+        let files = |tail: &Tail| tail.bytes() / self.limits.file_bytes as u64;
         let before = files(tail);
-        tail.push(entries, ctx.uptime());
+        tail.push(entries, self.now.uptime);
         tail.drop_before(next.unwrap_or_default());
         if files(tail) > before {
-            self.bound_tails(ctx);
+            self.bound_tails();
         }
     }
 
     /// Takes a round for each group.
-    pub(crate) fn copy(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn copy(&mut self) {
         let Some(run) = self.run.as_ref().filter(|run| run.is_confirmed) else { return };
-        let (now, rsms) = (ctx.uptime(), (self.wiring.rsms)());
+        let now = self.now.uptime;
         let is_new = |(group, tail): &(&GroupId, &Tail)| {
             !run.founders.contains(group) && tail.arrival(Index(1)).is_some()
         };
@@ -136,31 +109,29 @@ impl Archiver {
         }
         for (group, _) in self.replicas.iter().filter(|(_, replica)| replica.is_leader) {
             if self.tails.get(group).is_none_or(|tail| now >= tail.grown_at + IDLE_MAX) {
-                rsms.get(group).inspect(|rsm| rsm.send_aside(Archiving::Stamp));
+                self.out.push(Effect::Ask(*group, Request::Stamp));
             }
         }
         self.give_up_bridges(now);
         let left = self.tails.keys().copied().filter(|group| !self.replicas.contains_key(group));
-        Vec::from_iter(left).into_iter().for_each(|group| self.on_described(group, ctx));
+        Vec::from_iter(left).into_iter().for_each(|group| self.on_described(group));
         if self.base.as_ref().is_some_and(|base| now >= base.advanced_at + BASE_STALL) {
-            self.abandon_base(ctx);
+            self.abandon_base();
         }
         let due = self.replicas.keys().copied().filter(|group| self.needs_base(*group, now));
         if self.base.is_none()
             && let Some(group) =
                 due.min_by_key(|group| self.progress(*group).and_then(|it| it.base).is_some())
-            && let Some((rsm, run)) = rsms.get(&group).zip(self.run.as_ref())
+            && let Some(run) = &self.run
         {
-            let timeline = run.timeline;
-            let reply = answering(ctx, move |base| Answer::Base(timeline, base));
-            rsm.send_aside(Archiving::AskBase(reply));
+            self.out.push(Effect::Ask(group, Request::Base(run.timeline)));
             self.base = Some(BaseUpload { group, advanced_at: now, writer: None });
         }
-        self.copy_base(ctx);
+        self.copy_base();
     }
 
     /// The groups that bound the newest moment. One that has given its keys away counts until its last entry is archived.
-    pub(crate) fn awaited(&self, now: Duration) -> BTreeSet<GroupId> {
+    pub(super) fn awaited(&self, now: Duration) -> BTreeSet<GroupId> {
         let grows = |group: &GroupId, it: &GroupReport| {
             it.has_next || it.is_leader && self.progress(*group).is_some()
         };
@@ -187,9 +158,9 @@ impl Archiver {
     }
 
     /// Lets a group's entries so far be written, now that all groups are known to which they give keys.
-    pub(crate) fn on_described(&mut self, group: GroupId, ctx: &mut Context<Self>) {
+    pub(super) fn on_described(&mut self, group: GroupId) {
         self.tails.get_mut(&group).into_iter().for_each(Tail::describe);
-        self.copy_log(group, ctx);
+        self.copy_log(group);
     }
 
     /// Whether this node should write the group's next segment now.
@@ -205,7 +176,7 @@ impl Archiver {
         if others.any(|(_, report)| report.groups.get(&group).is_some_and(|it| it.writes_log)) {
             return false;
         }
-        let is_full = tail.bytes() >= self.config.limits.file_bytes as u64;
+        let is_full = tail.bytes() >= self.limits.file_bytes as u64;
         let is_overdue = now >= arrival + TAKEOVER;
         match own.is_leader {
             true => is_full || is_overdue || now >= tail.advanced_at + SEGMENT_EVERY,
@@ -217,31 +188,22 @@ impl Archiver {
         }
     }
 
-    /// Returns a check, for a job to run, that the archive does not take the room which the node needs.
-    fn room_check(&self) -> impl FnOnce() -> Result<(), ArchiveError> + Send + use<> {
-        let (config, location) =
-            (self.config.clone(), self.setting().map(|it| it.location.clone()));
-        let spared =
-            SPARED_BYTES + 2 * self.replicas.values().map(|it| it.state_bytes).sum::<u64>();
-        move || {
-            let Some(Location::Directory(dir)) = location else { return Ok(()) };
-            let own = config.disk.available_bytes(&config.dir)?;
-            let is_same = |free: u64| free.abs_diff(own) <= SAME_ROOM_BYTES;
-            match own < spared && config.shared_disk.available_bytes(&dir).is_ok_and(is_same) {
-                true => Err(ArchiveError::OwnDisk(spared >> 20)),
-                false => Ok(()),
-            }
-        }
+    fn target(&self) -> Option<Target> {
+        let state_bytes: u64 = self.replicas.values().map(|it| it.state_bytes).sum();
+        Some(Target(
+            self.archive.clone()?,
+            self.setting()?.location.clone(),
+            SPARED_BYTES + 2 * state_bytes,
+        ))
     }
 
-    fn copy_log(&mut self, group: GroupId, ctx: &mut Context<Self>) {
-        let mut named = self.named_by(group, ctx.uptime());
+    fn copy_log(&mut self, group: GroupId) {
+        let mut named = self.named_by(group, self.now.uptime);
         for named in &named {
-            self.run.iter_mut().for_each(|run| run.see(*named, ctx.node().stamp_ms()));
+            self.run.iter_mut().for_each(|run| run.see(*named, self.now.stamp_ms));
         }
-        let (now, run) = (ctx.uptime(), self.run.as_ref().filter(|run| run.is_confirmed));
-        let (Some(run), Some(mut progress), Some(archive)) =
-            (run, self.progress(group), &self.archive)
+        let (now, run) = (self.now.uptime, self.run.as_ref().filter(|run| run.is_confirmed));
+        let (Some(run), Some(progress), Some(target)) = (run, self.progress(group), self.target())
         else {
             return;
         };
@@ -251,8 +213,7 @@ impl Archiver {
         {
             return;
         }
-        let Some(source) = self.tails[&group].source(progress.next, self.config.limits.file_bytes)
-        else {
+        let Some(source) = self.tails[&group].source(progress.next, self.limits.file_bytes) else {
             return;
         };
         let archived = |group| {
@@ -265,40 +226,8 @@ impl Archiver {
             .iter()
             .map(|group| Mention::new(*group, run.since_ms(*group), archived(*group)))
             .collect();
-        let (place, archive, spool) = ((run.timeline, group), archive.clone(), self.spool.clone());
-        let has_room = self.room_check();
-        self.jobs.start(Task::Log(group), ctx, move || {
-            has_room()?;
-            let mut segment = match source {
-                Source::Memory(entries) => Segment::of(entries),
-                Source::Spool(names) => match spool.read(group, &names) {
-                    Ok(segment) => segment,
-                    Err(name) => return Ok(Outcome::Unreadable(name)),
-                },
-            };
-            if let Some(earlier) = progress.continues.filter(|_| progress.awaits_bridge()) {
-                let Some(name) = archive.put_bridge(place, (earlier, progress.next), &segment)?
-                else {
-                    return Ok(Outcome::Diverged(progress.next));
-                };
-                (progress.base, progress.oldest_ms) = (Some((name, 0)), Some(name.stamp_ms));
-            } else if progress.origin == Index(0) && progress.base.is_none() {
-                let name = BaseName::new(Index(0), 0, 0, true);
-                BaseWriter::new(place, name, Writer::new(std::iter::empty()), 1).step(&archive)?;
-                (progress.base, progress.oldest_ms) = (Some((name, 0)), Some(0));
-            }
-            (segment.base, segment.groups) = (progress.base.map(|(name, _)| name), groups);
-            let bytes = match archive.put_segment(place, &segment) {
-                Err(_) if is_planted(Bug::FailedUploadCounted) => 0,
-                written => written?,
-            };
-            let commands = segment.entries.iter().map(Entry::bytes);
-            let (name, log_bytes) =
-                (segment.name(), progress.log_bytes + FILE_BYTES + commands.sum::<u64>());
-            let progress =
-                Progress { next: name.last.next(), stamp_ms: name.stamp_ms, log_bytes, ..progress };
-            Ok(Outcome::Logged(progress, bytes))
-        });
+        let work = Work::Log(target, (run.timeline, group), progress, source, groups);
+        self.start(Task::Log(group), work);
     }
 
     fn needs_base(&self, group: GroupId, now: Duration) -> bool {
@@ -313,7 +242,7 @@ impl Archiver {
             Some((progress, (base, log_bytes))) => {
                 let since_ms = base.stamp_ms.max(run.timeline.since_ms);
                 progress.log_bytes.saturating_sub(log_bytes)
-                    >= replica.state_bytes.max(self.config.limits.log_bytes_per_base)
+                    >= replica.state_bytes.max(self.limits.log_bytes_per_base)
                     || progress.stamp_ms >= since_ms.saturating_add(setting.keep_ms)
             }
         };
@@ -335,71 +264,54 @@ impl Archiver {
             && !of_others().any(|(_, _, it)| it.writes_base)
     }
 
-    pub(crate) fn on_base(
-        &mut self,
-        (timeline, group): (Timeline, GroupId),
-        base: Base,
-        ctx: &mut Context<Self>,
-    ) {
+    pub(super) fn on_base(&mut self, (timeline, group): (Timeline, GroupId), base: Base) {
         let is_wanted = self.run.as_ref().is_some_and(|run| run.timeline == timeline)
             && self.base.as_ref().is_some_and(|base| base.group == group && base.writer.is_none());
         if !is_wanted {
-            return self.jobs.discard(base, ctx);
+            return self.out.push(Effect::Discard(Box::new(base)));
         }
         // The log is copied from here on, while the base is still under way.
         let known = self.progress(group).unwrap_or(Progress::after(base.index));
-        self.note(group, known, ctx.uptime());
+        self.note(group, known, self.now.uptime);
         if base.index < known.origin {
             self.base = None;
-            return self.jobs.discard(base, ctx);
+            return self.out.push(Effect::Discard(Box::new(base)));
         }
-        let name = BaseName::new(
-            base.index,
-            base.stamp_ms,
-            ctx.rng().number() as u32,
-            known.base.is_none(),
-        );
+        let name =
+            BaseName::new(base.index, base.stamp_ms, self.now.chance as u32, known.base.is_none());
         let oldest_ms = known.oldest_ms.or(Some(name.stamp_ms));
         let done = Progress { base: Some((name, known.log_bytes)), oldest_ms, ..known };
-        let writer =
-            BaseWriter::new((timeline, group), name, base.writer, self.config.limits.file_bytes);
+        let writer = BaseWriter::new((timeline, group), name, base.writer, self.limits.file_bytes);
         self.base = Some(BaseUpload {
             group,
-            advanced_at: ctx.uptime(),
-            writer: Some((Arc::new(writer.into()), done)),
+            advanced_at: self.now.uptime,
+            writer: Some((Upload::new(writer), done)),
         });
-        self.copy_base(ctx);
+        self.copy_base();
     }
 
-    fn copy_base(&mut self, ctx: &mut Context<Self>) {
+    fn copy_base(&mut self) {
         if let Some((writer, _)) = self.base.as_ref().and_then(|base| base.writer.clone())
-            && let Some(archive) = self.archive.clone()
-            && self.jobs.may_start(Task::Base, ctx.uptime())
+            && let Some(target) = self.target()
+            && self.jobs.may_start(Task::Base, self.now.uptime)
         {
-            let has_room = self.room_check();
-            self.jobs.start(Task::Base, ctx, move || {
-                has_room()?;
-                // A step that has unwound, for want of a cold value, has skipped that value.
-                let mut writer = writer.lock().map_err(|_| ArchiveError::Unsealable)?;
-                let (bytes, is_complete) = writer.step(&archive)?;
-                Ok(Outcome::Part(bytes, is_complete))
-            });
+            self.start(Task::Base, Work::Base(target, writer));
         }
     }
 
-    pub(crate) fn abandon_base(&mut self, ctx: &Context<Self>) {
-        self.base.take().into_iter().for_each(|base| self.jobs.discard(base, ctx));
+    pub(super) fn abandon_base(&mut self) {
+        self.out.extend(self.base.take().map(|base| Effect::Discard(Box::new(base))));
         self.jobs.abandon(|task| task == Task::Base);
     }
 
-    pub(crate) fn on_copied(&mut self, task: Task, outcome: Outcome, ctx: &mut Context<Self>) {
-        let now = ctx.uptime();
+    pub(super) fn on_copied(&mut self, task: Task, outcome: Outcome) {
+        let now = self.now.uptime;
         match (task, outcome) {
             (Task::Log(group), Outcome::Logged(progress, bytes)) => {
                 self.written_bytes += bytes;
                 self.note(group, progress, now);
                 self.tails.entry(group).or_default().written_at = Some(now);
-                self.copy_log(group, ctx);
+                self.copy_log(group);
             }
             (Task::Log(group), Outcome::Unreadable(name)) => {
                 self.tails.entry(group).or_default().spooled.remove(&name);
@@ -419,30 +331,30 @@ impl Archiver {
                 match &self.base {
                     Some(BaseUpload { group, writer: Some((_, done)), .. }) if is_complete => {
                         self.note(*group, *done, now);
-                        self.abandon_base(ctx);
+                        self.abandon_base();
                     }
-                    _ => self.copy_base(ctx),
+                    _ => self.copy_base(),
                 }
             }
             (_, Outcome::Spooled(Some((group, name, bytes)))) => {
                 let tail = self.tails.entry(group).or_default();
                 tail.spooled.insert(name, bytes);
                 tail.drop_before(name.last.next());
-                self.bound_tails(ctx);
+                self.bound_tails();
             }
             _ => {}
         }
     }
 
     /// The bytes of the entries in memory, and of those in the spool.
-    pub(crate) fn waiting_bytes(&self) -> (u64, u64) {
+    pub(super) fn waiting_bytes(&self) -> (u64, u64) {
         let spooled = self.tails.values().flat_map(|tail| tail.spooled.values());
         (self.tails.values().map(Tail::bytes).sum(), spooled.sum())
     }
 
     /// Drops what the archive has, spools what waits for long, and gives up what does not fit.
-    pub(crate) fn bound_tails(&mut self, ctx: &mut Context<Self>) {
-        let (now, limits, is_off) = (ctx.uptime(), self.config.limits, self.setting().is_none());
+    pub(super) fn bound_tails(&mut self) {
+        let (now, limits, is_off) = (self.now.uptime, self.limits, self.setting().is_none());
         for (group, tail) in &mut self.tails {
             let next = match self.run.as_ref().map(|run| run.progress.get(group)) {
                 Some(Some(progress)) => progress.next,
@@ -492,14 +404,8 @@ impl Archiver {
             (group, self.tails[&group].to_spool(first, limits.file_bytes))
         });
         if entries.is_some() || !self.garbage.is_empty() {
-            let (spool, garbage) = (self.spool.clone(), std::mem::take(&mut self.garbage));
-            self.jobs.start(Task::Spool, ctx, move || {
-                garbage.into_iter().try_for_each(|(group, name)| spool.remove(group, name))?;
-                let Some((group, entries)) = entries else { return Ok(Outcome::Spooled(None)) };
-                let segment = Segment::of(entries);
-                let bytes = spool.write((group, &segment), (used, limits.spool_bytes))?;
-                Ok(Outcome::Spooled(bytes.map(|bytes| (group, segment.name(), bytes))))
-            });
+            let garbage = std::mem::take(&mut self.garbage);
+            self.start(Task::Spool, Work::Spool(garbage, used, entries));
         }
     }
 }
