@@ -14,12 +14,11 @@ use ureq::Agent;
 
 use crate::{
     ArchiveError,
+    limits::RENEWED_AFTER,
     place::variable,
     s3::{agent, element},
 };
 
-/// A session lasts at least 15 minutes, and an hour by default.
-const RENEWED_AFTER: Duration = Duration::from_secs(600);
 /// The least time between two requests for a session.
 const PAUSE: Duration = Duration::from_secs(1);
 const TEXT_BYTES_MAX: u64 = 1 << 20;

@@ -32,6 +32,7 @@ mod credentials;
 mod error;
 mod expiry;
 mod history;
+mod limits;
 mod names;
 mod place;
 mod recent;
@@ -47,12 +48,13 @@ pub use bridge::Ending;
 pub use catalog::Span;
 pub use error::{ArchiveError, Damage};
 pub use history::{Change, KeyFilter};
+pub use limits::KEEP_MS_MIN;
 pub use names::{BaseName, SegmentName, Timeline};
 pub use place::{Directory, Location, Place};
 pub use restore::Moment;
 pub use s3::{Bucket, S3};
 pub use seal::{Key, Sealer};
-pub use status::{KEEP_MS_MIN, Setting, State, Status};
+pub use status::{Setting, State, Status};
 pub use verify::Verdict;
 
 /// The format of the archives that this version writes, and the newest that it reads.

@@ -16,16 +16,10 @@ use url::Url;
 use crate::{
     ArchiveError, Place,
     credentials::{self, Source},
+    limits::{CONNECT_TIMEOUT, FILE_BYTES_MAX, REQUEST_TIMEOUT, SIGNED_FOR, SILENCE_MAX},
     place::is_between,
-    seal::FILE_BYTES_MAX,
 };
 
-/// How long a signed request is valid.
-const SIGNED_FOR: Duration = Duration::from_secs(900);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection may make no progress.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// The pause before the second attempt. It doubles with each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 

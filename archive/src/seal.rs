@@ -17,18 +17,15 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{ArchiveError, Damage};
-
-/// The maximum size of a file, and of its content.
-pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
+use crate::{
+    ArchiveError, Damage,
+    limits::{FILE_BYTES_MAX, KEY_TEXT_BYTES_MAX, KEY_TEXT_BYTES_MIN},
+};
 
 const MAGIC: &[u8; 4] = b"QRAR";
 const SALT_AT: usize = 12;
 const HEADER_BYTES: usize = SALT_AT + 16;
 const TAG_BYTES: usize = 16;
-const KEY_TEXT_BYTES_MIN: usize = 32;
-/// The rest of a key file does not count.
-const KEY_TEXT_BYTES_MAX: usize = 1 << 20;
 /// The fastest of zstd's usual levels, since a node compresses while it serves.
 const LEVEL: i32 = 1;
 

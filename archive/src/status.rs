@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Key, Location, Span};
 
-/// The shortest time for which moments can be kept.
-pub const KEEP_MS_MIN: u64 = 1000;
-
 /// How a store archives itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -6,16 +6,13 @@
 use quorate_kvserver::{Op, RedisCall, Reply, internal::runs_in_parts};
 
 use crate::{
+    limits::{BUNDLE_BYTES_MAX, BUNDLE_KEYS_MAX},
     messages::{Outbound, Outcome, Refusal},
     submission::{Header, Submission},
 };
 
-/// The maximum number of keys in a bundle. If it borrows them, its groups may copy the value of each, up to 16 KiB.
-const KEYS_MAX: usize = 256;
 /// A script counts as this many keys, since its work is unknown.
 const SCRIPT_KEYS: usize = 16;
-/// The maximum size of a bundle. The memory limit is checked only once for all of it.
-const BYTES_MAX: usize = 256 * 1024;
 
 /// Whether a command is a script that names one key.
 fn is_small_script(call: &RedisCall) -> bool {
@@ -57,8 +54,8 @@ pub(crate) fn fitting<'a, U: 'a>(
             None => call.keys().count(),
         };
         bytes += call.weight();
-        keys <= KEYS_MAX
-            && bytes <= BYTES_MAX
+        keys <= BUNDLE_KEYS_MAX
+            && bytes <= BUNDLE_BYTES_MAX
             && (runs_in_parts(call) || takes_scripts && is_small_script(call))
     };
     submissions

@@ -6,10 +6,10 @@ use quorate_rsm::{Outcome as Answer, Request};
 
 use quorate_shardmaster::{Command, Message as ToMaster, Reply};
 
-use crate::messages::{CallOutcomes, Outcome, Refusal};
-
-/// The maximum number of pending calls.
-const CALLS_MAX: usize = 256;
+use crate::{
+    limits::CALLS_MAX,
+    messages::{CallOutcomes, Outcome, Refusal},
+};
 
 struct Call<A> {
     command: Command,

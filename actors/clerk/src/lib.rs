@@ -66,6 +66,7 @@ mod compare;
 mod config;
 pub mod core;
 mod gather;
+mod limits;
 mod masters;
 mod messages;
 mod operations;

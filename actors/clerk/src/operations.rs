@@ -22,7 +22,7 @@ use quorate_protocol::{
     pending::in_messages,
     planted_bugs::{Bug, is_planted},
 };
-use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request, STALE_MS};
+use quorate_rsm::{ASKS_SIZE, AWAITED_FOR, Answers, Outcome as Answer, Request};
 use quorate_shardmaster::ShardId;
 
 use self::{
@@ -32,6 +32,7 @@ use self::{
 use crate::{
     config::Config,
     gather,
+    limits::{AGE_MAX, SILENCE_MAX, WAIT_MAX},
     messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
     retry_time::RetryTime,
@@ -41,12 +42,6 @@ use crate::{
     submission::{Completion, Header, Server, Submission, UNORDERED},
 };
 
-/// Servers refuse older requests, and remember an idle client for twice as long (CLERK-6).
-const AGE_MAX: Duration = Duration::from_millis(STALE_MS);
-/// The time for which waiting does not count towards a deadline.
-const WAIT_MAX: Duration = Duration::from_secs(60);
-/// An operation that waits at its coordinator is retried after this much silence, and has twice as long beyond its deadline.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The cost of one key, field or member, expressed as an equivalent number of bytes.
 const ITEM_COST: usize = 64;
 

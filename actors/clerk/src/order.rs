@@ -4,13 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_rsm::REPLIES_MAX;
 use quorate_shardmaster::ShardId;
 
-use crate::messages::Stream;
-
-/// The number of a shard's writes after which its horizon advances. Twice as many replies still fit in a session.
-const HORIZON_STEP: usize = REPLIES_MAX * 3 / 8;
+use crate::{limits::HORIZON_STEP, messages::Stream};
 
 /// The operation that must take effect first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +95,9 @@ mod tests {
         let mut serials = 2..;
         serials.by_ref().take(HORIZON_STEP).for_each(|serial| order.on_write(busy, serial));
         assert!(order.may_name(busy, 1));
-        serials.take(REPLIES_MAX - HORIZON_STEP).for_each(|serial| order.on_write(busy, serial));
+        serials
+            .take(quorate_rsm::REPLIES_MAX - HORIZON_STEP)
+            .for_each(|serial| order.on_write(busy, serial));
         assert!(!order.may_name(busy, 1));
         assert!(order.may_name(quiet, 1));
     }

@@ -15,6 +15,7 @@ use quorate_protocol::planted_bugs::{Bug, is_planted};
 use self::wave::{Target, Wave};
 use crate::{
     bundle::{self, Bundle},
+    limits::SCRIPT_BUNDLES_MAX,
     messages::{Outbound, Outcome, Refusal, Stream},
     routes::Routes,
     submission::{Completion, Submission},
@@ -22,8 +23,6 @@ use crate::{
 
 /// A bundle of several groups costs about as much as this many waves.
 const WAVES_MIN: usize = 4;
-/// The most bundles with scripts that are in flight. They borrow their keys, so those that overlap wait for each other.
-const SCRIPT_BUNDLES_MAX: usize = 8;
 /// The length from which a store of one shard bundles a pipeline, to save each operation's overhead.
 const PIPELINE_MIN: usize = 4;
 

@@ -17,10 +17,8 @@ use std::{
 use quorate_protocol::GroupId;
 
 use self::window::Window;
-use crate::ConnectionId;
+use crate::{ConnectionId, limits::OPERATIONS_MAX};
 
-/// The operations that all lanes may have in flight, since each holds at least this part of the memory. The last turn may add some.
-pub const OPERATIONS_MAX: usize = 8192;
 /// A turn ends at this cost, at the latest. An operation with more bytes is *large*.
 const TURN_COST: u64 = 128 << 10;
 /// The cost of an argument, beside its bytes.

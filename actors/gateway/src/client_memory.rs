@@ -2,16 +2,14 @@
 //!
 //! The limits follow the node's memory.
 
-use crate::{NodeInfo, socket::READ_BYTES};
+use crate::{
+    NodeInfo,
+    limits::{REPLY_BYTES_MAX, REPLY_BYTES_MIN, UNREAD_BYTES_MAX},
+    socket::READ_BYTES,
+};
 
-/// The unread replies of all clients take no more on any machine.
-pub(crate) const UNREAD_BYTES_MAX: usize = 1 << 30;
-/// Nor do one client's replies in flight.
-pub(crate) const REPLY_BYTES_MAX: usize = 16 << 20;
 /// Most commands are shorter.
 const FREE_INPUT_MIN: usize = 4096;
-/// Less would slow a pipeline down.
-pub(crate) const REPLY_BYTES_MIN: usize = 256 * 1024;
 
 /// The limits, in bytes.
 #[derive(Clone, Copy, Debug)]

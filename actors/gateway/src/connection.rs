@@ -28,14 +28,11 @@ use quorate_kvserver::{
 };
 use quorate_shardmaster::Reply as ShardmasterReply;
 
+pub use self::submission::{Seq, Submission, Work};
 pub(crate) use self::tracked_reads::Read;
 use self::{
     pending::{Pending, Responder, changes_users, lost, of_reads},
     reply_queue::ReplyQueue,
-};
-pub use self::{
-    reply_queue::{OUTPUT_BYTES_MAX, OUTSTANDING_MAX},
-    submission::{Seq, Submission, Work},
 };
 use crate::{
     MembershipOutcome, NodeInfo, Session, Tally, Transaction,
@@ -43,15 +40,13 @@ use crate::{
     client_memory::ClientMemory,
     cmd::{self, Action, Shape, Tracking},
     command_stats::Completion,
+    limits::WAITING_BYTES_MAX,
     order::Footprint,
     resp::{Decoder, ProtocolError, Value},
     session::{NO_COMMAND, Replies},
     slow_log::{CommandStart, SlowCommand},
     waiting::BlockingCall,
 };
-
-/// Maximum input to buffer for a blocked client. Its disconnect arrives only behind its input.
-const WAITING_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// One connection of a client.
 #[derive(Debug)]

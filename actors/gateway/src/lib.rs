@@ -65,6 +65,7 @@ mod counters;
 mod encrypted;
 mod http;
 mod identity;
+mod limits;
 mod load;
 mod messages;
 mod node;
@@ -91,9 +92,10 @@ pub use cmd::{
     Watching,
 };
 pub use command_stats::CommandStats;
-pub use connection::{Connection, OUTPUT_BYTES_MAX, OUTSTANDING_MAX, Seq, Submission, Work};
+pub use connection::{Connection, Seq, Submission, Work};
 pub use counters::{Counters, Errors, Rates};
 pub use http::{HttpSink, HttpStream, KnownUsers};
+pub use limits::{OUTPUT_BYTES_MAX, OUTSTANDING_MAX};
 pub use load::{LOAD_INTERVAL, LoadInterval};
 pub use messages::{
     ClusterStatus, ColdStats, ConnectionId, Feed, GroupSummary, Keys, KeyspaceStats, Message,
@@ -123,8 +125,8 @@ pub mod internal {
             gateway,
             listeners::{Ports, connect},
         },
-        admission::OPERATIONS_MAX,
         bottleneck::{Bottleneck, Crowd, LIMITS},
+        limits::OPERATIONS_MAX,
         pipe::Pipe,
     };
 }

@@ -5,10 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Key, Op, RedisCall};
-
-/// The maximum size of the values that a bundle on several groups uses.
-pub(crate) const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+use crate::{Key, Op, RedisCall, limits::BUNDLE_BYTES_MAX};
 
 /// Commands whose reply is short, whatever the size of their key. They run at a large key as remote calls.
 pub(crate) const SHORT_REPLIES: [&str; 32] = [
@@ -67,7 +64,7 @@ impl Op {
             return false;
         }
         // Smaller values hardly add up to the limit, and most bundles have no others.
-        let share = VALUE_BYTES_MAX / self.items().max(1) as u64;
+        let share = BUNDLE_BYTES_MAX / self.items().max(1) as u64;
         let mut large: BTreeMap<&Key, u64> = BTreeMap::new();
         sizes
             .filter(|(_, bytes)| *bytes > share)
@@ -76,6 +73,6 @@ impl Op {
             |call: &&RedisCall| call.command().is_some_and(|it| !SHORT_REPLIES.contains(&it.name));
         let used = self.calls().filter(may_be_long).flat_map(RedisCall::key_uses);
         let bytes = used.filter_map(|(key, needs_value)| large.get(key).filter(|_| needs_value));
-        !large.is_empty() && bytes.sum::<u64>() > VALUE_BYTES_MAX
+        !large.is_empty() && bytes.sum::<u64>() > BUNDLE_BYTES_MAX
     }
 }

@@ -6,10 +6,7 @@
 use quorate_protocol::FeatureLevel;
 use quorate_redis::commands;
 
-use crate::{Op, Reply, Value};
-
-/// A chain ends once its replies have this many bytes.
-const REPLY_BYTES_MAX: usize = 1024 * 1024;
+use crate::{Op, Reply, Value, limits::CHAIN_BYTES_MAX};
 
 /// A chain begins with an empty transaction.
 const MARK: Op = Op::Atomic { conditions: Vec::new(), ops: Vec::new() };
@@ -32,7 +29,7 @@ pub(crate) fn commands_of(op: &Op, level: FeatureLevel) -> Option<&[Op]> {
 pub(crate) fn apply(ops: &[Op], mut apply: impl FnMut(&Op) -> Reply) -> Vec<Reply> {
     let mut bytes = 0;
     let next = |op: &Op| {
-        let reply = (bytes < REPLY_BYTES_MAX).then(|| apply(op))?;
+        let reply = (bytes < CHAIN_BYTES_MAX).then(|| apply(op))?;
         bytes += reply.weight();
         let may_wait = |call: &crate::RedisCall| {
             call.command().is_some_and(|it| it.may_wait) && commands::waits_us(&call.args).is_some()

@@ -2,11 +2,10 @@
 
 use quorate_protocol::NodeId;
 
-use crate::{Database, Key, Op, RedisCall, Version, Watched};
-
-/// The maximum size of such an operation, and the most keys that it may name. Both bound a batch too.
-pub(crate) const BYTES_MAX: usize = 1 << 20;
-pub(crate) const KEYS_MAX: usize = 4096;
+use crate::{
+    Database, Key, Op, RedisCall, Version, Watched,
+    limits::{BATCH_BYTES_MAX, BATCH_KEYS_MAX},
+};
 
 /// What stands between the hash tag and the id of an anchor.
 const MARK: &[u8] = b"}\0";
@@ -36,7 +35,7 @@ pub fn are_divisible(commands: &[Op]) -> bool {
         let Op::Redis(call) = op else { return false };
         bytes += call.weight();
         keys += if call.only_key().is_some() { 1 } else { call.keys().count() };
-        bytes <= BYTES_MAX && keys <= KEYS_MAX && runs_in_parts(call)
+        bytes <= BATCH_BYTES_MAX && keys <= BATCH_KEYS_MAX && runs_in_parts(call)
     })
 }
 

@@ -4,10 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version};
-
-/// The values of one glance take at most this much. Further ones are left out.
-const VALUE_BYTES_MAX: u64 = 1 << 20;
+use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version, limits::GLANCE_BYTES_MAX};
 
 /// No key has these versions.
 const LOCKED: Version = Version(0);
@@ -80,7 +77,7 @@ pub(crate) fn answer(
 ) -> Reply {
     let keys = &call.args[1..];
     let (mut versions, mut values) = (Vec::with_capacity(size_of::<u64>() * keys.len()), vec![]);
-    let mut room = if need == Need::Version { 0 } else { VALUE_BYTES_MAX };
+    let mut room = if need == Need::Version { 0 } else { GLANCE_BYTES_MAX };
     for keys in keys.chunks(quorate_redis::internal::PREFETCH_KEYS_MAX) {
         store.prefetch(keys.iter());
         for key in keys {

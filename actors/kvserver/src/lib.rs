@@ -59,6 +59,7 @@ mod deprecated;
 mod divisible;
 mod encoding;
 mod glance;
+mod limits;
 mod loans;
 mod long_replies;
 mod messages;
@@ -75,9 +76,10 @@ mod waiters;
 
 pub use actor::KvServer;
 pub use encoding::translated;
-pub use loans::{Envelope, LISTED_KEYS_MAX, LoanMessage, Peer, RelayConfig};
+pub use limits::{KEPT_ANSWER_BYTES_MAX, LISTED_KEYS_MAX};
+pub use loans::{Envelope, LoanMessage, Peer, RelayConfig};
 pub use messages::{KvError, Reply};
-pub use once::{KEPT_ANSWER_BYTES_MAX, client_id};
+pub use once::client_id;
 pub use op::Op;
 pub use quorate_redis::{
     ANSWER_BYTES_MAX, CHUNK_BYTES_MAX, CURSOR_POSITION, Changes, Chunks, CollectionPart, Copies,

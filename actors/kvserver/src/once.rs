@@ -9,14 +9,10 @@ use quorate_redis::CORRECTIONS;
 use quorate_rsm::{Scopes, Verdict};
 use sha2::{Digest, Sha256};
 
-use crate::{KvError, Reply, Store, Value};
-
-/// The maximum size of a cached reply. If the reply was longer, a retry learns only that the
-/// operation has completed.
-pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;
-
-/// Maximum client sessions per group. With their replies they use at most 300 MB.
-const CLIENTS_MAX: usize = 64 * 1024;
+use crate::{
+    KvError, Reply, Store, Value,
+    limits::{CLIENTS_MAX, KEPT_ANSWER_BYTES_MAX},
+};
 
 /// Derives a client id from a user and a session name. The user isolates sessions from other users.
 /// The cryptographic hash prevents deliberate collisions with a clerk's id.

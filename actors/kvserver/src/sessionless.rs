@@ -3,13 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_protocol::NodeId;
-use quorate_rsm::{Answers, Outcome, REPLIES_MAX, Request};
+use quorate_rsm::{Answers, Outcome, Request};
 
-use crate::{messages::Reply, op::Op, request::Served};
-
-/// Maximum operations in flight; more are rejected. Well below the number of cached replies per
-/// session.
-pub(crate) const SESSIONLESS_MAX: usize = REPLIES_MAX / 2;
+use crate::{limits::SESSIONLESS_MAX, messages::Reply, op::Op, request::Served};
 
 /// The receiver of an answer: the clerk's node, its client id, and its number.
 type Clerk = (NodeId, u64, u64);

@@ -12,14 +12,10 @@ use quorate_protocol::{
 use quorate_redis::{Address, Borrowed, Copier, Store as Redis};
 
 use crate::{
-    ANSWER_BYTES_MAX, Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot,
-    Value, Version, Versioned, commands, encoding,
+    Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot, Value, Version,
+    Versioned, commands, encoding,
+    limits::{REPLY_BYTES_MAX, REPLY_ELEMENTS_MAX},
 };
-
-/// With values on disk, the replies of a transaction may together be as long as that of one command, with its head.
-const REPLY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 1024;
-/// They may have this many elements. A short one takes many times its size in memory.
-const REPLY_ELEMENTS_MAX: usize = 1 << 20;
 
 /// The result of an operation that was executed tentatively.
 pub(crate) type Attempt = quorate_redis::Attempt<Reply>;

@@ -32,15 +32,14 @@ use quorate_protocol::{
 use quorate_redis::internal::{Owner, RosterId, Ticket, Waiting, hash, waiters};
 use serde::{Deserialize, Serialize};
 
-use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands};
+use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands, limits::MOVED_BYTES_MAX};
 
 /// A roster ends this long after its gateway's last request, or after a parcel was made that is still there.
 const LEASE_MS: u64 = 7000;
 /// A parcel whose keys are lent is put back this much later.
 const RETRY_MS: u64 = 100;
 
-/// The waiters of a shard move in one message of at most this size. Each takes so much besides its arguments.
-const MOVED_BYTES_MAX: usize = 512 * 1024;
+/// What a moving waiter takes besides its arguments.
 const WAITER_BYTES: usize = 96;
 
 /// What a group tells a gateway about its waiters. It travels as a [`Value::Push`], which no command that it queues replies.

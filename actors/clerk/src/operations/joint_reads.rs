@@ -18,14 +18,12 @@ use super::Operations;
 use crate::{
     bundle,
     compare::Comparison,
+    limits::JOINT_KEYS_MAX,
     messages::{Outcome, Refusal},
     routes::Routes,
     spanning::{self, Next},
     submission::{Header, Submission, UNORDERED},
 };
-
-/// A joint read takes no further member from this number of keys on.
-const KEYS_MAX: usize = 512;
 
 struct Member<U> {
     submission: Submission<U>,
@@ -84,7 +82,7 @@ fn database_of(op: &Op) -> Option<Database> {
     });
     let first = databases.next()??;
     let is_read = op.is_read() || op.bundled().is_some();
-    (is_read && op.items() <= 2 * KEYS_MAX && databases.all(|it| it == Some(first)))
+    (is_read && op.items() <= 2 * JOINT_KEYS_MAX && databases.all(|it| it == Some(first)))
         .then_some(first)
 }
 
@@ -147,7 +145,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         let keys = keys().zip(owners).map(add).collect();
         members.push(Member { submission, anchor: anchor.clone(), keys, reply: None });
         self.joint.members += 1;
-        if glances.iter().map(|glance| glance.args.len()).sum::<usize>() >= KEYS_MAX
+        if glances.iter().map(|glance| glance.args.len()).sum::<usize>() >= JOINT_KEYS_MAX
             && let Some(full) = self.joint.forming.remove(&id)
         {
             self.send_glances(full, Need::Small);

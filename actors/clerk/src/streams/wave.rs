@@ -13,13 +13,12 @@ use quorate_shardmaster::ShardId;
 use super::Conditions;
 use crate::{
     bundle,
+    limits::SPREAD_WRITES_MAX,
     messages::{Outbound, Outcome},
     spanning::{only_shard, shards_of},
     submission::{Completion, Server, Submission},
 };
 
-/// The maximum number of writes in flight on several shards. If those shards part, each write may take a round.
-const SPREAD_WRITES_MAX: usize = 256;
 /// The rounds of an operation on several groups.
 const LOAN_ROUNDS: usize = 3;
 /// The smallest window after reads had to be repeated.

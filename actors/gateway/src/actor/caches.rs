@@ -15,11 +15,9 @@ use super::{client::Clients, feeds::Feeds};
 use crate::{
     ConnectionId, NodeInfo, Publication, Seq, Tracking,
     connection::Read,
+    limits::TRACKED_KEYS_MAX,
     resp::{Protocol, Value},
 };
-
-/// Maximum number of tracked keys. Excess keys are invalidated.
-const KEYS_MAX: usize = 1_000_000;
 
 /// Beyond this many changes while reads are open, all their keys count as changed.
 const CHANGED_MAX: usize = 64 * 1024;
@@ -183,7 +181,7 @@ impl Caches {
                 }
             }
         }
-        while self.readers.len() > KEYS_MAX
+        while self.readers.len() > TRACKED_KEYS_MAX
             && let Some(key) = self.readers.keys().next().cloned()
         {
             out.extend(self.on_change(&key, None, clients));

@@ -25,8 +25,8 @@ use crate::channels::Subject;
 use crate::{
     ConnectionId, Message, NodeInfo, Session, Socket,
     admission::Room,
-    client_memory::{ClientMemory, UNREAD_BYTES_MAX},
-    connection::OUTPUT_BYTES_MAX,
+    client_memory::ClientMemory,
+    limits::{OUTPUT_BYTES_MAX, UNREAD_BYTES_MAX},
     socket_threads::SocketIo,
 };
 use std::collections::BTreeSet;

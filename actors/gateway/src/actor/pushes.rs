@@ -10,13 +10,9 @@ use super::client::Clients;
 use crate::{
     ConnectionId, Publication,
     cmd::push_message,
+    limits::{BACKLOG_BYTES_MAX, PUSHED_BYTES_MAX},
     resp::{self, Protocol, Value},
 };
-
-/// Maximum output to buffer until the end of a turn.
-const PUSHED_BYTES_MAX: usize = 256 * 1024;
-/// A subscriber with more unread bytes is disconnected: 32 MiB, as in Redis.
-pub(super) const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct Pushes {

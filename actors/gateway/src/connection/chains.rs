@@ -10,13 +10,10 @@ use crate::{
     NodeInfo,
     cmd::{self, Action, Shape},
     command_stats::{Access, Completion},
+    limits::{CHAIN_BYTES_MAX, CHAIN_REQUESTS_MAX},
     resp::Value,
     session::Replies,
 };
-
-/// The most requests that share a round. No further one joins them beyond these bytes.
-pub(super) const REQUESTS_MAX: usize = 256;
-pub(super) const BYTES_MAX: usize = 64 * 1024;
 
 /// The names and the arguments of a chain's commands.
 pub(super) type Links = Vec<(&'static str, Vec<Bytes>)>;
@@ -44,8 +41,8 @@ impl Connection {
         let mut bytes = 0;
         while is_acl(args)
             && self.ahead.len() == self.shares_users
-            && self.shares_users < REQUESTS_MAX
-            && bytes < BYTES_MAX
+            && self.shares_users < CHAIN_REQUESTS_MAX
+            && bytes < CHAIN_BYTES_MAX
         {
             let Some(next) = self.take_if(is_acl) else { return };
             bytes += bytes_of(&next);
@@ -79,7 +76,7 @@ impl Connection {
         }
         let (mut links, mut ops, mut bytes) =
             (vec![(self.session.last_command, first.args.clone())], vec![op.clone()], op.weight());
-        while ops.len() < REQUESTS_MAX && bytes < BYTES_MAX {
+        while ops.len() < CHAIN_REQUESTS_MAX && bytes < CHAIN_BYTES_MAX {
             let Some(args) = self.take_if(joins) else { break };
             let refusals = self.session.outbox.refused.len();
             let Action::Operate { op, shape: Shape::Whole } =

@@ -3,10 +3,7 @@
 //! A short request can copy a whole collection into its reply. Its size is known only afterwards, so a connection's next
 //! replies are expected to be like its latest ones.
 
-use crate::{
-    client_memory::{ClientMemory, REPLY_BYTES_MAX},
-    resp::Value,
-};
+use crate::{client_memory::ClientMemory, limits::REPLY_BYTES_MAX, resp::Value};
 
 /// Reads with longer replies than this do not share an operation, since they would share the limit on its reply.
 const JOINED_BYTES_MAX: usize = 64 * 1024;

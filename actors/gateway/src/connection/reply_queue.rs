@@ -13,34 +13,18 @@ use super::{
 };
 use crate::{
     NodeInfo, Publication, Tally,
-    client_memory::REPLY_BYTES_MIN,
     command_stats::Access,
+    limits::{
+        LOCAL_BYTES_MAX, ORDERED_BYTES_MAX, ORDERED_IN_A_ROW_MAX, OUTPUT_BYTES_MAX,
+        OUTSTANDING_MAX, REPLY_BYTES_MIN,
+    },
     order::UnderWay,
     resp::{self, Protocol, Value},
     slow_log::CommandStart,
 };
 
-/// Maximum number of decoded, unanswered requests per connection. Further requests stay in the
-/// socket.
-pub const OUTSTANDING_MAX: usize = 1024;
-
-/// Maximum bytes of unread replies (64 MiB). Above it, further requests stay in the socket. A
-/// client that sends all its requests before reading needs more; see [`crate::Connection::allow_output`].
-pub const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// A read goes through the log only while fewer bytes than this are in flight (1 MiB). Its reply is
-/// stored with the session, and probably contains the data just written.
-const ORDERED_BYTES_MAX: usize = 1024 * 1024;
-
-/// The maximum number of consecutive reads that go through the log. Every replica executes them and
-/// keeps their replies, so a longer run waits for the writes instead.
-const ORDERED_IN_A_ROW_MAX: usize = 32;
-
 /// The reply queue capacity that an idle connection keeps.
 const ANSWERS_KEPT: usize = 8;
-
-/// Maximum bytes of immediate replies and messages queued behind pending operations (1 MiB).
-const LOCAL_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug)]
 enum Answer {

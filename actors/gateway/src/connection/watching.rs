@@ -3,10 +3,8 @@
 //! Such a `WATCH` takes effect right before its `EXEC`, so no key can change in between. That is true only if the client
 //! does not see its reply any earlier.
 
-use super::{
-    Connection,
-    chains::{BYTES_MAX, REQUESTS_MAX, bytes_of},
-};
+use super::{Connection, chains::bytes_of};
+use crate::limits::{CHAIN_BYTES_MAX, CHAIN_REQUESTS_MAX};
 
 impl Connection {
     /// Whether the `WATCH` that was just read belongs to a transaction that has arrived. Replies are then withheld.
@@ -21,7 +19,7 @@ impl Connection {
     /// Counts the next requests up to `EXEC`, if they are further `WATCH` commands and one transaction.
     fn requests_until_exec(&mut self) -> Option<usize> {
         let (mut is_open, mut bytes) = (false, 0);
-        for at in 0..REQUESTS_MAX {
+        for at in 0..CHAIN_REQUESTS_MAX {
             if at == self.ahead.len() {
                 self.ahead.push_back(self.decoder.decode().transpose()?);
             }
@@ -29,7 +27,7 @@ impl Connection {
             let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
             bytes += bytes_of(args);
             match is_open {
-                _ if bytes > BYTES_MAX => return None,
+                _ if bytes > CHAIN_BYTES_MAX => return None,
                 false if is("multi") => is_open = true,
                 false if is("watch") => {}
                 false => return None,

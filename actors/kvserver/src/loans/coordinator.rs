@@ -23,14 +23,12 @@ use super::{
     shared::Sharing,
     turn::Turn,
 };
-use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, once, shards::table::Table};
-
-/// The maximum number of deferred operations per group, and of unsettled loans per lender.
-pub(super) const OPERATIONS_MAX: usize = 64 * 1024;
-/// The maximum total size of deferred operations.
-pub(super) const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The maximum number of `Return` messages that are resent to one lender at a time.
-const REPEATED_RETURNS_MAX: usize = 1024;
+use crate::{
+    KvError, OPERATION_BYTES_MAX, Op, Reply,
+    limits::{DEFERRED_BYTES_MAX, DEFERRED_MAX, REPEATED_RETURNS_MAX},
+    once,
+    shards::table::Table,
+};
 
 /// After this many detours, an operation yields only to a moving shard. So operations on all keys cannot starve it.
 const YIELDS_MAX: u32 = 8;
@@ -163,7 +161,7 @@ impl Coordinator {
     }
 
     fn is_full(&self) -> bool {
-        self.operations.len() >= OPERATIONS_MAX || self.bytes > BYTES_MAX
+        self.operations.len() >= DEFERRED_MAX || self.bytes > DEFERRED_BYTES_MAX
     }
 
     fn insert(
@@ -445,7 +443,7 @@ impl Coordinator {
             plan = BTreeMap::from([own]);
         }
         for (lender, claim) in plan.into_values() {
-            if self.loans.get(&lender.group).is_some_and(|loans| loans.len() >= OPERATIONS_MAX) {
+            if self.loans.get(&lender.group).is_some_and(|loans| loans.len() >= DEFERRED_MAX) {
                 return Some(Reply::Error(KvError::Unavailable));
             }
             self.borrow(number, operation, lender, claim, turn);

@@ -24,13 +24,10 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, long_replies::may_have_long_reply,
-    shards::table::Table, store::Attempt,
+    Copies, Key, KvError, Need, OPERATION_BYTES_MAX, Op, Reply, limits::LISTED_KEYS_MAX,
+    long_replies::may_have_long_reply, shards::table::Table, store::Attempt,
 };
 
-/// The maximum number of keys that a group lists for a keyspace-wide command in a transaction or
-/// script.
-pub const LISTED_KEYS_MAX: u64 = 100_000;
 /// A group whose keys and values are no longer on average sends the values along with such a list.
 const SHORT_PAIR_BYTES: u64 = 64;
 /// Up to this attempt, a key that is not borrowed counts as absent, which is the better guess for most scripts.

@@ -88,7 +88,6 @@ use self::{
     turn::Turn,
 };
 pub use self::{
-    lender::LISTED_KEYS_MAX,
     messages::{Envelope, LoanMessage, Peer},
     relay::RelayConfig,
 };

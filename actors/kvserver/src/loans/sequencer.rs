@@ -37,13 +37,17 @@ use self::{
     operation::{Running, Use, Waiting},
 };
 use super::{
-    coordinator::{self, Coordinator},
+    coordinator::Coordinator,
     dispatch::{Report, Reservation, Status},
     messages::{Envelope, Peer, Step},
     places::Place,
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, bundle, divisible, shards::table::Table};
+use crate::{
+    KvError, Op, Reply,
+    limits::{BATCH_BYTES_MAX, BATCH_KEYS_MAX, BUNDLE_BYTES_MAX, DEFERRED_BYTES_MAX, DEFERRED_MAX},
+    shards::table::Table,
+};
 
 /// A loan takes fewer rounds, so a lone operation borrows up to this many keys.
 const BORROWED_KEYS_MAX: usize = 16;
@@ -121,7 +125,7 @@ impl Sequencer {
         coordinator: &mut Coordinator,
         turn: &mut Turn<'_>,
     ) {
-        if self.len() >= coordinator::OPERATIONS_MAX || self.bytes > coordinator::BYTES_MAX {
+        if self.len() >= DEFERRED_MAX || self.bytes > DEFERRED_BYTES_MAX {
             return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
         }
         let (number, one) =
@@ -382,7 +386,7 @@ impl Sequencer {
         while let Some(first) = self.waiting.first_entry() {
             let [own, own_replies] = first.get().sizes();
             let sums = (bytes + own, reply_bytes + own_replies, keys + first.get().uses.len());
-            let fits = sums.0.max(sums.1) <= divisible::BYTES_MAX && sums.2 <= divisible::KEYS_MAX;
+            let fits = sums.0.max(sums.1) <= BATCH_BYTES_MAX && sums.2 <= BATCH_KEYS_MAX;
             if !fits && !self.batch.is_empty() {
                 break;
             }
@@ -427,7 +431,7 @@ impl Sequencer {
         let mut added = BTreeMap::from_iter(
             uses.filter(|it| it.may_add).filter(is_read).map(|it| (it.place, 0)),
         );
-        let most = (turn.sharing.storage.loan_bytes_max() as u64).min(bundle::VALUE_BYTES_MAX);
+        let most = (turn.sharing.storage.loan_bytes_max() as u64).min(BUNDLE_BYTES_MAX);
         let mut reply_bytes = 0;
         for (number, one) in self.end_batch() {
             let bytes = match sizes.is_empty() && added.is_empty() {

@@ -4,8 +4,9 @@ use quorate_runtime::Context;
 
 use crate::{
     ConnectionId, Message, Publication,
-    actor::{Gateway, caches::is_wanted, news::Order, pushes::BACKLOG_BYTES_MAX},
+    actor::{Gateway, caches::is_wanted, news::Order},
     channels::{KEY_EVENTS, Kind},
+    limits::BACKLOG_BYTES_MAX,
 };
 
 impl Gateway {
