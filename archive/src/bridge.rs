@@ -71,6 +71,7 @@ impl Archive {
         (earlier, index): (Timeline, Index),
         own: &Segment,
     ) -> Result<Option<BaseName>, ArchiveError> {
+        debug_assert!(earlier < timeline, "ARCHIVE-5: {timeline} would continue {earlier}");
         let names = self.segments_after((earlier, group), Index(index.0.saturating_sub(1)))?;
         let Some(name) = names.first() else { return Ok(None) };
         let archived = undamaged(self.segment((earlier, group), *name))?.unwrap_or_default();

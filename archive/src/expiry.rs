@@ -79,6 +79,11 @@ impl Archive {
                 cuts.push((*group, Some(base.index)));
             }
         }
+        for (group, cut) in cuts.iter().filter_map(|(group, base)| Some((group, (*base)?))) {
+            let bases = &catalog.chains[group].bases;
+            let serves = bases.iter().any(|base| base.index >= cut && base.stamp_ms <= kept_ms);
+            assert!(serves || cut == bases[0].index, "ARCHIVE-4: {group} would lose a needed base");
+        }
         // Readers must know that the files are not lost. A full place takes that note only once they are gone.
         let note = || self.keep_from(catalog.timeline, kept_ms);
         let is_noted = kept_ms <= catalog.kept_ms || is_done(note())?;

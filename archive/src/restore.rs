@@ -169,6 +169,8 @@ impl Archive {
             let mut cursor = self.load(place, (*base, at_ms), on_bytes)?;
             self.advance(place, &mut cursor, (at_ms, ANY_INDEX), |_, it| on_bytes(it.bytes()))?;
             let Cursor { replay, stamp_ms, is_current } = cursor;
+            let is_within = stamp_ms <= at_ms || is_planted(Bug::BridgeIgnoresMoment);
+            debug_assert!(is_within, "ARCHIVE-1: the moment {at_ms} has an entry of {stamp_ms}");
             let index = Index(replay.next().0 - 1);
             // Without a stamp, nothing shows that the group existed at the moment.
             let is_unborn = stamp_ms == 0;

@@ -58,5 +58,8 @@ pub(crate) fn record(
         true => Reply::Error(KvError::AnswerNotKept),
         false => kept,
     };
-    scopes.get_mut(scope).applied(client_id, serial, serial, kept, store.time_ms());
+    let sessions = scopes.get_mut(scope);
+    sessions.applied(client_id, serial, serial, kept, store.time_ms());
+    let runs_again = || matches!(sessions.check(client_id, serial), Verdict::Apply);
+    debug_assert!(!runs_again(), "KV-4: a retry of serial {serial} would execute");
 }

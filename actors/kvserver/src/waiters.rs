@@ -203,6 +203,7 @@ impl Waiters {
                 let kept =
                     self.rosters.get(&ticket.owner).filter(|_| has_flaw(Flaw::ParcelKept)).cloned();
                 let parcel = self.take_parcel(&ticket);
+                debug_assert!(!self.is_served(&ticket), "WAITERS-2: a taken parcel stays");
                 self.rosters.extend(kept.map(|roster| (ticket.owner, roster)));
                 return Reply::Redis(parcel.map_or(commands::NOTHING, |(_, it)| it.reply));
             }
@@ -312,6 +313,7 @@ impl Waiters {
     /// Drops the waiters on the keys of a shard that leaves, and returns them for its next group. Their gateways queue those
     /// again that do not fit.
     pub(crate) fn depart(&mut self, is_leaving: impl Fn(&Key) -> bool) -> Option<Bytes> {
+        debug_assert!(!self.has_parcels(&is_leaving), "WAITERS-3: a shard leaves its parcels");
         let all = self.rosters.values().flat_map(|roster| &roster.waiters);
         let mut leaving = Vec::from_iter(all.filter(|(_, it)| it.op.keys().all(&is_leaving)));
         leaving.sort_by_key(|(_, waiter)| waiter.rank);

@@ -394,6 +394,8 @@ impl Coordinator {
     ) {
         let Some(mut operation) = self.operations.remove(&number) else { return };
         let reply = step(self, &mut operation, turn);
+        let is_clear = !operation.awaits_turn() || operation.loans.is_empty();
+        debug_assert!(is_clear, "LOANS-8: an operation keeps keys while it waits for its turn");
         let is_large = operation.reserved_bytes.is_some();
         match reply {
             Some(reply) => self.finish(number, operation, reply, turn),
@@ -448,6 +450,12 @@ impl Coordinator {
             }
             self.borrow(number, operation, lender, claim, turn);
         }
+        let mut lower = operation.loans.values().rev().skip(1);
+        debug_assert!(
+            !lower.any(|it| matches!(it.state, LoanState::Queued))
+                || is_planted(Bug::LoansDeadlock),
+            "LOANS-4: an operation waits in one group, and has a loan in a higher one"
+        );
         let mut loans = operation.loans.iter();
         let is_held = match is_planted(Bug::CommitWithoutLender) {
             true => loans.all(|(group, loan)| loan.grant().is_some() || *group > me),
@@ -544,6 +552,10 @@ impl Coordinator {
     }
 
     fn finish(&mut self, number: u64, mut operation: Operation, reply: Reply, turn: &mut Turn<'_>) {
+        let bugs =
+            [Bug::AbortedWhileExecuting, Bug::WithdrawnWhileExecuting, Bug::CommitWithoutLender];
+        let may_commit = matches!(operation.phase, Phase::Executing(_));
+        debug_assert!(!may_commit || bugs.into_iter().any(is_planted), "LOANS-2: an attempt runs");
         self.give_back_if(&mut operation, |_| true, turn);
         let Operation { caller, job, successors, .. } = operation;
         self.bytes -= job.weight();

@@ -336,6 +336,7 @@ impl Lender {
         let settled = self.settled.entry(coordinator.group).or_default();
         settled.raise(settled_below);
         let is_repeated = settled.has(loan) || !settled.above.insert(loan);
+        debug_assert!(settled.has(loan), "LOANS-3: a late message could reopen loan {loan}");
         let ended = self.loans.remove(&(coordinator.group, loan));
         let (state, frozen) = ended.map(|loan| (Some(loan.state), loan.frozen)).unwrap_or_default();
         match state {

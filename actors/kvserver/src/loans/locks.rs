@@ -190,6 +190,10 @@ impl<O: Copy> Locks<O> {
                 && self.ranges_over((SHARED_SLOT, SHARED_SLOT)).all(is_first)
         };
         let is_granted = !request.is_granted && (is_free() || is_planted(Bug::KeyLentTwice));
+        let is_held =
+            |(slot, key): &(u16, Key)| self.wanting(*slot, key).any(|it| self.is_granted(it));
+        let is_exclusive = || !request.keys.iter().any(is_held) || is_planted(Bug::KeyLentTwice);
+        debug_assert!(!is_granted || is_exclusive(), "LOANS-1: a key is lent twice");
         self.requests.entry(ticket).and_modify(|request| request.is_granted |= is_granted);
         is_granted
     }

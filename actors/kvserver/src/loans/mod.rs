@@ -602,7 +602,7 @@ impl Loans {
     }
 
     /// Whether an operation is deferred in the scope of this shard.
-    fn has_any_in(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_any_in(&self, shard: ShardId) -> bool {
         self.coordinator.has_any_in(shard) || self.batches.sequencer.has_any_in(shard)
     }
 }

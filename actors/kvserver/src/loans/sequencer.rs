@@ -266,7 +266,11 @@ impl Sequencer {
         let mut batch = Some(self.batch_number);
         for channel in self.channels.values_mut() {
             channel.send(batch, &mut self.last_dispatch, turn);
-            // SEQUENCER-3.
+            let may_hold = batch.is_some() || channel.status(self.batch_number).is_none();
+            debug_assert!(
+                may_hold,
+                "SEQUENCER-3: a batch keeps keys above the group where it waits"
+            );
             batch.take_if(|batch| channel.status(*batch).is_some_and(Status::is_waiting));
         }
         self.channels.retain(|_, channel| !channel.is_idle());
@@ -415,7 +419,7 @@ impl Sequencer {
         }
     }
 
-    /// SEQUENCER-1. Only now may the operations of the batch be refused for their sizes, and never afterwards.
+    /// Only now may the operations of the batch be refused for their sizes, and never afterwards.
     fn commit(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
         let (mut full, mut sizes) = (vec![], BTreeMap::<Place, u64>::new());
         for (group, channel) in &self.channels {
@@ -428,6 +432,11 @@ impl Sequencer {
             self.channels[&it.group].wanted.iter().any(|own| own.read.contains(it.place))
         };
         let uses = self.batch.iter().flat_map(|(_, one)| &one.uses);
+        let is_reserved = |it: &Use| {
+            matches!(self.status(it.group), Some(Status::Held { .. }))
+                && self.channels[&it.group].wanted.iter().any(|own| own.places.contains(it.place))
+        };
+        debug_assert!(uses.clone().all(is_reserved), "SEQUENCER-1: a key is not reserved");
         let mut added = BTreeMap::from_iter(
             uses.filter(|it| it.may_add).filter(is_read).map(|it| (it.place, 0)),
         );

@@ -78,6 +78,7 @@ impl Machine {
                         Reply::Count(0)
                     });
                 }
+                debug_assert!(!self.loans.has_any_in(shard), "LOANS-5: {shard} has operations");
                 let way = (**way).clone();
                 let (keys, bytes) = self.store.load(slots.clone());
                 self.store.suspend_expiry(slots.clone());
@@ -114,6 +115,8 @@ impl Machine {
     }
 
     pub(super) fn discard(&mut self, shard: ShardId) {
+        let is_served = self.table.as_ref().is_some_and(|table| table.serves(shard).is_ok());
+        debug_assert!(!is_served, "KV-7: {shard} loses its keys while it is served");
         self.discard_slots(self.slots(shard));
     }
 

@@ -68,6 +68,7 @@ impl Channel {
         if self.is_unanswered || !is_due {
             return;
         }
+        debug_assert_eq!(self.parts.len(), self.origins.len(), "SEQUENCER-2: a part is still open");
         *last_number += 1;
         let (parts, reservation) =
             (std::mem::take(&mut self.parts), batch.and(self.wanted.clone()));
