@@ -16,14 +16,18 @@
 //! with a later stamp.
 //!
 //! # Invariants
-//! ARCHIVE-1. An entry's stamp lies between the sending and the acknowledgement of its writes, up to the differences of the
-//!     nodes' clocks. It is never below that of an entry which caused it. So a moment holds the causes of all that it holds.
-//! ARCHIVE-2. A moment is restored only if the groups that are archived beyond it form a whole store.
-//! ARCHIVE-3. One *timeline* has the files of one uninterrupted life of a store. Nodes know it only in memory, so a copy
-//!     of their disks never adds to it.
-//! ARCHIVE-4. Expiry keeps each group's newest base before the oldest kept moment, and the log after it.
-//! ARCHIVE-5. A group's first base may be a *bridge*, which has no parts. It stands for the group in an earlier timeline, up
-//!     to an entry that the store has too. That timeline does not expire before the bridge.
+//! ARCHIVE-1. An entry's stamp lies between the sending and the acknowledgement of its writes, up to the differences of
+//!     the nodes' clocks. It is never below that of an entry which caused it. So a moment holds the causes of all that
+//!     it holds. Held by `restore::replay_groups` and `moments-are-real`.
+//! ARCHIVE-2. A moment is restored only if the groups that are archived beyond it form a whole store. Held by
+//!     `moments-are-real`.
+//! ARCHIVE-3. One *timeline* has the files of one uninterrupted life of a store. Nodes know it only in memory, so a
+//!     copy of their disks never adds to it. Held by `other_store_or_copy_cannot_write_to_the_archive`.
+//! ARCHIVE-4. Expiry keeps each group's newest base before the oldest kept moment, and the log after it. Held by
+//!     `expiry::trim` and `archive-keeps-its-moments`.
+//! ARCHIVE-5. A group's first base may be a *bridge*, which has no parts. It stands for the group in an earlier
+//!     timeline, up to an entry that the store has too. That timeline does not expire before the bridge. Held by
+//!     `bridge::put_bridge` and `restart_leaves_no_gap_and_the_earlier_timeline_stays_while_it_is_needed`.
 
 mod archive;
 mod bridge;

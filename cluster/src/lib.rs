@@ -14,16 +14,22 @@
 //! protocols retry. Nodes may be added, moved and removed at any time ([`Message::Peers`]).
 //!
 //! # Invariants
-//! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order sent. A
-//!     peer has one active incoming connection, and a new one closes the old.
-//! CLUSTER-2. An envelope from a node comes from its pinned incarnation, whose pin is already
-//!     durable ([`handshake`]). It does not come from a copy of that directory ([`lineage`]).
-//! CLUSTER-3. An envelope's sender runs on the node whose connection delivered it.
-//! CLUSTER-4. Every queue is bounded in bytes and in length ([`Bounds`]). The excess is dropped and
-//!     counted ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds.
-//! CLUSTER-5. An actor crash loses the connections and their queued data, but never the port.
-//!     Subscribers receive `Down`, and then `Up` after the next handshake.
-//! CLUSTER-6. With no faults set, fault injection consumes no random numbers and adds no delay.
+//! CLUSTER-1. Envelopes from one actor to another over one connection arrive in the order sent. A peer has one active
+//!     incoming connection, and a new one closes the old. Held by `new_connection_from_a_peer_replaces_its_old_one` and
+//!     `two_nodes_exchange_envelopes_in_order`.
+//! CLUSTER-2. An envelope from a node comes from its pinned incarnation, whose pin is already durable ([`handshake`]).
+//!     It does not come from a copy of that directory ([`lineage`]). Held by
+//!     `incarnation_pin_is_durable_before_the_handshake_completes`.
+//! CLUSTER-3. An envelope's sender runs on the node whose connection delivered it. Held by
+//!     `peer_that_violates_the_protocol_is_disconnected_and_others_are_served`.
+//! CLUSTER-4. Every queue is bounded in bytes and in length ([`Bounds`]). The excess is dropped and counted
+//!     ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds. Held by
+//!     `queue_to_a_peer_that_does_not_read_is_bounded`.
+//! CLUSTER-5. An actor crash loses the connections and their queued data, but never the port. Subscribers receive
+//!     `Down`, and then `Up` after the next handshake. Held by
+//!     `cluster_actor_keeps_its_address_and_message_order_across_50_crashes`.
+//! CLUSTER-6. With no faults set, fault injection consumes no random numbers and adds no delay. Held by
+//!     `fault_free_link_delivers_at_once_and_draws_no_random_numbers`.
 //!
 //! # Non-goals
 //! - Reliable delivery. The higher-level protocols handle retransmission.

@@ -11,17 +11,19 @@
 //! ```
 //!
 //! # Invariants
-//! JOURNAL-1. Block sequence numbers start at 1 and increase by one over the journal's lifetime.
-//! JOURNAL-2. A block is written only after the previous one was synced. At most one block is
-//!     unsynced.
-//! JOURNAL-3. A block is written only over what reads as zeros, or past the end of the file.
-//!     Nothing is appended to a segment that existed at `open`.
-//! JOURNAL-4. A segment gets its name only after its header (and zero fill) is durable, and its
-//!     first block only after its name is durable. The name is that block's sequence number.
-//! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record
-//!     is the preamble. Segments are dropped one at a time, oldest first.
-//! JOURNAL-6. A file is used again only if it holds nothing but zeros and sealed sectors, and its
-//!     old name is durably gone.
+//! JOURNAL-1. Block sequence numbers start at 1 and increase by one over the journal's lifetime. Held by
+//!     `repeated_random_crashes_lose_nothing_committed`.
+//! JOURNAL-2. A block is written only after the previous one was synced. At most one block is unsynced. Held by
+//!     `journal::write`.
+//! JOURNAL-3. A block is written only over what reads as zeros, or past the end of the file. Nothing is appended to a
+//!     segment that existed at `open`. Held by `block_that_hits_a_full_disk_leaves_no_partial_data`.
+//! JOURNAL-4. A segment gets its name only after its header (and zero fill) is durable, and its first block only after
+//!     its name is durable. The name is that block's sequence number. Held by `crash_at_any_operation_loses_no_commit`.
+//! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record is the preamble.
+//!     Segments are dropped one at a time, oldest first. Held by
+//!     `trimming_drops_whole_segments_from_the_front_but_never_the_last`.
+//! JOURNAL-6. A file is used again only if it holds nothing but zeros and sealed sectors, and its old name is durably
+//!     gone. Held by `power_failure_while_a_file_is_reused_loses_no_commit`.
 //!
 //! # Recovery
 //! `open` reads blocks in order. An invalid block has one of two causes:

@@ -319,3 +319,18 @@ impl DiskFile for TempFile {
         Ok(Box::new(NamedFile::new(file, target)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_is_retried_while_descriptors_are_exhausted() {
+        let tries = std::cell::Cell::new(0);
+        let open = || match tries.replace(tries.get() + 1) {
+            0..3 => Err(io::Error::from_raw_os_error(24)),
+            _ => Ok(()),
+        };
+        assert!(opening("open", Path::new("file"), open).is_ok());
+    }
+}

@@ -15,16 +15,16 @@
 //! ```
 //!
 //! # Invariants
-//! SHARED-1. A group's records are those in its own journal, followed by those in the shared
-//! entries that refer to its next block. Once written, that block starts with the same records, so
-//! none is recovered twice.
-//! SHARED-2. An entry is dropped only when the block that it names is durable, or its group's
-//!     journal was discarded.
-//! SHARED-3. A group adds entries only after it has committed to its own journal since opening it.
-//! Before that, a block from an earlier run whose sync failed could still appear under the block
-//! number that the entries refer to (DISK-4).
-//! SHARED-4. The directory's identity format is raised before the first entry is written, which
-//! locks out older versions.
+//! SHARED-1. A group's records are those in its own journal, followed by those in the shared entries that refer to its
+//!     next block. Once written, that block starts with the same records, so none is recovered twice. Held by
+//!     `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
+//! SHARED-2. An entry is dropped only when the block that it names is durable, or its group's journal was discarded.
+//!     Held by `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
+//! SHARED-3. A group adds entries only after it has committed to its own journal since opening it. Before that, a block
+//!     from an earlier run whose sync failed could still appear under the block number that the entries refer to
+//!     (DISK-4). Held by `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
+//! SHARED-4. The directory's identity format is raised before the first entry is written, which locks out older
+//!     versions. Held by `older_versions_can_read_a_directory_until_two_groups_share_a_commit`.
 
 use std::{
     collections::BTreeMap,

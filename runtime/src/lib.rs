@@ -7,15 +7,19 @@
 //! ```
 //!
 //! # What always holds
-//! RUNTIME-1. A panic, real or injected, restarts the actor in place. Its address and queued
-//!     messages survive. Its memory and the current message are lost. An actor keeps state across a
-//!     restart only on the disk.
-//! RUNTIME-2. More than [`Limits::restarts_max`] real panics within [`Limits::restarts_within`]
-//!     stop the node with a clear error: a poison message must not cause an endless restart loop.
-//! RUNTIME-3. A mailbox preserves each sender's order and never blocks. It is unbounded, so actors
-//!     control flow with their own windows and admission limits.
-//! RUNTIME-4. A mailbox's statistics can be read while its actor is stuck.
-//! RUNTIME-5. Nothing happens in `stopping` or `stopped`: actix runs them while unwinding.
+//! RUNTIME-1. A panic, real or injected, restarts the actor in place. Its address and queued messages survive. Its
+//!     memory and the current message are lost. An actor keeps state across a restart only on the disk. Held by
+//!     `panic_loses_actor_state_and_one_message_but_keeps_the_mailbox`.
+//! RUNTIME-2. More than [`Limits::restarts_max`] real panics within [`Limits::restarts_within`] stop the node with a
+//!     clear error: a poison message must not cause an endless restart loop. Held by
+//!     `repeated_poison_messages_stop_the_node`.
+//! RUNTIME-3. A mailbox preserves each sender's order and never blocks. It is unbounded, so actors control flow with
+//!     their own windows and admission limits. Held by
+//!     `cluster_actor_keeps_its_address_and_message_order_across_50_crashes`.
+//! RUNTIME-4. A mailbox's statistics can be read while its actor is stuck. Held by
+//!     `mailbox_of_a_stuck_actor_can_be_inspected`.
+//! RUNTIME-5. Nothing happens in `stopping` or `stopped`: actix runs them while unwinding. Held by
+//!     `actors_do_nothing_while_they_stop`.
 //!
 //! # Deviations
 //! - actix's own `Supervisor` does not survive a panic, so [`PendingActor::spawn`] drives the

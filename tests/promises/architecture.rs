@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::source::{code, files, has_function, words};
+use crate::source::{code, files, function_lines, has_function, words};
 use toml::{Table, Value};
 
 /// A crate of the workspace.
@@ -416,6 +416,8 @@ fn cores_and_messages_use_no_io_clock_or_randomness() {
         workspace().into_iter().filter(has_core).map(|c| c.dir + "/src/").collect();
     let others = [
         "protocol/src/",
+        "actors/archiver/src/core/",
+        "actors/archiver/src/tail.rs",
         "actors/gateway/src/cmd/",
         "redis/store/src/resp/",
         "actors/gateway/src/connection.rs",
@@ -564,6 +566,88 @@ fn every_asserted_invariant_is_documented() {
     }
     none(offences, "State it in the crate's documentation, as a line that begins with its name.");
     assert!(found >= 10, "only {found} assertions name an invariant");
+}
+
+/// The id and the whole text of each invariant that a source states.
+fn statements(source: &str) -> Vec<(&str, String)> {
+    let (mut all, mut is_open) = (Vec::<(&str, String)>::new(), false);
+    for line in source.lines() {
+        if let Some(id) =
+            invariants(line, "//! ", '.').pop_first().filter(|_| line.starts_with("//! "))
+        {
+            all.push((id, line.into()));
+            is_open = true;
+        } else if let Some(((_, text), more)) =
+            all.last_mut().zip(line.strip_prefix("//!     ")).filter(|_| is_open)
+        {
+            *text += &format!(" {more}");
+        } else {
+            is_open = false;
+        }
+    }
+    all
+}
+
+/// Whether `module::function` of a crate has a message that begins with the invariant's id.
+fn asserts(c: &Crate, name: &str, id: &str) -> bool {
+    let Some((module, function)) = name.split_once("::") else { return false };
+    let ends = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
+    let paths = files(&root().join(&c.dir).join("src"), ".rs");
+    paths.iter().filter(|path| ends.iter().any(|end| short(path).ends_with(end))).any(|path| {
+        let (source, message) = (text(&short(path)), format!("\"{id}:"));
+        let lines = Vec::from_iter(source.lines());
+        function_lines(&code(path), function)
+            .into_iter()
+            .flatten()
+            .any(|at| lines[at].contains(&message))
+    })
+}
+
+#[test]
+fn every_invariant_names_what_holds_it() {
+    let (mut tests, mut simulator) = (BTreeSet::new(), String::new());
+    for path in files(&root(), ".rs").iter().map(|path| short(path)) {
+        let source = text(&path);
+        for test in source.split("#[test]").skip(1) {
+            let name = test.split_once("fn ").and_then(|(_, rest)| rest.split_once('('));
+            tests.extend(name.map(|(name, _)| name.to_string()));
+        }
+        if path.starts_with("testing/sim/src/") {
+            simulator += &source;
+        }
+    }
+    let (mut offences, mut found) = (vec![], 0);
+    for c in workspace() {
+        for path in files(&root().join(&c.dir).join("src"), ".rs") {
+            for (id, statement) in statements(&text(&short(&path))) {
+                found += 1;
+                let holders = statement.split_once("Held by ").map_or("", |(_, names)| names);
+                let names = Vec::from_iter(holders.split('`').skip(1).step_by(2));
+                offences.extend(names.is_empty().then(|| format!("{id} names nothing")));
+                let exists = |name: &str| match name {
+                    _ if name.contains("::") => asserts(&c, name, id),
+                    _ if name.contains('-') => simulator.contains(&format!("\"{name}\"")),
+                    _ => tests.contains(name),
+                };
+                let wrong = names.into_iter().filter(|name| !exists(name));
+                offences.extend(wrong.map(|name| format!("{id} names {name}")));
+            }
+        }
+    }
+    none(
+        offences,
+        "End the invariant with \"Held by\" and a `module::function` that asserts it with its number, a\n`rule-of-the-simulator` or the `name_of_a_test`. Indent its further lines by four spaces.",
+    );
+    assert!(found >= 200, "only {found} invariants are stated");
+}
+
+#[test]
+fn actors_do_nothing_while_they_stop() {
+    let runtime = sources().into_iter().filter(|(path, _)| path.starts_with("runtime/"));
+    let has_hook =
+        |code: &str| ["stopping", "stopped"].iter().any(|hook| has_function(code, None, hook));
+    let offences = runtime.filter(|(_, code)| has_hook(code)).map(|(path, _)| path).collect();
+    none(offences, "actix runs these hooks while it unwinds (RUNTIME-5). Use `started`.");
 }
 
 #[test]

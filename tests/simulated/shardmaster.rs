@@ -10,8 +10,9 @@ use std::{
     sync::Arc,
 };
 
-use quorate_protocol::{GroupId, NodeId};
-use quorate_shardmaster::{Command, Configuration, Refusal, Reply, ShardId, ShardMaster};
+use quorate_protocol::{GroupId, NodeId, log::Index};
+use quorate_rsm::{At, StateMachine};
+use quorate_shardmaster::{Command, Configuration, Plan, Refusal, Reply, ShardId, ShardMaster};
 use quorate_sim::{
     ENGINES, Options, for_each_seed,
     machine::{Replicas, run_machine_with},
@@ -439,4 +440,32 @@ fn invalid_shardmaster_command_creates_no_configuration() {
         let refused = replicas.call(N1, Command::Form { shards: 16_385 }).await;
         assert_eq!(refused, Reply::Refused(Refusal::ShardCount(16_385)));
     });
+}
+
+#[test]
+fn revision_needs_the_newest_plan_and_a_whole_split() {
+    let (mut master, at) = (ShardMaster::default(), At { index: Index(1), time_ms: 0 });
+    master.apply(at, Command::Form { shards: SHARDS });
+    let revise = |plan: u64, number: u64, shards: usize| Command::Revise {
+        plan: Arc::new(Plan { number: plan, is_splitting: true, ..Plan::default() }),
+        configuration: Arc::new(Configuration {
+            number,
+            owners: vec![GroupId(0); shards],
+            ..Configuration::default()
+        }),
+    };
+    for (command, reply) in [
+        (revise(2, 1, 20), Reply::Refused(Refusal::Outdated)),
+        (revise(1, 2, 20), Reply::Refused(Refusal::Outdated)),
+        (revise(1, 1, 15), Reply::Refused(Refusal::ShardCount(15))),
+        (revise(1, 1, 20), Reply::Done { number: 1 }),
+        (revise(1, 1, 20), Reply::Refused(Refusal::Outdated)),
+    ] {
+        assert_eq!(master.apply(at, command), reply);
+    }
+    let newest = master.query(&Command::Query { number: None });
+    assert!(
+        matches!(newest, Reply::Configuration(it) if it.shards() == SHARDS),
+        "groups still split"
+    );
 }

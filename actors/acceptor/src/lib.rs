@@ -14,11 +14,13 @@
 //! ```
 //!
 //! # Invariants
-//! ACCEPTOR-1. `promised` never decreases, even across crashes.
-//! ACCEPTOR-2. No vote has a ballot above `promised` (PMS section 2.2, P1a).
-//! ACCEPTOR-3. A reply is sent only after all promises and votes that it depends on are durable.
-//! ACCEPTOR-4. The acceptor keeps, casts and reports no vote for a forgotten slot. It replies that
-//!     the slot is forgotten.
+//! ACCEPTOR-1. `promised` never decreases, even across crashes. Held by `core::check` and
+//!     `what-was-said-is-remembered`.
+//! ACCEPTOR-2. No vote has a ballot above `promised` (PMS section 2.2, P1a). Held by `core::invariants`.
+//! ACCEPTOR-3. A reply is sent only after all promises and votes that it depends on are durable. Held by `core::check`
+//!     and `what-was-said-is-remembered`.
+//! ACCEPTOR-4. The acceptor keeps, casts and reports no vote for a forgotten slot. It replies that the slot is
+//!     forgotten. Held by `core::on_accept` and `core::invariants`.
 //!
 //! # Forgetting
 //! The acceptor of a log forgets slots that its own node no longer needs, even if other nodes still
@@ -33,12 +35,12 @@
 //!   count an acceptor that has forgotten the slot, possibly without ever voting there. So the
 //!   reply is Forgotten, never Accepted.
 //!
-//! ACCEPTOR-5. On a node that joined later, the acceptor does not promise, vote or confirm until
-//!     all values chosen before its first slot are durable on that node. So every voter on the next
-//!     membership change has that state, and the last original member can be replaced.
-//! ACCEPTOR-6. An acceptor that has testified about a lost voter ignores that voter, even after a
-//!     restart. It has promised a ballot that exceeds all ballots it knew and that no proposer
-//!     uses. See the proposer's `sole_survivor.rs`.
+//! ACCEPTOR-5. On a node that joined later, the acceptor does not promise, vote or confirm until all values chosen
+//!     before its first slot are durable on that node. So every voter on the next membership change has that state, and
+//!     the last original member can be replaced. Held by `core::check_serves`.
+//! ACCEPTOR-6. An acceptor that has testified about a lost voter ignores that voter, even after a restart. It has
+//!     promised a ballot that exceeds all ballots it knew and that no proposer uses. See the proposer's
+//!     `sole_survivor.rs`. Held by `core::check_serves`.
 //!
 //! # Members
 //! An acceptor replies to every proposer, except to the campaign of a former member. The proposer

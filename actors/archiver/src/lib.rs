@@ -18,11 +18,14 @@
 //! because its credentials and its key would then be in every snapshot, and in the archive itself.
 //!
 //! # Invariants
-//! ARCHIVER-1. No replica ever waits for the archiver, and the archiver never waits for a disk or a service while it runs.
-//! ARCHIVER-2. A group's progress counts only files that are durable in the archive, with no hole between them.
-//! ARCHIVER-3. A timeline gets files only once a majority of the nodes has saved its name. So after a restart, a timeline that
-//!     no node knows is that of a copy.
-//! ARCHIVER-4. A node continues a timeline only if it has begun it, or has heard of it from a running node.
+//! ARCHIVER-1. No replica ever waits for the archiver, and the archiver never waits for a disk or a service while it
+//!     runs. Held by `absent_directory_is_reported_and_stalls_no_client`.
+//! ARCHIVER-2. A group's progress counts only files that are durable in the archive, with no hole between them. Held by
+//!     `jobs::write_log` and `archive-is-whole`.
+//! ARCHIVER-3. A timeline gets files only once a majority of the nodes has saved its name. So after a restart, a
+//!     timeline that no node knows is that of a copy. Held by `core::start`.
+//! ARCHIVER-4. A node continues a timeline only if it has begun it, or has heard of it from a running node. Held by
+//!     `timelines::begin` and `other_store_or_copy_cannot_write_to_the_archive`.
 
 mod actor;
 mod config;

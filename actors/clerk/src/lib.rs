@@ -11,30 +11,37 @@
 //! ```
 //!
 //! # What always holds
-//! CLERK-1. A serial identifies one operation forever. A retry keeps the serial.
-//! CLERK-2. An outcome that is not known is reported as [`Outcome::Unknown`], never as failure or
-//!     success. [`Outcome::Refused`] means that the operation had no effect and will have none.
-//! CLERK-3. A restarted clerk is a new client. It ignores replies to its former id, and tells its
-//! users that their pending operations will get no outcome.
-//! CLERK-4. `acked_below` never exceeds a pending serial of any shard. A server takes every lower
-//!     serial for finished, also one that a write names as its predecessor in another shard.
-//! CLERK-5. Without a session, the clerk reports ErrVersion or a full store only for a Put that it sent once. It reports
-//!     [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout.
-//! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even if
-//!     the clerk's process was paused meanwhile.
+//! CLERK-1. A serial identifies one operation forever. A retry keeps the serial. Held by
+//!     `retry_keeps_its_serial_and_goes_to_the_next_server`.
+//! CLERK-2. An outcome that is not known is reported as [`Outcome::Unknown`], never as failure or success.
+//!     [`Outcome::Refused`] means that the operation had no effect and will have none. Held by
+//!     `each_write_takes_effect_as_its_outcome_reports`.
+//! CLERK-3. A restarted clerk is a new client. It ignores replies to its former id, and tells its users that their
+//!     pending operations will get no outcome. Held by `restarted_clerk_ignores_replies_to_its_previous_client_id`.
+//! CLERK-4. `acked_below` never exceeds a pending serial of any shard. A server takes every lower serial for finished,
+//!     also one that a write names as its predecessor in another shard. Held by
+//!     `pipelined_writes_to_a_shard_keep_their_order_across_retries`.
+//! CLERK-5. Without a session, the clerk reports ErrVersion or a full store only for a Put that it sent once. It
+//!     reports [`Outcome::Maybe`] only for a retried Put that met another version, never after a timeout. Held by
+//!     `sessionless_version_error_is_definite_only_without_a_retry`.
+//! CLERK-6. The clerk retries nothing that servers may have forgotten. After half an hour an outcome is unknown, even
+//!     if the clerk's process was paused meanwhile. Held by `write_is_not_retried_after_its_session_may_have_expired`.
 //! CLERK-7. The operations of a [`Stream`] take effect in submission order, despite retries and moving shards. An
-//!     operation starts after the earlier ones have ended, or is a write that names the pending write before it, or is a
-//!     read behind reads.
-//! CLERK-8. A blocking read ([`Inbound::Wait`]) does not affect the server choice, timeouts or
-//! limits of other operations.
-//! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep the
-//!     order of one server's answers. The answer to a long read of cold values says that it is out of that order.
+//!     operation starts after the earlier ones have ended, or is a write that names the pending write before it, or is
+//!     a read behind reads. Held by `stream_takes_effect_once_and_in_order_in_every_run`.
+//! CLERK-8. A blocking read ([`Inbound::Wait`]) does not affect the server choice, timeouts or limits of other
+//!     operations. Held by `blocking_reads_do_not_affect_the_server_or_quota_of_other_operations`.
+//! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep
+//!     the order of one server's answers. The answer to a long read of cold values says that it is out of that order.
+//!     Held by `stream_takes_effect_once_and_in_order_in_every_run`.
 //! CLERK-10. A read of several groups learns the size of large values before it gets them. So it is refused before they
-//!     exceed a reply together.
-//! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier operation, and
-//!     leave out the time in which a node was busy with commands.
-//! CLERK-12. An operation that a server has put off is repeated once the node's clients have read their replies. A new write
-//!     waits for such a write if it may have a long reply too, or before their session could forget the older one.
+//!     exceed a reply together. Held by `only_large_values_for_a_read_of_several_groups_get_a_size_notice`.
+//! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier
+//!     operation, and leave out the time in which a node was busy with commands. Held by
+//!     `write_gets_a_fresh_deadline_when_its_predecessor_completes`.
+//! CLERK-12. An operation that a server has put off is repeated once the node's clients have read their replies. A new
+//!     write waits for such a write if it may have a long reply too, or before their session could forget the older
+//!     one. Held by `write_that_was_put_off_is_repeated_before_its_session_forgets_it`.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

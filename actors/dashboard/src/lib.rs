@@ -35,29 +35,35 @@
 //! No actor may be stuck either, except those of the disk.
 //!
 //! # What always holds
-//! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects
-//!     a core, which takes no step. An idle group stays idle, on the
-//!     network and on disk. A backup is an ordinary read: it requests one read barrier.
-//! DASHBOARD-2. At most one `AskStatus` and one `Look` are in flight, however many requests
-//!     arrive. A stuck rsm has one query in its mailbox, not one per scrape. No request waits
-//!     longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
-//! DASHBOARD-3. Fault injection requires [`Sources::faults_allowed`]. A cross-origin page in the
-//!     operator's browser can never inject faults.
-//! DASHBOARD-4. Requests are bounded in size, time and number ([`CONNECTIONS_MAX`]). A backup
-//!     lasts as long as its client keeps reading. It is dropped after [`BACKUP_STALL`] without a
-//!     read, and at most [`BACKUPS_MAX`] run at once.
-//! DASHBOARD-5. HTTP never runs on an actor's thread, so a stuck actor can be inspected.
-//! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web
-//!     page whose name resolves to this node reads nothing.
-//! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only
-//!     whether the node is serving. A request that shows the marks of a proxy counts as remote.
-//! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an
-//!     unresponsive node. They never contact an older version that has no monitor. The same holds
-//!     for the queries of `/debug/v1`.
-//! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its
-//!     reader how many events it has left out. Nothing is recorded while nobody reads.
-//! DASHBOARD-10. On the client port, a request other than a health check needs a login. It may do only
-//!     what its user could do by commands, and its connection ends when that user is removed.
+//! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects a core, which takes no
+//!     step. An idle group stays idle, on the network and on disk. A backup is an ordinary read: it requests one read
+//!     barrier. Held by `read_only_endpoints_send_actors_only_status_queries`.
+//! DASHBOARD-2. At most one `AskStatus` and one `Look` are in flight, however many requests arrive. A stuck rsm has one
+//!     query in its mailbox, not one per scrape. No request waits longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
+//!     Held by `stuck_rsm_yields_503_and_is_queried_only_once`.
+//! DASHBOARD-3. Fault injection requires [`Sources::faults_allowed`]. A cross-origin page in the operator's browser can
+//!     never inject faults. Held by `fault_injection_is_forbidden_unless_enabled` and
+//!     `crash_endpoint_restarts_the_actor_and_counts_the_restart`.
+//! DASHBOARD-4. Requests are bounded in size, time and number ([`CONNECTIONS_MAX`]). A backup lasts as long as its
+//!     client keeps reading. It is dropped after [`BACKUP_STALL`] without a read, and at most [`BACKUPS_MAX`] run at
+//!     once. Held by `concurrent_backups_are_limited_and_end_with_their_connections`.
+//! DASHBOARD-5. HTTP never runs on an actor's thread, so a stuck actor can be inspected. Held by
+//!     `mailbox_of_a_stuck_actor_can_be_inspected`.
+//! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web page whose name
+//!     resolves to this node reads nothing. Held by
+//!     `request_with_a_foreign_host_header_cannot_inspect_or_crash_actors`.
+//! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only whether the node is
+//!     serving. A request that shows the marks of a proxy counts as remote. Held by
+//!     `remote_clients_without_the_token_reach_only_health_checks`.
+//! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an unresponsive node. They
+//!     never contact an older version that has no monitor. The same holds for the queries of `/debug/v1`. Held by
+//!     `monitor_polls_peers_only_on_request`.
+//! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its reader how many
+//!     events it has left out. Nothing is recorded while nobody reads. Held by
+//!     `slow_trace_reader_gets_a_count_of_dropped_events`.
+//! DASHBOARD-10. On the client port, a request other than a health check needs a login. It may do only what its user
+//!     could do by commands, and its connection ends when that user is removed. Held by
+//!     `each_route_needs_the_right_of_a_similar_command`.
 //!
 //! # Deviations
 //! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to

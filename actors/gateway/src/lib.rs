@@ -12,30 +12,32 @@
 //! ```
 //!
 //! # Invariants
-//! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed.
-//! GATEWAY-2. A connection's commands keep their order, unless it has sent `QUORATE.ORDER OFF`.
-//!     While it has a write in flight, its read
-//!     follows the write through the log or is held back. A write is held back while a read is in
-//!     flight outside the log. A message is published after all earlier requests have their
-//!     outcomes. Operations are submitted in request order.
-//! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is
-//!     returned only when the command was certainly not executed.
-//! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`]
-//!     operations, and about [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only
-//!     writes may leave more unread, as long as the total of all clients is below 1 GiB. Requests
-//!     that return values are also limited by the size of the latest such replies. These limits follow the
-//!     node's memory.
-//! GATEWAY-5. Bad input affects only its own connection.
-//! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known,
-//!     alive or members. No client is redirected to the node that it asked, or to a guessed leader.
-//! GATEWAY-7. An unauthenticated client is limited in time and request size, and never keeps a
-//!     new client out.
-//! GATEWAY-8. Once a change of users is acknowledged, each gateway has it, or queries the store
-//!     before it serves again. A gateway always answers commands about its node, since an operator
-//!     needs them to repair a cluster.
-//! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was asked.
+//! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed. Held by
+//!     `answers_keep_the_order_of_their_requests`.
+//! GATEWAY-2. A connection's commands keep their order, unless it has sent `QUORATE.ORDER OFF`. While it has a write in
+//!     flight, its read follows the write through the log or is held back. A write is held back while a read is in
+//!     flight outside the log. A message is published after all earlier requests have their outcomes. Operations are
+//!     submitted in request order. Held by `pipelined_commands_get_the_same_replies_as_sequential_ones`.
+//! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is returned only when the
+//!     command was certainly not executed. Held by `each_clerk_outcome_maps_to_its_reply`.
+//! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
+//!     [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only writes may leave more unread, as long as the
+//!     total of all clients is below 1 GiB. Requests that return values are also limited by the size of the latest such
+//!     replies. These limits follow the node's memory. Held by
+//!     `output_buffer_stays_bounded_for_a_client_that_only_sends`.
+//! GATEWAY-5. Bad input affects only its own connection. Held by `node_survives_garbage_on_every_port`.
+//! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known, alive or members. No
+//!     client is redirected to the node that it asked, or to a guessed leader. Held by
+//!     `slot_map_always_covers_all_slots`.
+//! GATEWAY-7. An unauthenticated client is limited in time and request size, and never keeps a new client out. Held by
+//!     `unauthenticated_clients_do_not_keep_connection_slots`.
+//! GATEWAY-8. Once a change of users is acknowledged, each gateway has it, or queries the store before it serves again.
+//!     A gateway always answers commands about its node, since an operator needs them to repair a cluster. Held by
+//!     `node_that_missed_a_revocation_learns_it_from_the_healthy_group`.
+//! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was
+//!     asked. Held by `healthy_group_serves_beside_a_dead_one`.
 //! GATEWAY-10. A command that waits for admission is refused only if its lane has answered nothing for a whole
-//!     deadline.
+//!     deadline. Held by `missed_deadline_refuses_the_waiting_commands_of_its_lane_only_if_none_was_answered`.
 //!
 //! # Deviations
 //! These limits differ from Redis, and each has its own error: values are at most 16 MiB, keys at

@@ -37,19 +37,25 @@
 //! duplicate messages (TCP does not), because a duplicate Put conflicts with its own version.
 //!
 //! # Invariants
-//! KV-1. The same operations in the same order give the same replies and the same snapshot bytes.
-//! KV-2. A part's content is a function of its number and of the last entry that changed it.
-//! KV-3. An operation that returns an error has changed nothing.
-//! KV-4. An operation in a client's session executes once, whichever node receives it, until the
-//!     session expires an hour after its last operation.
-//! KV-5. A key or session that changes during one round of a shard copy is sent in the next round.
-//! KV-6. A serial of the server's session permanently identifies one transmission of one clerk,
-//!     and its reply goes only to that clerk.
-//! KV-7. A group executes operations on a shard only between two entries: the one that completes
-//!     the shard with its sessions, and the one that gives it up.
-//! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session.
-//! KV-9. A group that serves a shard has the latest families, unless it is locked by a change to them. Such a change moves
-//!     keys and sessions only within a group, and no loan of keys outlasts it.
+//! KV-1. The same operations in the same order give the same replies and the same snapshot bytes. Held by
+//!     `replicas-are-the-same`.
+//! KV-2. A part's content is a function of its number and of the last entry that changed it. Held by
+//!     `images_with_the_same_name_are_identical_on_every_replica`.
+//! KV-3. An operation that returns an error has changed nothing. Held by `legacy_operations_match_the_model`.
+//! KV-4. An operation in a client's session executes once, whichever node receives it, until the session expires an
+//!     hour after its last operation. Held by `once::record` and
+//!     `retried_serial_executes_once_and_gets_the_same_reply`.
+//! KV-5. A key or session that changes during one round of a shard copy is sent in the next round. Held by
+//!     `shard_arrives_intact_despite_writes_during_the_copy`.
+//! KV-6. A serial of the server's session permanently identifies one transmission of one clerk, and its reply goes only
+//!     to that clerk. Held by `sessionless_replies_reach_their_clerks_and_leave_no_state`.
+//! KV-7. A group executes operations on a shard only between two entries: the one that completes the shard with its
+//!     sessions, and the one that gives it up. Held by `moves::discard` and `one-owner-per-shard`.
+//! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session. Held by
+//!     `source_serves_a_shard_until_handover_and_keeps_it_until_confirmation`.
+//! KV-9. A group that serves a shard has the latest families, unless it is locked by a change to them. Such a change
+//!     moves keys and sessions only within a group, and no loan of keys outlasts it. Held by
+//!     `family_gathers_and_spreads_only_within_its_group`.
 
 mod actor;
 pub mod backup;

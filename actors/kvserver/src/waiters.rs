@@ -14,10 +14,12 @@
 //! is not taken in time. Its parcels are then put back. All this requires feature level 9.
 //!
 //! # Invariants
-//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer group.
-//! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken.
-//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and takes
-//!     its waiters along.
+//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer
+//!     group. Held by `waiters::watch` and `waiters_are_served_in_order_before_the_next_command`.
+//! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken. Held by
+//!     `waiters::on_request` and `each_job_is_done_once_although_nodes_with_waiters_die`.
+//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and
+//!     takes its waiters along. Held by `waiters::depart`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

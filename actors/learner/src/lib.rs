@@ -18,20 +18,20 @@
 //! ```
 //!
 //! # Invariants
-//! LEARNER-1. Each slot has one value, regardless of the source.
-//! LEARNER-2. No vote stays buffered once its round is known to be chosen.
-//! LEARNER-3. A log slot is forgotten only after this node's durable state covers it, but then even
-//!     if other members need it. An instance of the labs' library is forgotten exactly when every
-//!     member is done with it.
-//! LEARNER-4. The rsm receives slots in order and without gaps, as soon as their values and
-//!     configurations are known.
-//! LEARNER-5. A log begins at slot 1.
-//! LEARNER-6. Configurations come from chosen values in order, or from a durable state. They never
-//!     extend beyond the slots known to be chosen.
-//! LEARNER-7. A voter that was removed without a replacement stays outgoing until all values chosen
-//!     with its vote are durable on this node.
-//! LEARNER-8. The learner buffers only votes of the highest ballot that it has seen. So an
-//!     announcement never marks the vote of another ballot as chosen.
+//! LEARNER-1. Each slot has one value, regardless of the source. Held by `chosen_values::insert`.
+//! LEARNER-2. No vote stays buffered once its round is known to be chosen. Held by `votes::invariants`.
+//! LEARNER-3. A log slot is forgotten only after this node's durable state covers it, but then even if other members
+//!     need it. An instance of the labs' library is forgotten exactly when every member is done with it. Held by
+//!     `core::on_log`.
+//! LEARNER-4. The rsm receives slots in order and without gaps, as soon as their values and configurations are known.
+//!     Held by `core::invariants`.
+//! LEARNER-5. A log begins at slot 1. Held by `core::invariants`.
+//! LEARNER-6. Configurations come from chosen values in order, or from a durable state. They never extend beyond the
+//!     slots known to be chosen. Held by `core::invariants`.
+//! LEARNER-7. A voter that was removed without a replacement stays outgoing until all values chosen with its vote are
+//!     durable on this node. Held by `data_survives_faults_after_a_removed_member_has_stopped`.
+//! LEARNER-8. The learner buffers only votes of the highest ballot that it has seen. So an announcement never marks the
+//!     vote of another ballot as chosen. Held by `core::check` and `only-the-chosen-is-handed-over`.
 //!
 //! # Deviations
 //! - Acceptors report only to their local learner, and the proposer announces chosen rounds by

@@ -25,28 +25,30 @@
 //! The last bytes of a disk are reserved for promises, which reads need too.
 //!
 //! # Invariants
-//! MEMBERSHIP-1. An engine starts only under a member id that its group has assigned to this
-//! directory, and only after the id is on disk. A directory that was created when the group was
-//! formed uses the plain node number.
-//! MEMBERSHIP-2. A directory that crashes before it saves its member id gets the same id again, and
-//! no other directory ever gets that id. A join request names the latest generation that its sender
-//! knows, which it wants to replace. A delayed request from a directory that has since been lost
-//! therefore replaces no member. A directory that has an id never asks for a later one.
-//! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. The notice
-//! waits until the removal is chosen and the configuration is no longer joint, since the member's
-//! vote may be needed until then. If a machine is removed without a replacement, it and its
-//! operator also wait until a majority of the remaining members confirms. A member confirms once it
-//! has persisted everything that was chosen with the machine's vote (Paxos: LEARNER-7; Raft: a node
-//! that commits the removal has the log before it).
-//! MEMBERSHIP-4. A machine that is not a member becomes one only if the log expects it.
-//! MEMBERSHIP-5. A change is reported as done when a majority has agreed on it. It is reported as
-//! refused when it was never proposed or is impossible. Otherwise its outcome is reported as
-//! unknown.
+//! MEMBERSHIP-1. An engine starts only under a member id that its group has assigned to this directory, and only after
+//!     the id is on disk. A directory that was created when the group was formed uses the plain node number. Held by
+//!     `core::invariants` and `only-the-named-act`.
+//! MEMBERSHIP-2. A directory that crashes before it saves its member id gets the same id again, and no other directory
+//!     ever gets that id. A join request names the latest generation that its sender knows, which it wants to replace.
+//!     A delayed request from a directory that has since been lost therefore replaces no member. A directory that has
+//!     an id never asks for a later one. Held by `a-life-is-given-once`.
+//! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. The notice waits until the
+//!     removal is chosen and the configuration is no longer joint, since the member's vote may be needed until then. If
+//!     a machine is removed without a replacement, it and its operator also wait until a majority of the remaining
+//!     members confirms. A member confirms once it has persisted everything that was chosen with the machine's vote
+//!     (Paxos: LEARNER-7; Raft: a node that commits the removal has the log before it). Held by
+//!     `removed_member_runs_until_the_others_confirm_its_removal`.
+//! MEMBERSHIP-4. A machine that is not a member becomes one only if the log expects it. Held by
+//!     `expected_machine_is_admitted_when_it_asks_to_join`.
+//! MEMBERSHIP-5. A change is reported as done when a majority has agreed on it. It is reported as refused when it was
+//!     never proposed or is impossible. Otherwise its outcome is reported as unknown. Held by
+//!     `membership_change_is_reported_as_done_once_chosen_or_else_as_unknown`.
 //!
-//! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has
-//! reported as supported within the last few seconds: see `feature_level.rs`. A group that is
-//! created in a running cluster starts at the level that its creation requires.
-//! MEMBERSHIP-7. From feature level 5, an added member is a learner until it has the group's state.
+//! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has reported as supported
+//!     within the last few seconds: see `feature_level.rs`. A group that is created in a running cluster starts at the
+//!     level that its creation requires. Held by `feature_level_rises_only_when_all_members_support_it_at_once`.
+//! MEMBERSHIP-7. From feature level 5, an added member is a learner until it has the group's state. Held by
+//!     `added_member_begins_as_a_learner_from_level_5`.
 //!
 //! When one of three members loses its disk, the other two may never be up at the same time. The
 //! newcomer then relays the state of one to the other, which can continue with it: see

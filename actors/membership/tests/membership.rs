@@ -306,6 +306,16 @@ fn expected_machine_is_admitted_when_it_asks_to_join() {
     assert!(matches!(&outbound[..], [Outbound::Engine(..), Outbound::Peers(..)]), "{outbound:?}");
 }
 
+#[test]
+fn added_member_begins_as_a_learner_from_level_5() {
+    let mut one = knowing(1, &formed().after(&join(7)).unwrap());
+    receive(&mut one, 1, Message::Level(FeatureLevel(5)));
+    let request = Message::JoinRequest { incarnation: Incarnation(7), wants: Some(0) };
+    let outbound = receive(&mut one, 4, request);
+    let Outbound::Engine(_, request) = &outbound[0] else { panic!("{outbound:?}") };
+    assert_eq!(*request, Request::Reconfigure(Change::Learn(member(4, 7))));
+}
+
 /// MEMBERSHIP-2. If it were admitted, it would be a voter that never runs.
 #[test]
 fn re_added_node_cannot_rejoin_with_its_old_data_directory() {

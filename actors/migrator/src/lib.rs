@@ -20,16 +20,19 @@
 //! ```
 //!
 //! # Invariants
-//! MIGRATOR-1. A chunk is submitted to the log only if its checksum is valid and it matches the
-//!     request.
-//! MIGRATOR-2. A shard is deleted only after a replica of the destination group has applied all of
-//!     it, which proves that it is chosen there.
-//! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few chunks in
-//!     flight. This bounds memory, and the source group keeps serving the waiting shards.
-//! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard.
-//! MIGRATOR-5. A round is requested only after the previous round is applied. The source group
-//! therefore serves a shard until the destination has all earlier rounds.
-//! MIGRATOR-6. The timeout of a transfer doubles whenever a chunk proves slower than it.
+//! MIGRATOR-1. A chunk is submitted to the log only if its checksum is valid and it matches the request. Held by
+//!     `migrator_retries_after_corrupt_replies`.
+//! MIGRATOR-2. A shard is deleted only after a replica of the destination group has applied all of it, which proves
+//!     that it is chosen there. Held by `shard_is_not_confirmed_before_its_last_chunk_is_applied`.
+//! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few chunks in flight. This bounds
+//!     memory, and the source group keeps serving the waiting shards. Held by `core::invariants`.
+//! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard. Held by
+//!     `mismatched_pull_reply_is_retried_at_another_node`.
+//! MIGRATOR-5. A round is requested only after the previous round is applied. The source group therefore serves a shard
+//!     until the destination has all earlier rounds. Held by
+//!     `next_copy_round_is_requested_once_the_previous_one_is_applied`.
+//! MIGRATOR-6. The timeout of a transfer doubles whenever a chunk proves slower than it. Held by
+//!     `chunk_that_takes_many_timeouts_still_arrives`.
 //!
 //! # Which migrator acts
 //! Normally the leader's migrator drives the transfers. Any migrator may do so if there is no

@@ -16,22 +16,26 @@
 //! ```
 //!
 //! # Invariants
-//! PROPOSER-1. A ballot is sent to other nodes only after the local acceptor has durably promised
-//!     it. A restarted proposer starts above that acceptor's promise. So no ballot is used twice.
-//! PROPOSER-2. A ballot proposes one value per slot: that of the highest vote, if there are votes.
-//!     It proposes nothing for a slot that a counted promise reports as forgotten, and counts no
-//!     vote from an acceptor that has forgotten the slot.
-//! PROPOSER-3. A leader or candidate has seen no higher ballot.
-//! PROPOSER-4. The number of rounds in flight is bounded.
-//! PROPOSER-5. A majority has accepted every round that is announced as chosen, without gaps.
-//! PROPOSER-6. Only a leader assigns a slot to an offer, and only once. The sender is notified when
-//!     that leadership ends. After that, only phase 1 can recover the offer (PROPOSER-2).
-//! PROPOSER-7. A leader serves one configuration. It counts only the promises and votes of that
-//!     configuration's voters, and proposes only for slots known to belong to it.
-//! PROPOSER-8. If one of three voters is permanently lost, a survivor that has the other survivor's
-//!     state may choose values alone: see `sole_survivor.rs`.
-//! PROPOSER-9. A read barrier covers every slot that the leader has recovered or chosen. It is
-//!     answered only after all those slots are chosen.
+//! PROPOSER-1. A ballot is sent to other nodes only after the local acceptor has durably promised it. A restarted
+//!     proposer starts above that acceptor's promise. So no ballot is used twice. Held by `campaign::prepare` and
+//!     `ballots::begin`.
+//! PROPOSER-2. A ballot proposes one value per slot: that of the highest vote, if there are votes. It proposes nothing
+//!     for a slot that a counted promise reports as forgotten, and counts no vote from an acceptor that has forgotten
+//!     the slot. Held by `leader::check_slots` and `no-proposal-against-the-chosen`.
+//! PROPOSER-3. A leader or candidate has seen no higher ballot. Held by `core::invariants`.
+//! PROPOSER-4. The number of rounds in flight is bounded. Held by `rounds::invariants` and
+//!     `rounds_in_flight_are_bounded_by_count_and_by_bytes`.
+//! PROPOSER-5. A majority has accepted every round that is announced as chosen, without gaps. Held by
+//!     `rounds::invariants` and `only-the-chosen-is-announced`.
+//! PROPOSER-6. Only a leader assigns a slot to an offer, and only once. The sender is notified when that leadership
+//!     ends. After that, only phase 1 can recover the offer (PROPOSER-2). Held by `core::invariants` and
+//!     `offer_is_appended_at_one_index_or_reported_as_dropped`.
+//! PROPOSER-7. A leader serves one configuration. It counts only the promises and votes of that configuration's voters,
+//!     and proposes only for slots known to belong to it. Held by `campaign::check_won` and `leader::check_slots`.
+//! PROPOSER-8. If one of three voters is permanently lost, a survivor that has the other survivor's state may choose
+//!     values alone: see `sole_survivor.rs`. Held by `core::invariants`.
+//! PROPOSER-9. A read barrier covers every slot that the leader has recovered or chosen. It is answered only after all
+//!     those slots are chosen. Held by `barriers::begin` and `leader::answer`.
 //!
 //! # Members
 //! A configuration chosen in slot i takes effect at i + ALPHA (`quorate_acceptor::Membership`). So

@@ -48,26 +48,30 @@
 //! checks each step.
 //!
 //! # Invariants
-//! RAFT-1. The term never decreases, and a peer votes at most once per term, even across crashes
-//!     (section 5.2).
-//! RAFT-2. Terms of entries never decrease along the log, and none is above the peer's term.
-//! RAFT-3. base <= commit <= last entry, and neither base nor commit ever decreases.
-//! RAFT-4. A leader only appends to its log (section 5.3).
-//! RAFT-5. A committed entry is never removed or replaced.
-//! RAFT-6. A leader commits only entries of its own term by counting replicas. Earlier entries
-//!     commit with them (section 5.4.2).
-//! RAFT-7. Only committed commands are delivered, in index order and without gaps.
-//! RAFT-8. A leader has the durable votes of a majority, including its own if that is counted.
-//! RAFT-9. A follower's match index is below its next index, and within the leader's log.
-//! RAFT-10. If one of three voters is permanently lost, a survivor whose log is as up to date as
-//!     the other's may continue alone: see `sole_survivor.rs`.
-//! RAFT-11. A step that changes the term, the vote or the log also persists a record.
-//! RAFT-12. A leader sends only entries of its log, with the true term of the entry before them. A
-//!     follower acknowledges only entries of its log (section 5.3).
-//! RAFT-13. A leader changes the voters only through a joint configuration. It appends a
-//!     configuration only after the previous one and an entry of its term are committed (section 6).
-//! RAFT-14. A read barrier waits for a round that the leader sends after it arrived. It names only
-//!     committed entries (section 8).
+//! RAFT-1. The term never decreases, and a peer votes at most once per term, even across crashes (section 5.2). Held by
+//!     `invariants::check` and `one-vote-per-term`.
+//! RAFT-2. Terms of entries never decrease along the log, and none is above the peer's term. Held by `shared::append`.
+//! RAFT-3. base <= commit <= last entry, and neither base nor commit ever decreases. Held by `invariants::check` and
+//!     `invariants::invariants`.
+//! RAFT-4. A leader only appends to its log (section 5.3). Held by `invariants::check`.
+//! RAFT-5. A committed entry is never removed or replaced. Held by `shared::cut_off`.
+//! RAFT-6. A leader commits only entries of its own term by counting replicas. Earlier entries commit with them
+//!     (section 5.4.2). Held by `leader::advance`.
+//! RAFT-7. Only committed commands are delivered, in index order and without gaps. Held by `shared::hand_over`.
+//! RAFT-8. A leader has the durable votes of a majority, including its own if that is counted. Held by
+//!     `candidate::lead`.
+//! RAFT-9. A follower's match index is below its next index, and within the leader's log. Held by
+//!     `progress::invariants`.
+//! RAFT-10. If one of three voters is permanently lost, a survivor whose log is as up to date as the other's may
+//!     continue alone: see `sole_survivor.rs`. Held by `invariants::invariants`.
+//! RAFT-11. A step that changes the term, the vote or the log also persists a record. Held by `invariants::check`.
+//! RAFT-12. A leader sends only entries of its log, with the true term of the entry before them. A follower
+//!     acknowledges only entries of its log (section 5.3). Held by `progress::append_entries` and
+//!     `follower::invariants`.
+//! RAFT-13. A leader changes the voters only through a joint configuration. It appends a configuration only after the
+//!     previous one and an entry of its term are committed (section 6). Held by `membership_change::check_change`.
+//! RAFT-14. A read barrier waits for a round that the leader sends after it arrived. It names only committed entries
+//!     (section 8). Held by `leader::confirm`.
 //!
 //! # Log indexes and command indexes
 //! A [`LogIndex`] counts all entries; the log interface's index counts commands. So the first

@@ -22,20 +22,21 @@
 //! ```
 //!
 //! # Invariants
-//! SNAPSHOTS-1. A file gets its final checkpoint or image name only once it is durable and all its
-//!     checksums are verified, including the whole-file checksum. So parts of two files are never
-//!     mixed. A checkpoint gets its final name only after all of its images have theirs.
-//! SNAPSHOTS-2. At most one part is in flight and at most one is being written, so memory is
-//!     bounded whatever the size of the file.
-//! SNAPSHOTS-3. A transfer resumes after lost messages and after a restart of either actor or node.
-//!     It continues at the end of the incoming file's verified prefix. Images already received are
-//!     not fetched again.
-//! SNAPSHOTS-4. Checkpoints older than the application's latest are kept only while they are
-//!     fetched, one per fetching node. Each is kept until that node is done, and at most two
-//!     periods of [`Config::pin`] after its last request. After a start, the second newest is kept
-//!     for one period. An image is kept only while a retained checkpoint lists it.
-//! SNAPSHOTS-5. Only a reply to the latest request counts. Late and duplicate replies have no
-//!     effect.
+//! SNAPSHOTS-1. A file gets its final checkpoint or image name only once it is durable and all its checksums are
+//!     verified, including the whole-file checksum. So parts of two files are never mixed. A checkpoint gets its final
+//!     name only after all of its images have theirs. Held by `core::invariants` and
+//!     `different_checkpoints_with_the_same_name_are_never_mixed`.
+//! SNAPSHOTS-2. At most one part is in flight and at most one is being written, so memory is bounded whatever the size
+//!     of the file. Held by `core::invariants`.
+//! SNAPSHOTS-3. A transfer resumes after lost messages and after a restart of either actor or node. It continues at the
+//!     end of the incoming file's verified prefix. Images already received are not fetched again. Held by
+//!     `checkpoint_transfer_resumes_after_either_side_restarts`.
+//! SNAPSHOTS-4. Checkpoints older than the application's latest are kept only while they are fetched, one per fetching
+//!     node. Each is kept until that node is done, and at most two periods of [`Config::pin`] after its last request.
+//!     After a start, the second newest is kept for one period. An image is kept only while a retained checkpoint lists
+//!     it. Held by `source_deletes_a_superseded_checkpoint_once_its_transfer_ends`.
+//! SNAPSHOTS-5. Only a reply to the latest request counts. Late and duplicate replies have no effect. Held by
+//!     `checkpoint_arrives_intact_despite_network_faults`.
 //!
 //! # Deviations
 //! - Without deltas, a checkpoint has the same bytes on every node, so another source can

@@ -18,15 +18,21 @@
 //! ```
 //!
 //! # Invariants
-//! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no item or flat string longer than [`VALUE_BYTES_MAX`], and no rope
-//!     longer than [`STRING_BYTES_MAX`].
-//! STORE-2. A snapshot never changes, whatever is applied after it was taken.
-//! STORE-3. Stored data never keeps the buffer that it arrived in alive.
-//! STORE-4. Collection items are accessed only at valid indexes.
-//! STORE-5. A collection is modified only as its own type, and an empty collection is removed.
-//! STORE-6. Every change since the last checkpoint is in its region's [`Unsaved`], or the region has none.
-//! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot.
-//! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed since.
+//! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no item or flat string longer than [`VALUE_BYTES_MAX`], and
+//!     no rope longer than [`STRING_BYTES_MAX`]. Held by `oversized_write_changes_nothing`.
+//! STORE-2. A snapshot never changes, whatever is applied after it was taken. Held by
+//!     `snapshot_is_unaffected_by_later_writes`.
+//! STORE-3. Stored data never keeps the buffer that it arrived in alive. Held by
+//!     `stored_values_do_not_retain_their_batch_buffer`.
+//! STORE-4. Collection items are accessed only at valid indexes. Held by `items::child_at`.
+//! STORE-5. A collection is modified only as its own type, and an empty collection is removed. Held by `entry::change`
+//!     and `random_collection_commands_match_redis`.
+//! STORE-6. Every change since the last checkpoint is in its region's [`Unsaved`], or the region has none. Held by
+//!     `images_and_deltas_restore_the_state_after_random_commands`.
+//! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot. Held by
+//!     `cold_values_give_the_replies_and_snapshots_of_values_in_memory`.
+//! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed
+//!     since. Held by `cold_values_give_the_replies_and_snapshots_of_values_in_memory`.
 
 mod attachment;
 mod call;

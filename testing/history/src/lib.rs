@@ -47,14 +47,17 @@
 //! ErrNoKey when the key is absent; otherwise a wrong version is ErrVersion.
 //!
 //! # Invariants
-//! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes.
-//! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is
-//!     from the history, and each omission could only make an order easier to find.
-//! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or
-//!     never.
-//! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no randomness.
-//! HISTORY-5. Steps and memory are bounded by the budget. Beyond the budget the verdict is
-//!     *unknown*, never a guess.
+//! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is from the history,
+//!     and each omission could only make an order easier to find. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or never. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no randomness. Held by
+//!     `violation_window_is_rendered_as_text`.
+//! HISTORY-5. Steps and memory are bounded by the budget. Beyond the budget the verdict is *unknown*, never a guess.
+//!     Held by `exhausted_step_budget_gives_an_unknown_verdict`.
 //!
 //! # Complexity
 //! In general the question is NP-complete. It is easy if values and appended tokens are unique and

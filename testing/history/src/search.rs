@@ -12,25 +12,27 @@
 //! Most histories would still be intractable without pruning based on the replies. Each rule
 //! preserves at least one linearization if there is one:
 //!
-//! SEARCH-1. A read takes effect as soon as it matches the state, because it changes nothing.
-//! SEARCH-2. A read's value may start with the value of an overwrite. Once no such overwrite
-//!     remains, the state must stay a prefix of the read's value until the read takes effect. If
-//!     the key has no appends, the state must equal that value.
-//! SEARCH-3. If the replies show which version a write produced, the write must produce that
-//!     version. No other write may produce it.
-//! SEARCH-4. If only one write can explain some reads, no overwrite or unobserved append can come
-//!     between the write and those reads. So such an operation must precede the write if its
-//!     deadline is before the invocation of the last of those reads.
-//! SEARCH-5. A Put is dead if no remaining read can descend from it. An append is dead if no
-//!     remaining read can contain it. Dead writes take effect just before the next Put, which hides
-//!     them. This rule applies only if all observations are values read by Gets, and nothing is
-//!     deleted.
-//! SEARCH-6. Three rules limit operations of unknown outcome. In a history without versions, one
-//!     that is overwritten before anything observes it counts as not having happened. Of two
-//!     identical ones, the older takes effect first. In a history without versions and lengths, a
-//!     dead one takes effect only on an absent key, which it creates.
-//! SEARCH-7. If an append has the same offset in every decomposition of a read's value, it must
-//!     take effect at that offset. After that, SEARCH-2 applies to the read too.
+//! SEARCH-1. A read takes effect as soon as it matches the state, because it changes nothing. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-2. A read's value may start with the value of an overwrite. Once no such overwrite remains, the state must
+//!     stay a prefix of the read's value until the read takes effect. If the key has no appends, the state must equal
+//!     that value. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-3. If the replies show which version a write produced, the write must produce that version. No other write
+//!     may produce it. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-4. If only one write can explain some reads, no overwrite or unobserved append can come between the write and
+//!     those reads. So such an operation must precede the write if its deadline is before the invocation of the last of
+//!     those reads. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-5. A Put is dead if no remaining read can descend from it. An append is dead if no remaining read can contain
+//!     it. Dead writes take effect just before the next Put, which hides them. This rule applies only if all
+//!     observations are values read by Gets, and nothing is deleted. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-6. Three rules limit operations of unknown outcome. In a history without versions, one that is overwritten
+//!     before anything observes it counts as not having happened. Of two identical ones, the older takes effect first.
+//!     In a history without versions and lengths, a dead one takes effect only on an absent key, which it creates. Held
+//!     by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! SEARCH-7. If an append has the same offset in every decomposition of a read's value, it must take effect at that
+//!     offset. After that, SEARCH-2 applies to the read too. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
 
 use std::collections::BTreeSet;
 

@@ -4,16 +4,20 @@
 //! proves nothing. Shrinking uses only the following steps. Each guarantees that a violation in the
 //! result implies one in the original history.
 //!
-//! WINDOW-1. The end is cut off. Operations that had not returned by then get an unknown outcome.
-//! WINDOW-2. The beginning is cut off at an operation that reveals the key's state. That state
-//!     becomes the initial state. Operations that returned before its invocation are removed.
-//!     Concurrent operations may have come before or after it, so their outcome becomes unknown.
-//! WINDOW-3. An operation that changed nothing is removed, since it only adds constraints.
-//! WINDOW-4. If the only observations are values read by Gets: a Put is removed with all Gets of
-//!     values that begin with its own; an Append with all Gets of values that contain its own;
-//!     without appends, a Delete of unknown outcome with all operations that found the key absent.
-//! WINDOW-5. Replies are reduced to their values. This drops the versions that Gets saw, lengths,
-//!     and whether a successful Delete took place at all.
+//! WINDOW-1. The end is cut off. Operations that had not returned by then get an unknown outcome. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! WINDOW-2. The beginning is cut off at an operation that reveals the key's state. That state becomes the initial
+//!     state. Operations that returned before its invocation are removed. Concurrent operations may have come before or
+//!     after it, so their outcome becomes unknown. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! WINDOW-3. An operation that changed nothing is removed, since it only adds constraints. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! WINDOW-4. If the only observations are values read by Gets: a Put is removed with all Gets of values that begin with
+//!     its own; an Append with all Gets of values that contain its own; without appends, a Delete of unknown outcome
+//!     with all operations that found the key absent. Held by
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//! WINDOW-5. Replies are reduced to their values. This drops the versions that Gets saw, lengths, and whether a
+//!     successful Delete took place at all. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
 
 use crate::check::{Judgement, judge};
 use crate::draw;

@@ -145,3 +145,14 @@ pub(crate) fn has_function(code: &str, of: Option<&str>, name: &str) -> bool {
             && follows(&code[block(code, open)], "fn", name)
     })
 }
+
+/// The lines, counted from 0, of each function `name`.
+pub(crate) fn function_lines(code: &str, name: &str) -> Vec<Range<usize>> {
+    let line = |at: usize| code[..at].matches('\n').count();
+    let heads = ['(', '<'].map(|next| format!("fn {name}{next}"));
+    let starts = heads.iter().flat_map(|head| code.match_indices(head.as_str()));
+    let lines = |(at, _): (usize, &str)| {
+        Some(line(at)..line(block(code, at + code[at..].find('{')?).end) + 1)
+    };
+    starts.filter_map(lines).collect()
+}

@@ -22,21 +22,30 @@
 //! borrows only from its own group.
 //!
 //! # Invariants
-//! LOANS-1. While a loan holds a key, no other operation reads or changes it, and its shard stays with the group.
-//! LOANS-2. An attempt takes effect only if every key that it accessed was locked for it, or was free at the executor. The
-//!     coordinator aborts an operation only while no attempt is under way.
-//! LOANS-3. A loan takes effect once, however often its messages arrive.
-//! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. This prevents deadlocks.
-//! LOANS-5. A shard that is about to migrate first stops accepting operations, then loans. It moves
-//! once the open ones have ended. Its waiting operations return to their clerks, so it never waits for another shard.
-//! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is
-//! locked by a change to them.
-//! LOANS-7. Remote calls give the same replies when they are committed as when they were tried.
-//! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn.
-//! LOANS-9. An operation on single keys waits for its locks while all groups answer. With values on disk that may take long, so it
-//!     yields its keys and its place to a shard that must move, and to an operation on a range.
-//! LOANS-10. From feature level 6 on, a lender builds no further long reply for a coordinator that has yet to take one. It
-//!     sends long replies to remote calls only to an operation that has a turn for them.
+//! LOANS-1. While a loan holds a key, no other operation reads or changes it, and its shard stays with the group. Held
+//!     by `locks::grant` and `transfers-are-serializable`.
+//! LOANS-2. An attempt takes effect only if every key that it accessed was locked for it, or was free at the executor.
+//!     The coordinator aborts an operation only while no attempt is under way. Held by `coordinator::finish` and
+//!     `transfers-are-serializable`.
+//! LOANS-3. A loan takes effect once, however often its messages arrive. Held by `lender::on_return` and
+//!     `transfers-are-serializable`.
+//! LOANS-4. An operation that waits in one group holds no keys in that group or in one with a higher id. This prevents
+//!     deadlocks. Held by `coordinator::advance`.
+//! LOANS-5. A shard that is about to migrate first stops accepting operations, then loans. It moves once the open ones
+//!     have ended. Its waiting operations return to their clerks, so it never waits for another shard. Held by
+//!     `moves::give_up`.
+//! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is locked by a change
+//!     to them. Held by `no_group_serves_stale_shared_state_after_an_acknowledged_change`.
+//! LOANS-7. Remote calls give the same replies when they are committed as when they were tried. Held by
+//!     `remote_calls_are_committed_although_their_key_expires_and_its_group_restarts`.
+//! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn. Held by
+//!     `coordinator::with`.
+//! LOANS-9. An operation on single keys waits for its locks while all groups answer. With values on disk that may take
+//!     long, so it yields its keys and its place to a shard that must move, and to an operation on a range. Held by
+//!     `shard_moves_although_its_borrowers_wait_in_a_long_queue`.
+//! LOANS-10. From feature level 6 on, a lender builds no further long reply for a coordinator that has yet to take one.
+//!     It sends long replies to remote calls only to an operation that has a turn for them. Held by
+//!     `lender_builds_one_long_reply_at_a_time_also_after_a_restart`.
 
 mod boarding;
 mod claim;

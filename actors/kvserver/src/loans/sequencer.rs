@@ -15,9 +15,13 @@
 //!
 //! # Invariants
 //! SEQUENCER-1. An operation is committed only while all its keys are reserved. Each stays so until its part has run.
-//! SEQUENCER-2. Each part runs once, in the order of the commits.
-//! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4).
-//! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it up.
+//!     Held by `sequencer::commit` and `transfers-are-serializable`.
+//! SEQUENCER-2. Each part runs once, in the order of the commits. Held by `channel::send` and
+//!     `transfers-are-serializable`.
+//! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4). Held by
+//!     `sequencer::advance`.
+//! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it
+//!     up. Held by `batches_go_on_beside_a_dead_group`.
 
 mod channel;
 mod operation;

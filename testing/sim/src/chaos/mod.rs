@@ -16,11 +16,13 @@
 //! - [`transcript`](mod@transcript): draws a run as a space-time diagram.
 //!
 //! # Invariants
-//! CHAOS-1. A schedule is the whole run: the same schedule gives the same trace in every process.
-//! CHAOS-2. Each fault ends by itself, so that any subset of a schedule's steps is a schedule.
-//! CHAOS-3. After the last step everything is healed. Then every client is answered, every server
-//!     serves and holds the same state within [`play::CONVERGE_MAX`], and the client history is
-//!     linearizable.
+//! CHAOS-1. A schedule is the whole run: the same schedule gives the same trace in every process. Held by
+//!     `sim_command_gives_the_same_trace_for_a_seed_in_every_process`.
+//! CHAOS-2. Each fault ends by itself, so that any subset of a schedule's steps is a schedule. Held by
+//!     `any_subset_of_steps_is_a_valid_schedule`.
+//! CHAOS-3. After the last step everything is healed. Then every client is answered, every server serves and holds the
+//!     same state within [`play::CONVERGE_MAX`], and the client history is linearizable. Held by
+//!     `clients-are-answered`, `all-converge` and `histories-are-linearizable`.
 
 mod copies;
 mod families;
