@@ -580,7 +580,7 @@ fn statements(source: &str) -> Vec<(&str, String)> {
         } else if let Some(((_, text), more)) =
             all.last_mut().zip(line.strip_prefix("//!     ")).filter(|_| is_open)
         {
-            *text += &format!(" {more}");
+            text.extend([" ", more]);
         } else {
             is_open = false;
         }

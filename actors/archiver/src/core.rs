@@ -81,6 +81,7 @@ struct Replica {
 }
 
 /// The archiver's state. It only passes the handles of archives and operators on. Durations are uptimes of the node.
+#[derive(Default)]
 pub(crate) struct ArchiverCore {
     me: NodeId,
     limits: Limits,
@@ -121,29 +122,8 @@ impl ArchiverCore {
         tails: BTreeMap<GroupId, Tail>,
         uptime: Duration,
     ) -> Self {
-        ArchiverCore {
-            me,
-            limits,
-            now: Now::default(),
-            out: vec![],
-            jobs: Jobs::default(),
-            durable: saved.clone(),
-            saved,
-            claimant: None,
-            waiters: vec![],
-            archive: None,
-            run: None,
-            opening: Opening::since(uptime),
-            replicas: BTreeMap::new(),
-            tails,
-            garbage: vec![],
-            base: None,
-            reports: BTreeMap::new(),
-            clocks: BTreeMap::new(),
-            groups: BTreeSet::new(),
-            listing: (0, vec![]),
-            written_bytes: 0,
-        }
+        let (durable, opening) = (saved.clone(), Opening::since(uptime));
+        ArchiverCore { me, limits, saved, durable, opening, tails, ..ArchiverCore::default() }
     }
 
     fn setting(&self) -> Option<&Setting> {
@@ -151,15 +131,16 @@ impl ArchiverCore {
     }
 
     /// The reports of the other nodes that run.
-    fn others(&self, now: Duration) -> impl Iterator<Item = (NodeId, &Report)> {
-        let recent = self.reports.iter().filter(move |(_, (at, _))| now < *at + HEARD_FOR);
+    fn others(&self) -> impl Iterator<Item = (NodeId, &Report)> {
+        let recent =
+            self.reports.iter().filter(move |(_, (at, _))| self.now.uptime < *at + HEARD_FOR);
         recent.map(|(node, (_, report))| (*node, report))
     }
 
     /// Whether a majority of the nodes runs, and has saved what `has` looks for.
     fn has_majority(&self, has: impl Fn(&Report) -> bool) -> bool {
         let (nodes, own) = (&self.now.nodes, self.report());
-        let all = self.others(self.now.uptime).chain([(self.me, &own)]);
+        let all = self.others().chain([(self.me, &own)]);
         2 * all
             .filter(|(node, report)| nodes.contains(node) && report.is_saved && has(report))
             .count()
@@ -173,10 +154,7 @@ impl ArchiverCore {
             is_saved: self.saved == self.durable,
             timelines: self.saved.timelines.clone(),
             run: self.run.clone(),
-            groups: groups
-                .into_iter()
-                .map(|group| (*group, self.group_report(*group, self.now.uptime)))
-                .collect(),
+            groups: groups.into_iter().map(|group| (*group, self.group_report(*group))).collect(),
             is_open: self.archive.is_some(),
             problem: self.jobs.problem(self.now.uptime).map(ToString::to_string),
             wall_ms: self.now.wall_ms,
@@ -360,7 +338,7 @@ impl ArchiverCore {
         let has_work =
             self.saved != self.durable || !self.waiters.is_empty() || !self.garbage.is_empty();
         if self.setting().is_some() || has_work {
-            let is_opening = self.setting().is_some() && self.is_opening(self.now.uptime);
+            let is_opening = self.setting().is_some() && self.is_opening();
             self.out.push(Effect::NextRound(if is_opening { OPENING_ROUND } else { ROUND }));
         }
     }

@@ -31,7 +31,7 @@ impl Decision {
 }
 
 /// The content of the file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Saved {
     format: u32,
     cluster: String,
@@ -51,8 +51,7 @@ pub(crate) enum LoadError {
 
 impl Saved {
     pub(crate) fn new(cluster: &str) -> Saved {
-        let (decision, timelines) = Default::default();
-        Saved { format: FORMAT, cluster: cluster.into(), decision, timelines }
+        Saved { format: FORMAT, cluster: cluster.into(), ..Saved::default() }
     }
 
     /// Reads the file. That of another cluster counts as none.

@@ -36,7 +36,7 @@ impl ArchiverCore {
 
     /// When this node started, by the clock of each node that runs.
     fn starts_ms(&self) -> Vec<(NodeId, u64)> {
-        let others = self.others(self.now.uptime);
+        let others = self.others();
         let others =
             others.filter_map(|(node, _)| Some((node, self.clocks.get(&node)?.started_ms()?)));
         others.chain([(self.me, self.now.wall_ms.saturating_sub(self.uptime_ms()))]).collect()

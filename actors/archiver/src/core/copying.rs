@@ -42,18 +42,18 @@ impl ArchiverCore {
     }
 
     /// Learns that the archive has at least this much of a group.
-    pub(super) fn note(&mut self, group: GroupId, progress: Progress, now: Duration) {
+    pub(super) fn note(&mut self, group: GroupId, progress: Progress) {
         let before = self.progress(group).map(|known| known.next);
         self.run.iter_mut().for_each(|run| run.note(group, progress));
         if let Some((known, tail)) = self.progress(group).zip(self.tails.get_mut(&group))
             && before != Some(known.next)
         {
-            tail.advanced_at = now;
+            tail.advanced_at = self.now.uptime;
             tail.drop_before(known.next);
         }
     }
 
-    pub(super) fn group_report(&self, group: GroupId, now: Duration) -> GroupReport {
+    pub(super) fn group_report(&self, group: GroupId) -> GroupReport {
         let (replica, tail) = (self.replicas.get(&group), self.tails.get(&group));
         let is_leader = replica.is_some_and(|replica| replica.is_leader);
         let mut partners =
@@ -70,7 +70,7 @@ impl ArchiverCore {
         let is_under_way = self
             .jobs
             .runs_well_since(Task::Log(group))
-            .is_some_and(|since| now < since + UPLOAD_MAX);
+            .is_some_and(|since| self.now.uptime < since + UPLOAD_MAX);
         GroupReport {
             has_replica: replica.is_some(),
             is_leader,
@@ -80,7 +80,9 @@ impl ArchiverCore {
             lacks_next: !has_next
                 && next.zip(replica).is_some_and(|(next, replica)| replica.applied >= next),
             writes_log: is_under_way
-                || tail.and_then(|tail| tail.written_at).is_some_and(|at| now < at + SEGMENT_EVERY),
+                || tail
+                    .and_then(|tail| tail.written_at)
+                    .is_some_and(|at| self.now.uptime < at + SEGMENT_EVERY),
             writes_base: self.base.as_ref().is_some_and(|base| base.group == group),
         }
     }
@@ -105,20 +107,20 @@ impl ArchiverCore {
             !run.founders.contains(group) && tail.arrival(Index(1)).is_some()
         };
         for group in Vec::from_iter(self.tails.iter().filter(is_new).map(|(group, _)| *group)) {
-            self.note(group, Progress::after(Index(0)), now);
+            self.note(group, Progress::after(Index(0)));
         }
         for (group, _) in self.replicas.iter().filter(|(_, replica)| replica.is_leader) {
             if self.tails.get(group).is_none_or(|tail| now >= tail.grown_at + IDLE_MAX) {
                 self.out.push(Effect::Ask(*group, Request::Stamp));
             }
         }
-        self.give_up_bridges(now);
+        self.give_up_bridges();
         let left = self.tails.keys().copied().filter(|group| !self.replicas.contains_key(group));
         Vec::from_iter(left).into_iter().for_each(|group| self.on_described(group));
         if self.base.as_ref().is_some_and(|base| now >= base.advanced_at + BASE_STALL) {
             self.abandon_base();
         }
-        let due = self.replicas.keys().copied().filter(|group| self.needs_base(*group, now));
+        let due = self.replicas.keys().copied().filter(|group| self.needs_base(*group));
         if self.base.is_none()
             && let Some(group) =
                 due.min_by_key(|group| self.progress(*group).and_then(|it| it.base).is_some())
@@ -131,22 +133,22 @@ impl ArchiverCore {
     }
 
     /// The groups that bound the newest moment. One that has given its keys away counts until its last entry is archived.
-    pub(super) fn awaited(&self, now: Duration) -> BTreeSet<GroupId> {
+    pub(super) fn awaited(&self) -> BTreeSet<GroupId> {
         let grows = |group: &GroupId, it: &GroupReport| {
             it.has_next || it.is_leader && self.progress(*group).is_some()
         };
-        let own = self.tails.keys().filter(|group| grows(group, &self.group_report(**group, now)));
-        let others = self.others(now).flat_map(|(_, report)| &report.groups);
+        let own = self.tails.keys().filter(|group| grows(group, &self.group_report(**group)));
+        let others = self.others().flat_map(|(_, report)| &report.groups);
         let others = others.filter(|(group, it)| grows(group, it)).map(|(group, _)| group);
         own.chain(others).chain(&self.groups).copied().collect()
     }
 
     /// The groups that a group's segments name.
-    fn named_by(&self, group: GroupId, now: Duration) -> BTreeSet<GroupId> {
+    fn named_by(&self, group: GroupId) -> BTreeSet<GroupId> {
         let own = self.replicas.get(&group).and_then(|replica| replica.partners.as_ref());
         // A group without shards may have an old configuration.
         let own = own.filter(|own| own.contains(&group) || self.groups.contains(&group));
-        own.into_iter().flatten().copied().chain(self.awaited(now)).collect()
+        own.into_iter().flatten().copied().chain(self.awaited()).collect()
     }
 
     /// The groups that existed at the time of a late segment. Their last entries may be lost.
@@ -164,15 +166,16 @@ impl ArchiverCore {
     }
 
     /// Whether this node should write the group's next segment now.
-    fn is_writer(&self, group: GroupId, next: Index, now: Duration) -> bool {
+    fn is_writer(&self, group: GroupId, next: Index) -> bool {
+        let now = self.now.uptime;
         let Some((tail, arrival)) =
             self.tails.get(&group).and_then(|tail| Some((tail, tail.arrival(next)?)))
         else {
             return false;
         };
-        let own = self.group_report(group, now);
+        let own = self.group_report(group);
         // Of two writers the lower node goes on.
-        let mut others = self.others(now).filter(|(node, _)| !own.writes_log || *node < self.me);
+        let mut others = self.others().filter(|(node, _)| !own.writes_log || *node < self.me);
         if others.any(|(_, report)| report.groups.get(&group).is_some_and(|it| it.writes_log)) {
             return false;
         }
@@ -198,7 +201,7 @@ impl ArchiverCore {
     }
 
     fn copy_log(&mut self, group: GroupId) {
-        let mut named = self.named_by(group, self.now.uptime);
+        let mut named = self.named_by(group);
         for named in &named {
             self.run.iter_mut().for_each(|run| run.see(*named, self.now.stamp_ms));
         }
@@ -209,7 +212,7 @@ impl ArchiverCore {
         };
         if self.groups.is_empty()
             || !self.jobs.may_start(Task::Log(group), now)
-            || !self.is_writer(group, progress.next, now)
+            || !self.is_writer(group, progress.next)
         {
             return;
         }
@@ -230,7 +233,7 @@ impl ArchiverCore {
         self.start(Task::Log(group), work);
     }
 
-    fn needs_base(&self, group: GroupId, now: Duration) -> bool {
+    fn needs_base(&self, group: GroupId) -> bool {
         let (Some(run), Some(setting), Some(_)) = (&self.run, self.setting(), &self.archive) else {
             return false;
         };
@@ -247,7 +250,7 @@ impl ArchiverCore {
             }
         };
         let of_others = || {
-            self.others(now)
+            self.others()
                 .filter_map(|(node, report)| Some((node, report, report.groups.get(&group)?)))
         };
         // If the leader cannot reach the archive, the lowest replica that can stands in.
@@ -259,7 +262,7 @@ impl ArchiverCore {
                 && replica.applied > progress.map_or(Index(0), |it| it.origin)
         };
         is_due
-            && self.jobs.problem(now).is_none()
+            && self.jobs.problem(self.now.uptime).is_none()
             && (replica.is_leader || stands_in())
             && !of_others().any(|(_, _, it)| it.writes_base)
     }
@@ -272,7 +275,7 @@ impl ArchiverCore {
         }
         // The log is copied from here on, while the base is still under way.
         let known = self.progress(group).unwrap_or(Progress::after(base.index));
-        self.note(group, known, self.now.uptime);
+        self.note(group, known);
         if base.index < known.origin {
             self.base = None;
             return self.out.push(Effect::Discard(Box::new(base)));
@@ -309,7 +312,7 @@ impl ArchiverCore {
         match (task, outcome) {
             (Task::Log(group), Outcome::Logged(progress, bytes)) => {
                 self.written_bytes += bytes;
-                self.note(group, progress, now);
+                self.note(group, progress);
                 self.tails.entry(group).or_default().written_at = Some(now);
                 self.copy_log(group);
             }
@@ -330,7 +333,7 @@ impl ArchiverCore {
                 self.base.iter_mut().for_each(|base| base.advanced_at = now);
                 match &self.base {
                     Some(BaseUpload { group, writer: Some((_, done)), .. }) if is_complete => {
-                        self.note(*group, *done, now);
+                        self.note(*group, *done);
                         self.abandon_base();
                     }
                     _ => self.copy_base(),
@@ -388,8 +391,8 @@ impl ArchiverCore {
         }
         let (in_memory, used) = self.waiting_bytes();
         // A node that merely lacks the mount sees the others make progress.
-        let fails = self.jobs.problem(now).is_some()
-            || self.others(now).any(|(_, it)| it.problem.is_some());
+        let fails =
+            self.jobs.problem(now).is_some() || self.others().any(|(_, it)| it.problem.is_some());
         let is_stuck =
             |group: &GroupId| fails && now >= self.tails[group].advanced_at + SEGMENT_EVERY * 2;
         let patience = |group| if is_stuck(group) { SPOOL_AFTER_FAILURE } else { SPOOL_AFTER };

@@ -18,9 +18,9 @@ impl ArchiverCore {
     }
 
     /// The moments of the timeline that the store writes.
-    pub(super) fn span(&self, now: Duration) -> Option<Span> {
+    pub(super) fn span(&self) -> Option<Span> {
         let run = self.run.as_ref()?;
-        let ends_ms = self.awaited(now).into_iter().map(|group| self.end_ms(group));
+        let ends_ms = self.awaited().into_iter().map(|group| self.end_ms(group));
         let awaited_ms = ends_ms.min().filter(|_| !self.groups.is_empty())?;
         // A dissolved group bounds a restore for as long as the others' last segments name it.
         let named = run.seen_ms.iter().filter(|(group, (_, last_ms))| {
@@ -50,7 +50,7 @@ impl ArchiverCore {
         let (in_memory, spooled) = self.waiting_bytes();
         (status.waiting_bytes, status.written_bytes) = (in_memory + spooled, self.written_bytes);
         status.now_ms = self.now_ms();
-        let (span, mut spans) = (self.span(now), self.listing.1.clone());
+        let (span, mut spans) = (self.span(), self.listing.1.clone());
         spans.retain(|listed| span.is_none_or(|span| span.timeline != listed.timeline));
         spans.extend(span);
         // Earlier moments may have expired since the listing. The newest one never does.
@@ -61,7 +61,7 @@ impl ArchiverCore {
         status.set_spans(spans);
         let own = self.jobs.problem(now).map(|error| (self.me, error.to_string()));
         let others =
-            self.others(now).filter_map(|(node, report)| Some((node, report.problem.clone()?)));
+            self.others().filter_map(|(node, report)| Some((node, report.problem.clone()?)));
         status.problems =
             own.into_iter().chain(others).map(|(node, text)| format!("{node}: {text}")).collect();
         status.problems.sort();
@@ -73,11 +73,11 @@ impl ArchiverCore {
         if status.state == State::Behind && status.problems.is_empty() {
             let lags = |group: &&GroupId| status.now_ms > self.end_ms(**group) + LAG_MS_MAX;
             let problem = |group: &GroupId| {
-                let mut reports = self.others(now).filter_map(|(_, it)| it.groups.get(group));
+                let mut reports = self.others().filter_map(|(_, it)| it.groups.get(group));
                 let has_new =
                     |tail: &Tail| now < tail.grown_at + Duration::from_millis(LAG_MS_MAX / 2);
                 let waits = match self.tails.get(group) {
-                    Some(tail) => has_new(tail) && self.group_report(*group, now).has_next,
+                    Some(tail) => has_new(tail) && self.group_report(*group).has_next,
                     None => reports.any(|it| it.has_next && it.is_leader),
                 };
                 match waits {
@@ -88,7 +88,7 @@ impl ArchiverCore {
                     false => format!("{group} is not archived any further: see `quorate status`"),
                 }
             };
-            status.problems = self.awaited(now).iter().filter(lags).map(problem).collect();
+            status.problems = self.awaited().iter().filter(lags).map(problem).collect();
         }
         status.problems.extend(self.clock_problems());
         status

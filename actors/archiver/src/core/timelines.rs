@@ -21,6 +21,7 @@ const RECENT_MS: u64 = 3000;
 const RECENT_MS_IF_DIVERGED: u64 = 15_000;
 
 /// A node's attempt to begin a timeline. Durations are uptimes.
+#[derive(Default)]
 pub(super) struct Opening {
     since: Duration,
     /// Since when some group cannot be continued.
@@ -33,14 +34,14 @@ pub(super) struct Opening {
 
 impl Opening {
     pub(super) fn since(now: Duration) -> Opening {
-        Opening { since: now, lacking_since: None, first_look: None, has_seen_copy: false }
+        Opening { since: now, ..Opening::default() }
     }
 }
 
 impl ArchiverCore {
     /// Whether the node has just begun to look for a timeline, or has just joined one that has no moment yet.
-    pub(super) fn is_opening(&self, now: Duration) -> bool {
-        now < self.opening.since + GROWS_WITHIN && self.span(now).is_none()
+    pub(super) fn is_opening(&self) -> bool {
+        self.now.uptime < self.opening.since + GROWS_WITHIN && self.span().is_none()
     }
 
     pub(super) fn leave_run(&mut self) {
@@ -80,10 +81,7 @@ impl ArchiverCore {
             for (group, (first, last)) in &other.seen_ms {
                 [*first, *last].into_iter().for_each(|stamp_ms| own.see(*group, stamp_ms));
             }
-            other
-                .progress
-                .iter()
-                .for_each(|(group, progress)| self.note(*group, *progress, self.now.uptime));
+            other.progress.iter().for_each(|(group, progress)| self.note(*group, *progress));
         }
     }
 
@@ -99,16 +97,16 @@ impl ArchiverCore {
     }
 
     /// Lets each group start from a base if no running node has the entry that its bridge needs.
-    pub(super) fn give_up_bridges(&mut self, now: Duration) {
+    pub(super) fn give_up_bridges(&mut self) {
         for (group, replica) in self.replicas.clone() {
             let has_it = |report: &Report| report.groups.get(&group).is_some_and(|it| it.has_next);
             if replica.is_leader
                 && self.progress(group).is_some_and(|it| it.awaits_bridge())
-                && self.group_report(group, now).lacks_next
-                && !self.others(now).any(|(_, report)| has_it(report))
+                && self.group_report(group).lacks_next
+                && !self.others().any(|(_, report)| has_it(report))
             {
                 tracing::warn!(%group, "no node has the entries that the archive lacks, so it has a gap");
-                self.note(group, Progress::after(replica.applied), now);
+                self.note(group, Progress::after(replica.applied));
             }
         }
     }
@@ -117,7 +115,7 @@ impl ArchiverCore {
     pub(super) fn watch_timeline(&mut self) {
         self.confirm();
         let (now, own) = (self.now.uptime, self.report());
-        let all = Vec::from_iter(self.others(now).chain([(self.me, &own)]));
+        let all = Vec::from_iter(self.others().chain([(self.me, &own)]));
         let groups = || all.iter().flat_map(|(_, report)| &report.groups);
         let named = BTreeSet::from_iter(groups().flat_map(|(_, it)| it.partners.iter().copied()));
         let is_lacking = |group: &GroupId| {
@@ -194,7 +192,7 @@ impl ArchiverCore {
     /// Begins a timeline after the archive's newest. It continues the last one if the store still has those groups.
     fn begin(&mut self, look: Option<&Look>, has_diverged: bool) {
         let (own, begun_ms) = (self.report(), self.now.stamp_ms);
-        let reports = self.others(self.now.uptime).map(|(_, report)| report).chain([&own]);
+        let reports = self.others().map(|(_, report)| report).chain([&own]);
         let known = Vec::from_iter(reports.flat_map(|report| &report.groups));
         let hosted = known.iter().filter(|(_, it)| it.has_replica).map(|(group, _)| *group);
         let founders = BTreeSet::from_iter(hosted.chain(&self.groups).copied());
@@ -246,16 +244,16 @@ impl ArchiverCore {
             && self.jobs.may_start(Task::Expire, now)
             && now >= self.opening.since + LISTENING
             && !self
-                .others(now)
+                .others()
                 .any(|(node, report)| node < self.me && report.is_open && report.problem.is_none())
         {
             // One clock that is far ahead must not remove anything. Nor may a copy of the store.
             let wall_ms =
-                self.others(now).map(|(_, report)| report.wall_ms).fold(self.now.wall_ms, u64::min);
+                self.others().map(|(_, report)| report.wall_ms).fold(self.now.wall_ms, u64::min);
             let run = self.run.clone().filter(|_| self.has_majority(|_| true));
             let horizon_ms = wall_ms.saturating_sub(setting.keep_ms);
             // Until each group has a base, the log may have holes that do no harm.
-            let whole = self.span(now).map(|span| span.timeline);
+            let whole = self.span().map(|span| span.timeline);
             self.start(Task::Expire, Work::Expire { archive, horizon_ms, run, whole });
         }
     }
