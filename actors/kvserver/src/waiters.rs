@@ -14,10 +14,12 @@
 //! is not taken in time. Its parcels are then put back. All this requires feature level 9.
 //!
 //! # Invariants
-//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer group.
-//! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken.
-//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and takes
-//!     its waiters along.
+//! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer
+//!     group. Held by `waiters::watch` and `waiters_are_served_in_order_before_the_next_command`.
+//! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken. Held by
+//!     `waiters::on_request` and `each_job_is_done_once_although_nodes_with_waiters_die`.
+//! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and
+//!     takes its waiters along. Held by `waiters::depart`.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -32,15 +34,14 @@ use quorate_protocol::{
 use quorate_redis::internal::{Owner, RosterId, Ticket, Waiting, hash, waiters};
 use serde::{Deserialize, Serialize};
 
-use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands};
+use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands, limits::MOVED_BYTES_MAX};
 
 /// A roster ends this long after its gateway's last request, or after a parcel was made that is still there.
 const LEASE_MS: u64 = 7000;
 /// A parcel whose keys are lent is put back this much later.
 const RETRY_MS: u64 = 100;
 
-/// The waiters of a shard move in one message of at most this size. Each takes so much besides its arguments.
-const MOVED_BYTES_MAX: usize = 512 * 1024;
+/// What a moving waiter takes besides its arguments.
 const WAITER_BYTES: usize = 96;
 
 /// What a group tells a gateway about its waiters. It travels as a [`Value::Push`], which no command that it queues replies.
@@ -204,6 +205,7 @@ impl Waiters {
                 let kept =
                     self.rosters.get(&ticket.owner).filter(|_| has_flaw(Flaw::ParcelKept)).cloned();
                 let parcel = self.take_parcel(&ticket);
+                debug_assert!(!self.is_served(&ticket), "WAITERS-2: a taken parcel stays");
                 self.rosters.extend(kept.map(|roster| (ticket.owner, roster)));
                 return Reply::Redis(parcel.map_or(commands::NOTHING, |(_, it)| it.reply));
             }
@@ -313,6 +315,7 @@ impl Waiters {
     /// Drops the waiters on the keys of a shard that leaves, and returns them for its next group. Their gateways queue those
     /// again that do not fit.
     pub(crate) fn depart(&mut self, is_leaving: impl Fn(&Key) -> bool) -> Option<Bytes> {
+        debug_assert!(!self.has_parcels(&is_leaving), "WAITERS-3: a shard leaves its parcels");
         let all = self.rosters.values().flat_map(|roster| &roster.waiters);
         let mut leaving = Vec::from_iter(all.filter(|(_, it)| it.op.keys().all(&is_leaving)));
         leaving.sort_by_key(|(_, waiter)| waiter.rank);

@@ -23,14 +23,12 @@ use super::{
     shared::Sharing,
     turn::Turn,
 };
-use crate::{KvError, OPERATION_BYTES_MAX, Op, Reply, once, shards::table::Table};
-
-/// The maximum number of deferred operations per group, and of unsettled loans per lender.
-pub(super) const OPERATIONS_MAX: usize = 64 * 1024;
-/// The maximum total size of deferred operations.
-pub(super) const BYTES_MAX: usize = 256 * 1024 * 1024;
-/// The maximum number of `Return` messages that are resent to one lender at a time.
-const REPEATED_RETURNS_MAX: usize = 1024;
+use crate::{
+    KvError, OPERATION_BYTES_MAX, Op, Reply,
+    limits::{DEFERRED_BYTES_MAX, DEFERRED_MAX, REPEATED_RETURNS_MAX},
+    once,
+    shards::table::Table,
+};
 
 /// After this many detours, an operation yields only to a moving shard. So operations on all keys cannot starve it.
 const YIELDS_MAX: u32 = 8;
@@ -163,7 +161,7 @@ impl Coordinator {
     }
 
     fn is_full(&self) -> bool {
-        self.operations.len() >= OPERATIONS_MAX || self.bytes > BYTES_MAX
+        self.operations.len() >= DEFERRED_MAX || self.bytes > DEFERRED_BYTES_MAX
     }
 
     fn insert(
@@ -396,6 +394,8 @@ impl Coordinator {
     ) {
         let Some(mut operation) = self.operations.remove(&number) else { return };
         let reply = step(self, &mut operation, turn);
+        let is_clear = !operation.awaits_turn() || operation.loans.is_empty();
+        debug_assert!(is_clear, "LOANS-8: an operation keeps keys while it waits for its turn");
         let is_large = operation.reserved_bytes.is_some();
         match reply {
             Some(reply) => self.finish(number, operation, reply, turn),
@@ -445,11 +445,17 @@ impl Coordinator {
             plan = BTreeMap::from([own]);
         }
         for (lender, claim) in plan.into_values() {
-            if self.loans.get(&lender.group).is_some_and(|loans| loans.len() >= OPERATIONS_MAX) {
+            if self.loans.get(&lender.group).is_some_and(|loans| loans.len() >= DEFERRED_MAX) {
                 return Some(Reply::Error(KvError::Unavailable));
             }
             self.borrow(number, operation, lender, claim, turn);
         }
+        let mut lower = operation.loans.values().rev().skip(1);
+        debug_assert!(
+            !lower.any(|it| matches!(it.state, LoanState::Queued))
+                || is_planted(Bug::LoansDeadlock),
+            "LOANS-4: an operation waits in one group, and has a loan in a higher one"
+        );
         let mut loans = operation.loans.iter();
         let is_held = match is_planted(Bug::CommitWithoutLender) {
             true => loans.all(|(group, loan)| loan.grant().is_some() || *group > me),
@@ -546,6 +552,10 @@ impl Coordinator {
     }
 
     fn finish(&mut self, number: u64, mut operation: Operation, reply: Reply, turn: &mut Turn<'_>) {
+        let bugs =
+            [Bug::AbortedWhileExecuting, Bug::WithdrawnWhileExecuting, Bug::CommitWithoutLender];
+        let may_commit = matches!(operation.phase, Phase::Executing(_));
+        debug_assert!(!may_commit || bugs.into_iter().any(is_planted), "LOANS-2: an attempt runs");
         self.give_back_if(&mut operation, |_| true, turn);
         let Operation { caller, job, successors, .. } = operation;
         self.bytes -= job.weight();

@@ -15,9 +15,13 @@
 //!
 //! # Invariants
 //! SEQUENCER-1. An operation is committed only while all its keys are reserved. Each stays so until its part has run.
-//! SEQUENCER-2. Each part runs once, in the order of the commits.
-//! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4).
-//! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it up.
+//!     Held by `sequencer::commit` and `transfers-are-serializable`.
+//! SEQUENCER-2. Each part runs once, in the order of the commits. Held by `channel::send` and
+//!     `transfers-are-serializable`.
+//! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4). Held by
+//!     `sequencer::advance`.
+//! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it
+//!     up. Held by `batches_go_on_beside_a_dead_group`.
 
 mod channel;
 mod operation;
@@ -37,13 +41,17 @@ use self::{
     operation::{Running, Use, Waiting},
 };
 use super::{
-    coordinator::{self, Coordinator},
+    coordinator::Coordinator,
     dispatch::{Report, Reservation, Status},
     messages::{Envelope, Peer, Step},
     places::Place,
     turn::Turn,
 };
-use crate::{KvError, Op, Reply, bundle, divisible, shards::table::Table};
+use crate::{
+    KvError, Op, Reply,
+    limits::{BATCH_BYTES_MAX, BATCH_KEYS_MAX, BUNDLE_BYTES_MAX, DEFERRED_BYTES_MAX, DEFERRED_MAX},
+    shards::table::Table,
+};
 
 /// A loan takes fewer rounds, so a lone operation borrows up to this many keys.
 const BORROWED_KEYS_MAX: usize = 16;
@@ -121,7 +129,7 @@ impl Sequencer {
         coordinator: &mut Coordinator,
         turn: &mut Turn<'_>,
     ) {
-        if self.len() >= coordinator::OPERATIONS_MAX || self.bytes > coordinator::BYTES_MAX {
+        if self.len() >= DEFERRED_MAX || self.bytes > DEFERRED_BYTES_MAX {
             return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
         }
         let (number, one) =
@@ -262,7 +270,11 @@ impl Sequencer {
         let mut batch = Some(self.batch_number);
         for channel in self.channels.values_mut() {
             channel.send(batch, &mut self.last_dispatch, turn);
-            // SEQUENCER-3.
+            let may_hold = batch.is_some() || channel.status(self.batch_number).is_none();
+            debug_assert!(
+                may_hold,
+                "SEQUENCER-3: a batch keeps keys above the group where it waits"
+            );
             batch.take_if(|batch| channel.status(*batch).is_some_and(Status::is_waiting));
         }
         self.channels.retain(|_, channel| !channel.is_idle());
@@ -382,7 +394,7 @@ impl Sequencer {
         while let Some(first) = self.waiting.first_entry() {
             let [own, own_replies] = first.get().sizes();
             let sums = (bytes + own, reply_bytes + own_replies, keys + first.get().uses.len());
-            let fits = sums.0.max(sums.1) <= divisible::BYTES_MAX && sums.2 <= divisible::KEYS_MAX;
+            let fits = sums.0.max(sums.1) <= BATCH_BYTES_MAX && sums.2 <= BATCH_KEYS_MAX;
             if !fits && !self.batch.is_empty() {
                 break;
             }
@@ -411,7 +423,7 @@ impl Sequencer {
         }
     }
 
-    /// SEQUENCER-1. Only now may the operations of the batch be refused for their sizes, and never afterwards.
+    /// Only now may the operations of the batch be refused for their sizes, and never afterwards.
     fn commit(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
         let (mut full, mut sizes) = (vec![], BTreeMap::<Place, u64>::new());
         for (group, channel) in &self.channels {
@@ -424,10 +436,15 @@ impl Sequencer {
             self.channels[&it.group].wanted.iter().any(|own| own.read.contains(it.place))
         };
         let uses = self.batch.iter().flat_map(|(_, one)| &one.uses);
+        let is_reserved = |it: &Use| {
+            matches!(self.status(it.group), Some(Status::Held { .. }))
+                && self.channels[&it.group].wanted.iter().any(|own| own.places.contains(it.place))
+        };
+        debug_assert!(uses.clone().all(is_reserved), "SEQUENCER-1: a key is not reserved");
         let mut added = BTreeMap::from_iter(
             uses.filter(|it| it.may_add).filter(is_read).map(|it| (it.place, 0)),
         );
-        let most = (turn.sharing.storage.loan_bytes_max() as u64).min(bundle::VALUE_BYTES_MAX);
+        let most = (turn.sharing.storage.loan_bytes_max() as u64).min(BUNDLE_BYTES_MAX);
         let mut reply_bytes = 0;
         for (number, one) in self.end_batch() {
             let bytes = match sizes.is_empty() && added.is_empty() {

@@ -4,14 +4,11 @@ use std::time::Duration;
 
 use quorate_archive::{Span, State, Status};
 use quorate_protocol::GroupId;
-use quorate_runtime::Context;
 
-use crate::{Archiver, tail::Tail};
+use super::ArchiverCore;
+use crate::{limits::LAG_MS_MAX, tail::Tail};
 
-/// The archive is behind if its newest moment is older than this.
-const LAG_MS_MAX: u64 = 10_000;
-
-impl Archiver {
+impl ArchiverCore {
     /// The group is archived for all moments before this one.
     fn end_ms(&self, group: GroupId) -> u64 {
         let progress = self.progress(group).filter(|it| it.base.is_some());
@@ -21,9 +18,9 @@ impl Archiver {
     }
 
     /// The moments of the timeline that the store writes.
-    pub(crate) fn span(&self, now: Duration) -> Option<Span> {
+    pub(super) fn span(&self) -> Option<Span> {
         let run = self.run.as_ref()?;
-        let ends_ms = self.awaited(now).into_iter().map(|group| self.end_ms(group));
+        let ends_ms = self.awaited().into_iter().map(|group| self.end_ms(group));
         let awaited_ms = ends_ms.min().filter(|_| !self.groups.is_empty())?;
         // A dissolved group bounds a restore for as long as the others' last segments name it.
         let named = run.seen_ms.iter().filter(|(group, (_, last_ms))| {
@@ -45,15 +42,15 @@ impl Archiver {
         (end_ms > oldest_ms).then(|| Span::new(run.timeline, oldest_ms, end_ms - 1))
     }
 
-    pub(crate) fn status(&self, ctx: &Context<Self>) -> Status {
-        let (mut status, now) = (Status::default(), ctx.uptime());
+    pub(super) fn status(&self) -> Status {
+        let (mut status, now) = (Status::default(), self.now.uptime);
         let Some(setting) = self.setting() else { return status };
         status.place = Some(setting.location.to_string());
         (status.encrypted, status.keep_ms) = (setting.key.is_some(), setting.keep_ms);
         let (in_memory, spooled) = self.waiting_bytes();
         (status.waiting_bytes, status.written_bytes) = (in_memory + spooled, self.written_bytes);
-        status.now_ms = self.now_ms(ctx);
-        let (span, mut spans) = (self.span(now), self.listing.1.clone());
+        status.now_ms = self.now_ms();
+        let (span, mut spans) = (self.span(), self.listing.1.clone());
         spans.retain(|listed| span.is_none_or(|span| span.timeline != listed.timeline));
         spans.extend(span);
         // Earlier moments may have expired since the listing. The newest one never does.
@@ -64,7 +61,7 @@ impl Archiver {
         status.set_spans(spans);
         let own = self.jobs.problem(now).map(|error| (self.me, error.to_string()));
         let others =
-            self.others(now).filter_map(|(node, report)| Some((node, report.problem.clone()?)));
+            self.others().filter_map(|(node, report)| Some((node, report.problem.clone()?)));
         status.problems =
             own.into_iter().chain(others).map(|(node, text)| format!("{node}: {text}")).collect();
         status.problems.sort();
@@ -76,11 +73,11 @@ impl Archiver {
         if status.state == State::Behind && status.problems.is_empty() {
             let lags = |group: &&GroupId| status.now_ms > self.end_ms(**group) + LAG_MS_MAX;
             let problem = |group: &GroupId| {
-                let mut reports = self.others(now).filter_map(|(_, it)| it.groups.get(group));
+                let mut reports = self.others().filter_map(|(_, it)| it.groups.get(group));
                 let has_new =
                     |tail: &Tail| now < tail.grown_at + Duration::from_millis(LAG_MS_MAX / 2);
                 let waits = match self.tails.get(group) {
-                    Some(tail) => has_new(tail) && self.group_report(*group, now).has_next,
+                    Some(tail) => has_new(tail) && self.group_report(*group).has_next,
                     None => reports.any(|it| it.has_next && it.is_leader),
                 };
                 match waits {
@@ -91,9 +88,9 @@ impl Archiver {
                     false => format!("{group} is not archived any further: see `quorate status`"),
                 }
             };
-            status.problems = self.awaited(now).iter().filter(lags).map(problem).collect();
+            status.problems = self.awaited().iter().filter(lags).map(problem).collect();
         }
-        status.problems.extend(self.clock_problems(ctx));
+        status.problems.extend(self.clock_problems());
         status
     }
 }
