@@ -69,7 +69,7 @@ impl Archiver {
                 Effect::Ask(group, request) => {
                     if let Some(rsm) = rsms.get_or_insert_with(|| (self.wiring.rsms)()).get(&group)
                     {
-                        ask(rsm, request, ctx);
+                        ask(rsm, request, &self.wiring, ctx);
                     }
                 }
                 Effect::Start(task, number, work) => {
@@ -92,20 +92,24 @@ impl Archiver {
     }
 }
 
-fn ask(rsm: &Mailbox<ToRsm<Machine>>, request: Request, ctx: &Context<Archiver>) {
+fn ask(rsm: &Mailbox<ToRsm<Machine>>, request: Request, wiring: &Wiring, ctx: &Context<Archiver>) {
+    let send = |message| match (wiring.address)(rsm.name().group) {
+        Some(address) => address.send(ctx.name(), message),
+        None => rsm.send_aside(message),
+    };
     match request {
         Request::Follow => {
-            rsm.send_aside(follow(ctx.mailbox()));
+            send(follow(ctx.mailbox()));
             let reply = answering(ctx, |status| Answer::Status(Box::new(status)));
             rsm.send(ctx.name(), ToRsm::AskStatus(reply));
             let reply = answering(ctx, |it: Answers<Reply>| Answer::Partners(partners(&it)));
             rsm.send(ctx.name(), ToRsm::Peek { commands: vec![(0, Command::Partners)], reply });
         }
-        Request::Unfollow => rsm.send_aside(Archiving::Follow(None)),
-        Request::Stamp => rsm.send_aside(Archiving::Stamp),
+        Request::Unfollow => send(Archiving::Follow(None)),
+        Request::Stamp => send(Archiving::Stamp),
         Request::Base(timeline) => {
             let reply = answering(ctx, move |base| Answer::Base(timeline, base));
-            rsm.send_aside(Archiving::AskBase(reply));
+            send(Archiving::AskBase(reply));
         }
     }
 }

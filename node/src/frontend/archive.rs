@@ -78,13 +78,15 @@ impl PendingArchiver {
         // A disk that is full on purpose is only the node's own.
         config.shared_disk = Arc::new(RealDisk);
         let PendingArchiver { actor, status, .. } = self;
+        let addressed = replicas.clone();
         let wiring = Wiring::new(
             Arc::new(links.clone()),
             move || members.peer_directory().machines(),
             move || replicas.rsms(),
             Sender::from_fn(|_, job| run(job)),
             Sender::from_fn(move |_, now| status.set(now)),
-        );
+        )
+        .addressing(move |group| addressed.archiving(group));
         actor.spawn(move |ctx| Archiver::new(config.clone(), wiring.clone(), ctx));
     }
 }

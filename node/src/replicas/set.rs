@@ -135,10 +135,10 @@ impl Replicas {
         self.set().stores.iter().map(|(group, store)| (*group, store.group.rsm.clone())).collect()
     }
 
-    /// Their addresses for an archiver.
+    /// The address of one of them for an archiver.
     #[doc(hidden)]
-    pub fn archiving(&self) -> BTreeMap<GroupId, Sender<Archiving>> {
-        self.set().rsms.iter().map(|(group, rsm)| (*group, rsm.sender())).collect()
+    pub fn archiving(&self, group: GroupId) -> Option<Sender<Archiving>> {
+        self.set().rsms.get(&group).map(Mailbox::sender)
     }
 
     /// The replica of the shardmaster, if it has started.

@@ -83,7 +83,7 @@ impl fmt::Display for PeerMessage {
 }
 
 /// A peer's node, and its message.
-pub struct FromPeer(NodeId, pub(super) PeerMessage);
+pub struct FromPeer(pub(super) NodeId, pub(super) PeerMessage);
 
 struct PeerInbox<M: ReplicatedMachine>(Mailbox<Mail<M>>);
 

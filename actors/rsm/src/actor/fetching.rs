@@ -58,7 +58,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         let me = ports.me;
         let done = move |pins| mailbox.send(me, Mail::Fetched(Fetched(waiting(number), pins)));
         match work {
-            DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, |pins| done(Some(pins))),
+            DiskWork::Fetch(blocks) => tier.fetch(ports.me, blocks, move |pins| done(Some(pins))),
             DiskWork::Scan(read) => {
                 let reply = Arc::new(OnceLock::new());
                 let wanted = Arc::downgrade(&reply);
@@ -66,7 +66,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
                 tier.scan(
                     ports.me,
                     move || _ = wanted.upgrade().map(|it| it.set(read())),
-                    || done(None),
+                    move || done(None),
                 );
             }
         }
