@@ -2,12 +2,14 @@
 
 use std::{fmt, str::FromStr};
 
+use derive_more::Display;
 use quorate_protocol::{GroupId, log::Index};
 use serde::{Deserialize, Serialize};
 
 /// One uninterrupted life of a store (ARCHIVE-3).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[non_exhaustive]
+#[display("{since_ms:013}-{id:010}")]
 pub struct Timeline {
     /// When it began, or the first moment that the timeline which it continues lacks.
     pub since_ms: u64,
@@ -35,12 +37,6 @@ impl Timeline {
     }
 }
 
-impl fmt::Display for Timeline {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:013}-{:010}", self.since_ms, self.id)
-    }
-}
-
 impl FromStr for Timeline {
     type Err = &'static str;
 
@@ -56,8 +52,9 @@ pub(crate) const BASES: &str = "bases";
 pub(crate) const PARTS: &str = "parts";
 
 /// The name of a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[non_exhaustive]
+#[display("{}-{}-{stamp_ms:013}", sortable(self.last), sortable(self.first))]
 pub struct SegmentName {
     /// Its first entry.
     pub first: Index,
@@ -77,15 +74,10 @@ impl SegmentName {
     }
 }
 
-impl fmt::Display for SegmentName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:013}", sortable(self.last), sortable(self.first), self.stamp_ms)
-    }
-}
-
 /// The name of a base.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[non_exhaustive]
+#[display("{}-{stamp_ms:013}-{id:010}-{}", sortable(index), u8::from(is_first))]
 pub struct BaseName {
     /// The last entry in it. The base of index 0 is a group that has no shards yet.
     pub index: Index,
@@ -111,13 +103,6 @@ impl BaseName {
 
     pub(crate) fn part(self, number: u64) -> String {
         format!("{}-{:010}-{number:06}", sortable(self.index), self.id)
-    }
-}
-
-impl fmt::Display for BaseName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BaseName { index, stamp_ms, id, is_first } = *self;
-        write!(f, "{}-{stamp_ms:013}-{id:010}-{}", sortable(index), u8::from(is_first))
     }
 }
 

@@ -2,46 +2,59 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicU16, AtomicU64, Ordering::Relaxed},
     },
 };
 
+use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol};
 use serde::Serialize;
 
 use crate::faults::Loss;
 
 /// The reason why an envelope was dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum DropReason {
     /// The link's queue is full.
+    #[display("full")]
     Full,
     /// The link is down and its backlog is full.
+    #[display("unlinked")]
     Unlinked,
     /// The envelope exceeds the maximum frame size.
+    #[display("too_long")]
     TooLong,
     /// The destination node is not a peer.
+    #[display("unknown_node")]
     UnknownNode,
     /// The destination actor does not exist on this node.
+    #[display("unknown_actor")]
     UnknownActor,
     /// The message could not be decoded.
+    #[display("unreadable")]
     Unreadable,
     /// The sender's name does not belong to the sending node.
+    #[display("foreign_sender")]
     ForeignSender,
     /// Fault: the link is cut.
+    #[display("cut")]
     Cut,
     /// Fault: the receiver is deaf.
+    #[display("deaf")]
     Deaf,
     /// Fault: the envelope was dropped at random.
+    #[display("chance")]
     Random,
     /// Fault: a reply was dropped at random.
+    #[display("reply_lost")]
     ReplyLost,
     /// Fault: too many envelopes are being delayed.
+    #[display("delayed")]
     Delayed,
     /// The other node runs an older version, which has no such message.
+    #[display("too_new")]
     TooNew,
 }
 
@@ -62,26 +75,6 @@ impl DropReason {
         DropReason::Delayed,
         DropReason::TooNew,
     ];
-}
-
-impl fmt::Display for DropReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            DropReason::Full => "full",
-            DropReason::Unlinked => "unlinked",
-            DropReason::TooLong => "too_long",
-            DropReason::UnknownNode => "unknown_node",
-            DropReason::UnknownActor => "unknown_actor",
-            DropReason::Unreadable => "unreadable",
-            DropReason::ForeignSender => "foreign_sender",
-            DropReason::Cut => "cut",
-            DropReason::Deaf => "deaf",
-            DropReason::Random => "chance",
-            DropReason::ReplyLost => "reply_lost",
-            DropReason::Delayed => "delayed",
-            DropReason::TooNew => "too_new",
-        })
-    }
 }
 
 impl From<Loss> for DropReason {

@@ -7,8 +7,9 @@
 //! Heartbeats and votes therefore do not wait behind client values, and client values do not
 //! starve.
 
-use std::{fmt, io, net::SocketAddr, rc::Rc, time::Duration};
+use std::{io, net::SocketAddr, rc::Rc, time::Duration};
 
+use derive_more::{Display, From};
 use quorate_protocol::{NodeId, Protocol};
 use quorate_runtime::Rng;
 use quorate_tls::Encryption;
@@ -66,30 +67,18 @@ impl BackOff {
 }
 
 /// The reason why dialling failed.
+#[derive(Display, From)]
 enum DialError {
+    #[from]
     Unreachable(io::Error),
+    #[display("no handshake within {_0:?}")]
     TimedOut(Duration),
     /// The peer refused this node.
+    #[display("it refuses: {_0}")]
     Refused(String),
     /// This node refused the peer.
+    #[display("refused here: {_0}")]
     Refusal(Refusal),
-}
-
-impl From<io::Error> for DialError {
-    fn from(error: io::Error) -> Self {
-        DialError::Unreachable(error)
-    }
-}
-
-impl fmt::Display for DialError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DialError::Unreachable(error) => write!(f, "{error}"),
-            DialError::TimedOut(after) => write!(f, "no handshake within {after:?}"),
-            DialError::Refused(reason) => write!(f, "it refuses: {reason}"),
-            DialError::Refusal(refusal) => write!(f, "refused here: {refusal}"),
-        }
-    }
 }
 
 /// Maintains the link to a peer: reconnects as needed and writes the queued envelopes.

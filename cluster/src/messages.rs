@@ -2,21 +2,25 @@
 
 use std::fmt;
 
+use derive_more::{Display, From};
 use quorate_protocol::{Member, NodeId};
 use quorate_runtime::{Envelope, Message as RuntimeMessage};
 
 use crate::faults::Faults;
 
 /// A message to the cluster actor.
-#[derive(Debug)]
+#[derive(Debug, From)]
 pub enum Message {
     /// From any local actor: sends an envelope. Delivery is not guaranteed.
+    #[from]
     Send(Envelope),
     /// From the files actor: the pins passed to `save_pins` are durable.
+    #[from]
     PinsSaved(Vec<Member>),
     /// From the node: adds or updates these peers. Other peers are unchanged.
     Peers(Vec<Peer>),
     /// From an operator or a test: replaces the injected faults.
+    #[from]
     SetFaults(Faults),
     /// From a task of this actor: a handshake is complete.
     Connected(LinkEvent),
@@ -114,39 +118,14 @@ impl fmt::Display for Message {
     }
 }
 
-impl From<Envelope> for Message {
-    fn from(envelope: Envelope) -> Message {
-        Message::Send(envelope)
-    }
-}
-
-impl From<Vec<Member>> for Message {
-    fn from(saved: Vec<Member>) -> Message {
-        Message::PinsSaved(saved)
-    }
-}
-
-impl From<Faults> for Message {
-    fn from(faults: Faults) -> Message {
-        Message::SetFaults(faults)
-    }
-}
-
 /// A change in a peer's connectivity. The same event is never sent twice in a row.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum PeerEvent {
     /// Both directions are connected, and no fault cuts either. Until `Down`, messages are likely to arrive.
+    #[display("Up {_0}")]
     Up(NodeId),
     /// A connection in either direction was reset, replaced or cut by a fault, or the local cluster
     /// actor restarted. In-flight messages may be lost.
+    #[display("Down {_0}")]
     Down(NodeId),
-}
-
-impl fmt::Display for PeerEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PeerEvent::Up(node) => write!(f, "Up {node}"),
-            PeerEvent::Down(node) => write!(f, "Down {node}"),
-        }
-    }
 }

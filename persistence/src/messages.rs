@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use derive_more::Display;
 use quorate_protocol::{
     GroupId, Name,
     cold::{Hole, UnexpectedHole},
@@ -15,9 +16,11 @@ use quorate_runtime::Sender;
 use crate::{files::Stamp, images::Image};
 
 /// A message to the journal actor. Each group has its own journal.
+#[derive(Display)]
 pub enum JournalMessage {
     /// From a group's acceptor at startup: read all records. Reply: [`JournalEvent::Recovered`].
     /// The sender also receives all later durability events.
+    #[display("Open {group}")]
     Open {
         /// The group that owns the journal.
         group: GroupId,
@@ -25,6 +28,7 @@ pub enum JournalMessage {
         reply: Sender<JournalEvent>,
     },
     /// Make these records durable. Reply: [`JournalEvent::Durable`].
+    #[display("Append {group} #{number} {} records", records.len())]
     Append {
         /// The group that owns the journal.
         group: GroupId,
@@ -36,6 +40,7 @@ pub enum JournalMessage {
         hard_state: Bytes,
     },
     /// Allow records for slots below `below` to be dropped.
+    #[display("Trim {group} below={below}")]
     Trim {
         /// The group that owns the journal.
         group: GroupId,
@@ -45,6 +50,7 @@ pub enum JournalMessage {
     /// From the node, after it has stopped a replica for good: durably forget the group's records
     /// and subscribers, and free the space. A later `Open` finds the journal empty. The message may
     /// be repeated, and must be repeated if a crash came before the reply.
+    #[display("Discard {group}")]
     Discard {
         /// The group that owns the journal.
         group: GroupId,
@@ -56,6 +62,7 @@ pub enum JournalMessage {
     /// longer run this node, so its groups may use the shared journal.
     Share,
     /// From a group's wiring: report free space to its rsm, across restarts of either actor.
+    #[display("Watch {group}")]
     Watch {
         /// The group that owns the journal.
         group: GroupId,
@@ -64,6 +71,7 @@ pub enum JournalMessage {
     },
     /// From the monitor: measure the free disk space. [`crate::JournalSubscribers::free_bytes`] is
     /// updated before the reply.
+    #[display("Look")]
     Look {
         /// Receives the reply.
         reply: Sender<()>,
@@ -79,22 +87,6 @@ pub struct ReuseSegments;
 impl quorate_runtime::AsideTo<JournalMessage> for ReuseSegments {}
 
 quorate_runtime::kinds!(JournalMessage { Open, Append, Trim, Discard, Share, Watch, Look });
-
-impl fmt::Display for JournalMessage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JournalMessage::Open { group, .. } => write!(f, "Open {group}"),
-            JournalMessage::Append { group, number, records, .. } => {
-                write!(f, "Append {group} #{number} {} records", records.len())
-            }
-            JournalMessage::Trim { group, below } => write!(f, "Trim {group} below={below}"),
-            JournalMessage::Discard { group, .. } => write!(f, "Discard {group}"),
-            JournalMessage::Share => f.write_str("Share"),
-            JournalMessage::Watch { group, .. } => write!(f, "Watch {group}"),
-            JournalMessage::Look { .. } => f.write_str("Look"),
-        }
-    }
-}
 
 /// An event that the journal actor sends to a group's acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

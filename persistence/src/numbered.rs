@@ -1,18 +1,20 @@
 //! The names of checkpoints and their images.
 
-use std::{
-    fmt,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
+
+use derive_more::Display;
 
 /// A parsed file name in a checkpoint directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum Numbered {
     /// A complete checkpoint at this index.
+    #[display("checkpoint-{_0}")]
     Checkpoint(u64),
     /// A checkpoint being received from another node.
+    #[display("incoming-{_0}")]
     Incoming(u64),
     /// An image: a part of the state as of the entry that last changed it.
+    #[display("image-{part}-{index}")]
     Image {
         /// The part number.
         part: u32,
@@ -20,23 +22,13 @@ pub enum Numbered {
         index: u64,
     },
     /// An image being received from another node.
+    #[display("incoming-image-{part}-{index}")]
     IncomingImage {
         /// The part number.
         part: u32,
         /// The index of that entry.
         index: u64,
     },
-}
-
-impl fmt::Display for Numbered {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Numbered::Checkpoint(index) => write!(f, "checkpoint-{index}"),
-            Numbered::Incoming(index) => write!(f, "incoming-{index}"),
-            Numbered::Image { part, index } => write!(f, "image-{part}-{index}"),
-            Numbered::IncomingImage { part, index } => write!(f, "incoming-image-{part}-{index}"),
-        }
-    }
 }
 
 impl Numbered {

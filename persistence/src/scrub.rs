@@ -5,10 +5,10 @@
 //! checked whenever the journal is opened.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use derive_more::Display;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_runtime::Sender;
 
@@ -22,7 +22,8 @@ use crate::layout::{DataDir, Numbered};
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 /// A report of a damaged file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{} is damaged at offset {offset}: {what}", path.display())]
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
@@ -30,13 +31,6 @@ pub struct Damage {
     pub offset: u64,
     /// A description of the damage.
     pub what: String,
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Damage { path, offset, what } = self;
-        write!(f, "{} is damaged at offset {offset}: {what}", path.display())
-    }
 }
 
 /// What to scrub, how fast, and where to report damage.

@@ -1,29 +1,22 @@
 //! A core whose records are kept in the journal.
 
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{Core, Message, Out};
 
 /// A notification from the journal to a core's actor.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Durability {
     /// All durable, untrimmed records, encoded and in order.
+    #[display("Recovered {} records", _0.len())]
     Recovered(Vec<Bytes>),
     /// All appends through this number are durable.
+    #[display("Durable {_0}")]
     Durable(u64),
     /// The journal restarted. Appends that were not reported durable are lost.
     Lost,
-}
-
-impl std::fmt::Display for Durability {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Durability::Recovered(records) => write!(f, "Recovered {} records", records.len()),
-            Durability::Durable(number) => write!(f, "Durable {number}"),
-            Durability::Lost => f.write_str("Lost"),
-        }
-    }
 }
 
 /// A core whose records are kept in a journal.

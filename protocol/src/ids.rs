@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A node's number and generation. The lower 16 bits hold the number, from 1 to 65535; 0 means no
@@ -99,43 +100,52 @@ impl Fenced {
 /// A replica group's number, from 1. Group 0 is the shardmaster's and owns no shards. In an actor's
 /// name, 0 marks a node-wide actor. As a shard's owner, it means unassigned.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
+#[display("g{_0}")]
 pub struct GroupId(pub u32);
-
-impl fmt::Display for GroupId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "g{}", self.0)
-    }
-}
 
 /// A random id that is generated when a data directory is first used, and stored in it. A node that
 /// loses its disk returns with a new incarnation (docs/internals/decisions.md, members).
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
+#[display("{_0:016x}")]
 pub struct Incarnation(pub u64);
-
-impl fmt::Display for Incarnation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// A group member: one incarnation of a node. Promises and votes belong to a member, never to a
 /// node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{node}@{incarnation}")]
 pub struct Member {
     /// The node.
     pub node: NodeId,
     /// The id of the node's data directory.
     pub incarnation: Incarnation,
-}
-
-impl fmt::Display for Member {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.node, self.incarnation)
-    }
 }
 
 #[cfg(test)]

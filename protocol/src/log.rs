@@ -19,16 +19,26 @@
 //! An engine never inspects a command. After a crash or a leader change, it may choose one proposal
 //! in two slots. The rsm detects the duplicate by its id.
 
-use std::fmt;
-
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Change, Configuration, NodeId};
 
 /// A log index. Indexes have no gaps, and the first command is at 1 or later.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
 pub struct Index(pub u64);
 
@@ -39,15 +49,10 @@ impl Index {
     }
 }
 
-impl fmt::Display for Index {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// The end of a log prefix, with the metadata that an engine needs to resume there. Every snapshot
 /// includes one. Only engines read fields other than `index`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{index}@{log_index}t{term}")]
 pub struct Position {
     /// The last index of the prefix; 0 for none.
     pub index: Index,
@@ -61,15 +66,12 @@ pub struct Position {
     pub configuration: Configuration,
 }
 
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}t{}", self.index, self.log_index, self.term)
-    }
-}
-
 /// Identifies a proposal or a read barrier. It is never reused, because an rsm picks a random
 /// epoch when it starts proposing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{node}.{:04x}.{seq}", self.life & 0xffff)]
 pub struct ProposalId {
     /// The originating node.
     pub node: NodeId,
@@ -77,12 +79,6 @@ pub struct ProposalId {
     pub life: u64,
     /// The sequence number within that epoch, from 1.
     pub seq: u64,
-}
-
-impl fmt::Display for ProposalId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:04x}.{}", self.node, self.life & 0xffff, self.seq)
-    }
 }
 
 /// A command and its identity.
@@ -112,7 +108,8 @@ impl Proposal {
 /// The consensus state of one survivor among three voters. The node that replaces the lost voter
 /// relays it to the other survivor. Every majority needs both survivors, so a survivor that holds
 /// the other's state may continue alone. Only engines read `known`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{by} without {lost}")]
 pub struct Testimony {
     /// The author.
     pub by: NodeId,
@@ -141,12 +138,6 @@ pub struct UnreadableTestimony {
     by: NodeId,
     lost: NodeId,
     error: crate::Unreadable,
-}
-
-impl fmt::Display for Testimony {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} without {}", self.by, self.lost)
-    }
 }
 
 /// A request from an rsm to its engine.

@@ -4,8 +4,7 @@
 //! newest protocol that both ends support. Each group separately agrees on the commands that its
 //! log may hold: see [`FeatureLevel`].
 
-use std::fmt;
-
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// The version of the protocol between nodes.
@@ -28,7 +27,7 @@ use serde::{Deserialize, Serialize};
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 /// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
 
@@ -59,12 +58,6 @@ impl Protocol {
     pub const NEWS: Protocol = Protocol(21);
 }
 
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// Determines which commands a group's log may hold, and how they are applied.
 ///
 /// A group starts at level 0. A log entry raises the level once all members support it. Older
@@ -83,7 +76,18 @@ impl fmt::Display for Protocol {
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
 #[serde(transparent)]
 pub struct FeatureLevel(pub u32);
@@ -109,11 +113,5 @@ impl FeatureLevel {
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {
         *self == FeatureLevel::FIRST
-    }
-}
-
-impl fmt::Display for FeatureLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }

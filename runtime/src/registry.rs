@@ -12,6 +12,7 @@ use std::{
 };
 
 use actix::Recipient;
+use derive_more::Display;
 use quorate_protocol::{GroupId, Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -56,18 +57,13 @@ impl Default for Limits {
 }
 
 /// An error that stops the node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Display)]
+#[display("{actor}: {reason}")]
 pub struct Fatal {
     /// The actor that reported the error.
     pub actor: Name,
     /// What happened and what to do next.
     pub reason: String,
-}
-
-impl fmt::Display for Fatal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.actor, self.reason)
-    }
 }
 
 /// Observes every handled message, every core after each step, and every message that a core sends.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use derive_more::{Display, From};
 use quorate_protocol::{Durability, Fenced, Member, NodeId, Protocol, log::Proposal};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,9 @@ impl fmt::Display for Ballot {
 }
 
 /// A position in the log, or an instance of the labs' library.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display,
+)]
 pub struct Slot(pub u64);
 
 impl Slot {
@@ -47,26 +50,16 @@ impl Slot {
     }
 }
 
-impl fmt::Display for Slot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// Number of an Accept message within its ballot, from 1. One round carries any number of slots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display,
+)]
 pub struct Round(pub u64);
 
 impl Round {
     /// The round after this one.
     pub fn next(self) -> Round {
         Round(self.0 + 1)
-    }
-}
-
-impl fmt::Display for Round {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 
@@ -98,7 +91,7 @@ pub struct Vote {
 }
 
 /// A message to an acceptor.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
 pub enum Message {
     /// Phase 1a. Asks the acceptor to ignore lower ballots in every slot, and to return its votes
     /// starting at `from`.
@@ -165,6 +158,7 @@ pub enum Message {
     },
     /// A durability event from the journal.
     #[serde(skip)]
+    #[from]
     Journal(Durability),
 }
 
@@ -257,9 +251,10 @@ pub struct VoterState {
 }
 
 /// An acceptor's report to the local learner.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Report {
     /// The acceptor voted for these entries, and the votes are durable.
+    #[display("Voted {ballot} r{round} slots={}", Slots(entries))]
     Voted {
         /// The ballot of the votes.
         ballot: Ballot,
@@ -271,6 +266,7 @@ pub enum Report {
         progress: Progress,
     },
     /// All votes, in reply to the learner's Recall at startup.
+    #[display("Recalled votes={} forgotten={forgotten}", votes.len())]
     Recalled {
         /// The retained votes.
         votes: Vec<(Slot, Vote)>,
@@ -349,12 +345,6 @@ quorate_protocol::kinds!(Message {
     Testify,
     Journal,
 });
-
-impl From<Durability> for Message {
-    fn from(event: Durability) -> Self {
-        Message::Journal(event)
-    }
-}
 
 impl quorate_protocol::WireMessage for Message {
     fn class(&self) -> quorate_protocol::Class {
@@ -446,19 +436,6 @@ impl fmt::Display for Answer {
             Answer::Counted { ballot, time_ms } => write!(f, "Counted {ballot} ms={time_ms}"),
             Answer::Testified { lost, known } => {
                 write!(f, "Testified lost={lost} promised={}", known.promised)
-            }
-        }
-    }
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Report::Voted { ballot, round, entries, .. } => {
-                write!(f, "Voted {ballot} r{round} slots={}", Slots(entries))
-            }
-            Report::Recalled { votes, forgotten, .. } => {
-                write!(f, "Recalled votes={} forgotten={forgotten}", votes.len())
             }
         }
     }

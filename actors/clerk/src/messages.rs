@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
+use derive_more::{Display, From};
 use quorate_kvserver::{Holdings, Message as ToServer, Op, Reply, Served};
 use quorate_protocol::{
     GroupId, NodeId,
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// A message to a clerk. `U` is the address of a user, and `A` that of an administrator. The core
 /// only stores and compares addresses.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, From)]
 pub enum Inbound<U, A> {
     /// From a user: execute these operations.
     #[serde(skip)]
@@ -32,8 +33,10 @@ pub enum Inbound<U, A> {
         reply: A,
     },
     /// From a kvserver.
+    #[from]
     Served(Served),
     /// From a shardmaster.
+    #[from]
     Notice(Notice),
     /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
@@ -77,12 +80,6 @@ pub type Stream = u64;
 /// its neighbours. Set it only when all groups have feature level 5.
 pub const MAY_BUNDLE: Stream = 1 << 63;
 
-impl<U, A> From<Notice> for Inbound<U, A> {
-    fn from(notice: Notice) -> Self {
-        Inbound::Notice(notice)
-    }
-}
-
 /// Outcomes, each with the token of its operation.
 pub type Outcomes = Vec<(u64, Outcome)>;
 
@@ -105,12 +102,6 @@ pub enum Outbound<U, A> {
     CallOutcomes(A, CallOutcomes),
     /// To the node: a new configuration.
     Configuration(Arc<Configuration>),
-}
-
-impl<U, A> From<Served> for Inbound<U, A> {
-    fn from(served: Served) -> Self {
-        Inbound::Served(served)
-    }
 }
 
 impl<U, A> fmt::Display for Inbound<U, A> {
@@ -173,41 +164,34 @@ pub enum Outcome<R = Reply> {
 }
 
 /// Why an operation was certainly not executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Refusal {
     /// Too many operations are under way at this node.
+    #[display("too many operations under way")]
     Busy,
     /// No majority could be reached.
+    #[display("no majority of replicas could be reached")]
     NoQuorum,
     /// The node is stopping, or has not recovered yet.
+    #[display("the node is not ready")]
     NotReady,
     /// The shard is on its way between two groups.
+    #[display("the shard is on its way to another group")]
     Moving,
     /// The disks of a majority of the key's nodes are full.
+    #[display("the disks of a majority of nodes are full, so they take reads only")]
     DiskFull,
     /// A key or a value is longer than the bounds allow.
+    #[display("a key or value is too long")]
     TooLong,
     /// The clerk has no session, so the operation could execute twice.
+    #[display(
+        "a client without a session may only read, and put at a version; use one with a session"
+    )]
     NeedsSession,
     /// Other operations held its keys for too long, or a group with one of them did not answer.
+    #[display("a key is held by other commands, or its group does not answer")]
     KeysUnavailable,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Refusal::Busy => "too many operations under way",
-            Refusal::NoQuorum => "no majority of replicas could be reached",
-            Refusal::NotReady => "the node is not ready",
-            Refusal::Moving => "the shard is on its way to another group",
-            Refusal::DiskFull => "the disks of a majority of nodes are full, so they take reads only",
-            Refusal::KeysUnavailable => "a key is held by other commands, or its group does not answer",
-            Refusal::TooLong => "a key or value is too long",
-            Refusal::NeedsSession => {
-                "a client without a session may only read, and put at a version; use one with a session"
-            }
-        })
-    }
 }
 
 impl<U, A> Inbound<U, A> {

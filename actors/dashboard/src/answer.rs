@@ -1,17 +1,17 @@
 //! JSON responses and error responses.
 
-use std::fmt;
-
 use actix_web::{
     HttpResponse, ResponseError,
     http::{StatusCode, header},
 };
+use derive_more::Display;
 use serde::Serialize;
 
 pub(crate) type Answer = Result<HttpResponse, Refusal>;
 
 /// An error response: what went wrong, and what to do next.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{text}")]
 pub(crate) struct Refusal {
     status: StatusCode,
     text: String,
@@ -27,12 +27,6 @@ impl Refusal {
     /// Adds a list of valid alternatives under `key`.
     pub(crate) fn instead(self, key: &'static str, list: Vec<String>) -> Self {
         Refusal { instead: Some((key, list)), ..self }
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
     }
 }
 

@@ -1,31 +1,24 @@
 //! Queries an actor on behalf of all HTTP requests, one query at a time and with a timeout.
 
 use std::{
-    fmt,
     sync::{Arc, Mutex, MutexGuard, Weak},
     time::Duration,
 };
 
+use derive_more::Display;
 use quorate_protocol::Name;
 use quorate_runtime::Sender;
 use tokio::{sync::oneshot, time::timeout};
 
 /// Why a query failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub(crate) enum NoAnswer {
     /// The actor did not reply within this timeout.
+    #[display("has not answered within {_0:?}")]
     Timeout(Duration),
     /// The query was lost because the actor restarted or stopped.
+    #[display("dropped the request because it restarted or stopped")]
     Lost,
-}
-
-impl fmt::Display for NoAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NoAnswer::Timeout(limit) => write!(f, "has not answered within {limit:?}"),
-            NoAnswer::Lost => f.write_str("dropped the request because it restarted or stopped"),
-        }
-    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,7 +1,6 @@
 //! Messages between monitors, and the node reports that they carry. Plain data.
 
-use std::fmt;
-
+use derive_more::{Display, From};
 use quorate_protocol::{NodeId, Protocol};
 use quorate_runtime::{Class, Sender, WireMessage};
 use serde::{Deserialize, Serialize};
@@ -10,17 +9,21 @@ use serde::{Deserialize, Serialize};
 pub(crate) const MONITORS: Protocol = Protocol(8);
 
 /// A message to the monitor of a node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, Display, From)]
 pub enum Message {
     /// From any node's monitor: requests this node's report.
     Ask,
     /// The answer to Ask.
+    #[display("Told")]
     Told(Figures),
     /// From this node: the measurements for the reply to Ask.
     #[serde(skip)]
+    #[display("Measured")]
     Measured(Figures),
     /// From the debug endpoints: requests the state of all nodes. At most one is in flight.
     #[serde(skip)]
+    #[display("Look")]
+    #[from]
     Look(Sender<Vec<NodeView>>),
 }
 
@@ -36,23 +39,6 @@ impl WireMessage for Message {
 
     fn protocol(&self) -> Protocol {
         MONITORS
-    }
-}
-
-impl From<Sender<Vec<NodeView>>> for Message {
-    fn from(reply: Sender<Vec<NodeView>>) -> Message {
-        Message::Look(reply)
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Ask => f.write_str("Ask"),
-            Message::Told(_) => f.write_str("Told"),
-            Message::Measured(_) => f.write_str("Measured"),
-            Message::Look(_) => f.write_str("Look"),
-        }
     }
 }
 

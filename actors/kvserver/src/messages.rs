@@ -1,8 +1,9 @@
 //! The replies of the key/value state machine.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use derive_more::Display;
 use quorate_protocol::{FeatureLevel, GroupId};
 use quorate_rsm::ASKS_SIZE;
 use serde::{Deserialize, Serialize};
@@ -117,40 +118,52 @@ impl Reply {
 }
 
 /// Why an operation had no effect. All replicas return the same error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum KvError {
     /// ErrNoKey: a versioned Put with a version above 0 found no key.
+    #[display("ErrNoKey")]
     NoKey,
     /// ErrVersion: a versioned Put found a different version.
+    #[display("ErrVersion stored={stored}")]
     Version {
         /// The version that is stored.
         stored: Version,
     },
     /// The stored value is not a decimal integer of 64 bits.
+    #[display("the value is not an integer")]
     NotAnInteger,
     /// The key holds no string. Needs feature level 1.
+    #[display("the key holds no string")]
     WrongType,
     /// The sum does not fit 64 bits.
+    #[display("the sum does not fit 64 bits")]
     Overflow,
     /// The value would become longer than [`VALUE_BYTES_MAX`].
+    #[display("the value would exceed {VALUE_BYTES_MAX} bytes")]
     TooLong,
     /// The store exceeds its memory limit and cannot evict any key. Requires feature level 1.
+    #[display("the store holds more than maxmemory")]
     OutOfMemory,
     /// The keys span shards, and not all groups have the feature level [`Op::LOANS`](crate::Op::LOANS). A change of
     /// functions, users or settings needs [`FeatureLevel::ONE_STORE`].
+    #[display("the keys are of several shards")]
     CrossShard,
     /// The group has a lower feature level than the operation needs: not all its members support it yet.
+    #[display("feature level {needed} is needed")]
     FeatureLevel {
         /// The level that is needed.
         needed: FeatureLevel,
     },
     /// An [`Op::Once`](crate::Op::Once) is already settled: it took effect or never will. Its reply was discarded
     /// because it was too long or the client has sent a later operation.
+    #[display("settled before, and the answer is not kept")]
     AnswerNotKept,
     /// The group has reached its maximum number of client sessions.
+    #[display("too many sessions")]
     TooManySessions,
     /// ErrWrongGroup: the group does not serve the shard at this log index. The operation had no
     /// effect and may be retried with the same serial.
+    #[display("ErrWrongGroup ask={ask} configuration={number}")]
     WrongGroup {
         /// The group that may serve it; group 0 if unknown.
         ask: GroupId,
@@ -158,32 +171,11 @@ pub enum KvError {
         number: u64,
     },
     /// The operation did not get its keys in time. Requires [`Op::LOANS`](crate::Op::LOANS).
+    #[display("the keys were not available in time")]
     Unavailable,
     /// The operation would move more between groups than fits one message. Requires [`Op::LOANS`](crate::Op::LOANS).
+    #[display("too much data is in other groups")]
     TooMuchToBorrow,
-}
-
-impl fmt::Display for KvError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KvError::NoKey => write!(f, "ErrNoKey"),
-            KvError::Version { stored } => write!(f, "ErrVersion stored={stored}"),
-            KvError::NotAnInteger => write!(f, "the value is not an integer"),
-            KvError::WrongType => write!(f, "the key holds no string"),
-            KvError::OutOfMemory => write!(f, "the store holds more than maxmemory"),
-            KvError::Overflow => write!(f, "the sum does not fit 64 bits"),
-            KvError::CrossShard => write!(f, "the keys are of several shards"),
-            KvError::WrongGroup { ask, number } => {
-                write!(f, "ErrWrongGroup ask={ask} configuration={number}")
-            }
-            KvError::FeatureLevel { needed } => write!(f, "feature level {needed} is needed"),
-            KvError::TooLong => write!(f, "the value would exceed {VALUE_BYTES_MAX} bytes"),
-            KvError::AnswerNotKept => write!(f, "settled before, and the answer is not kept"),
-            KvError::TooManySessions => write!(f, "too many sessions"),
-            KvError::Unavailable => write!(f, "the keys were not available in time"),
-            KvError::TooMuchToBorrow => write!(f, "too much data is in other groups"),
-        }
-    }
 }
 
 impl KvError {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use derive_more::{Display, From};
 use quorate_acceptor::{Ballot, Entry, Progress, Report, Slot, show_slots};
 use quorate_protocol::{
     NodeId,
@@ -10,10 +11,11 @@ use quorate_protocol::{
 use serde::{Deserialize, Serialize};
 
 /// A message to a learner.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From)]
 pub enum Message {
     /// From the acceptor of this node: a vote was cast.
     #[serde(skip)]
+    #[from]
     Report(Report),
     /// An unsolicited progress report from the leader. The learner acknowledges it with
     /// [`Notice::Known`].
@@ -84,6 +86,7 @@ pub enum Message {
     AskDecided,
     /// From the rsm of this node.
     #[serde(skip)]
+    #[from]
     Log(Request),
     /// From the labs' library.
     #[serde(skip)]
@@ -134,22 +137,11 @@ impl quorate_protocol::WireMessage for Message {
     }
 }
 
-impl From<Report> for Message {
-    fn from(report: Report) -> Self {
-        Message::Report(report)
-    }
-}
-
-impl From<Request> for Message {
-    fn from(request: Request) -> Self {
-        Message::Log(request)
-    }
-}
-
 /// A learner's notice to a proposer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Notice {
     /// Acknowledges an Announce.
+    #[display("Known {ballot} r{}", progress.through)]
     Known {
         /// The announced ballot.
         ballot: Ballot,
@@ -158,6 +150,7 @@ pub enum Notice {
     },
     /// To the local proposer: these slots are now known to be chosen.
     #[serde(skip)]
+    #[display("Decided {} slots below={below}", slots.len())]
     Decided {
         /// Each slot and the id of its proposal; `None` for a no-op.
         slots: Vec<(Slot, Option<ProposalId>)>,
@@ -169,6 +162,7 @@ pub enum Notice {
     /// To the local proposer: the latest position whose configuration is known. Sent whenever more
     /// than its index changes.
     #[serde(skip)]
+    #[display("Members {} @{_0}", _0.configuration)]
     Members(Position),
     /// To the local proposer: the learner has started and knows only its acceptor's state. A leader
     /// replies with its progress, which it otherwise sends only to other nodes.
@@ -177,6 +171,7 @@ pub enum Notice {
     /// To the local proposer: a slot is chosen, but no learner knows its value. It must be proposed
     /// again.
     #[serde(skip)]
+    #[display("Missing from={from}")]
     Missing {
         /// The first such slot.
         from: Slot,
@@ -189,9 +184,11 @@ pub enum Notice {
     Gap,
     /// To the local proposer: the learner has seen this ballot in use.
     #[serde(skip)]
+    #[display("Ballot {_0}")]
     Ballot(Ballot),
     /// To the local proposer: earlier slots are forgotten and need no more proposals.
     #[serde(skip)]
+    #[display("Forgotten below={below}")]
     Forgotten {
         /// First slot that is kept.
         below: Slot,
@@ -245,25 +242,6 @@ impl fmt::Display for Message {
             }
             Message::Log(_) => f.write_str("Log"),
             Message::Library(Library::Done(slot)) => write!(f, "LibraryDone {slot}"),
-        }
-    }
-}
-
-impl fmt::Display for Notice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Notice::Known { ballot, progress } => write!(f, "Known {ballot} r{}", progress.through),
-            Notice::Decided { slots, below, .. } => {
-                write!(f, "Decided {} slots below={below}", slots.len())
-            }
-            Notice::Members(position) => {
-                write!(f, "Members {} @{position}", position.configuration)
-            }
-            Notice::Missing { from, .. } => write!(f, "Missing from={from}"),
-            Notice::Gap => f.write_str("Gap"),
-            Notice::Recalled => f.write_str("Recalled"),
-            Notice::Ballot(ballot) => write!(f, "Ballot {ballot}"),
-            Notice::Forgotten { below } => write!(f, "Forgotten below={below}"),
         }
     }
 }

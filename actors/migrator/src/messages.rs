@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
+use derive_more::From;
 use quorate_kvserver::{Cursor, Reply};
 use quorate_protocol::Protocol;
 use quorate_rsm::{Answers, StateChanged};
@@ -17,10 +18,11 @@ use serde::{Deserialize, Serialize};
 pub const TAKES_ROUNDS: u64 = 1 << 63;
 
 /// A message to a migrator.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, From)]
 pub enum Message {
     /// From the rsm: the applied state or the leader has changed.
     #[serde(skip)]
+    #[from]
     Stirred(StateChanged),
     /// From the rsm: replies to queries on the locally applied state.
     #[serde(skip)]
@@ -93,12 +95,6 @@ impl quorate_protocol::WireMessage for Message {
             Message::Pull { after: Cursor::Round { .. }, .. } => Protocol::GROWTH,
             _ => Protocol::OLDEST,
         }
-    }
-}
-
-impl From<StateChanged> for Message {
-    fn from(notice: StateChanged) -> Self {
-        Message::Stirred(notice)
     }
 }
 

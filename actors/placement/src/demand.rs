@@ -3,8 +3,7 @@
 //! Every further group divides the batches, and makes commands on several keys dearer. So a store stays in one shard until it
 //! outgrows a group.
 
-use std::fmt;
-
+use derive_more::Display;
 use quorate_shardmaster::Configuration;
 
 use crate::{core::Config, memory::Memory, overview::Overview};
@@ -21,25 +20,18 @@ const BUSY_PERCENT: u8 = 50;
 const TIED_PART: u64 = 8;
 
 /// Why one group is not enough.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub(crate) enum Demand {
+    #[display("an operator has asked for groups")]
     Operator,
+    #[display("the keys take a quarter of a node's memory")]
     Memory,
+    #[display("a disk has little room left")]
     Disk,
+    #[display("the keys take 4 GiB")]
     Size,
+    #[display("one group is busy with commands that several could share")]
     Load,
-}
-
-impl fmt::Display for Demand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Demand::Operator => "an operator has asked for groups",
-            Demand::Memory => "the keys take a quarter of a node's memory",
-            Demand::Disk => "a disk has little room left",
-            Demand::Size => "the keys take 4 GiB",
-            Demand::Load => "one group is busy with commands that several could share",
-        })
-    }
 }
 
 impl Config {

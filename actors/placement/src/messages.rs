@@ -2,10 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     sync::Arc,
 };
 
+use derive_more::Display;
 use quorate_protocol::{
     Class, Configuration as Members, Division, FeatureLevel, GroupId, NodeId, Protocol,
     WireMessage,
@@ -16,15 +16,18 @@ use quorate_shardmaster::{Command, Configuration, Plan, ShardId, Site};
 use serde::{Deserialize, Serialize};
 
 /// A message to the placement actor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, Display)]
 pub enum Message {
     /// From another node's placement actor, at least once a second.
+    #[display("Report plan={}", _0.plan)]
     Report(Arc<Report>),
     /// From the node: it has recorded the switch to sharding, which starts automatic placement.
     #[serde(skip)]
+    #[display("Divided {}", _0.members())]
     Divided(Division),
     /// From the node: the answer to [`Outbound::Survey`].
     #[serde(skip)]
+    #[display("Surveyed plan={}", _0.plan.number)]
     Surveyed(Box<Survey>),
     /// From the node: the plan may have changed.
     #[serde(skip)]
@@ -44,17 +47,6 @@ impl WireMessage for Message {
 
     fn protocol(&self) -> Protocol {
         Protocol::GROWTH
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Report(report) => write!(f, "Report plan={}", report.plan),
-            Message::Divided(division) => write!(f, "Divided {}", division.members()),
-            Message::Surveyed(survey) => write!(f, "Surveyed plan={}", survey.plan.number),
-            Message::Revised => f.write_str("Revised"),
-        }
     }
 }
 

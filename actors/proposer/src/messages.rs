@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use derive_more::From;
 use quorate_acceptor::{Answer, Ballot, Progress, Slot};
 use quorate_learner::Notice;
 use quorate_protocol::{
@@ -31,14 +32,17 @@ impl Sendable for PendingProposal {
 }
 
 /// A message to a proposer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
 pub enum Message {
     /// A reply from an acceptor.
+    #[from]
     Answer(Answer),
     /// From a learner.
+    #[from]
     Notice(Notice),
     /// From the rsm of this node.
     #[serde(skip)]
+    #[from]
     Log(Request),
     /// From the labs' library: start(seq, value).
     #[serde(skip)]
@@ -115,24 +119,6 @@ impl quorate_protocol::WireMessage for Message {
             Message::Answer(_) | Message::Barrier { .. } | Message::Redirect { .. } => true,
             _ => false,
         }
-    }
-}
-
-impl From<Answer> for Message {
-    fn from(answer: Answer) -> Self {
-        Message::Answer(answer)
-    }
-}
-
-impl From<Notice> for Message {
-    fn from(notice: Notice) -> Self {
-        Message::Notice(notice)
-    }
-}
-
-impl From<Request> for Message {
-    fn from(request: Request) -> Self {
-        Message::Log(request)
     }
 }
 

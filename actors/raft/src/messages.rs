@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use derive_more::{Display, From};
 use quorate_protocol::{
     Configuration, Durability, Fenced, NodeId,
     log::{Index, Position, Proposal, ProposalId, Request},
@@ -10,8 +11,20 @@ use serde::{Deserialize, Serialize};
 
 /// A term: a time with at most one leader. 0 before the first election.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
+#[display("t{_0}")]
 pub struct Term(pub u64);
 
 impl Term {
@@ -21,16 +34,21 @@ impl Term {
     }
 }
 
-impl fmt::Display for Term {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "t{}", self.0)
-    }
-}
-
 /// The paper's log index. It counts all entries from 1, including no-ops and configurations. The
 /// log interface's [`Index`] counts only commands.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
 pub struct LogIndex(pub u64);
 
@@ -43,12 +61,6 @@ impl LogIndex {
     /// The previous log index, saturating at 0.
     pub fn before(self) -> LogIndex {
         LogIndex(self.0.saturating_sub(1))
-    }
-}
-
-impl fmt::Display for LogIndex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 
@@ -112,7 +124,7 @@ pub struct ReplyWithRequests {
 pub type Appeal = ReplyWithRequests;
 
 /// A message to a peer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From)]
 pub enum Message {
     /// From a candidate, to gather votes (section 5.2).
     RequestVote {
@@ -207,9 +219,11 @@ pub enum Message {
     },
     /// From the rsm of this node.
     #[serde(skip)]
+    #[from]
     Log(Request),
     /// From the journal: recovered records or a durability notification.
     #[serde(skip)]
+    #[from]
     Journal(Durability),
     /// From an operator to the leader: transfer leadership to this voter (thesis, 3.10).
     #[serde(skip)]
@@ -239,13 +253,16 @@ pub struct VoterState {
 }
 
 /// A peer's role (section 5.1).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum PeerRole {
     /// Responds to leaders and candidates.
+    #[display("follower")]
     Follower,
     /// Runs a pre-vote or an election.
+    #[display("candidate")]
     Candidate,
     /// Replicates the log.
+    #[display("leader")]
     Leader,
 }
 
@@ -367,18 +384,6 @@ impl quorate_protocol::WireMessage for Message {
     }
 }
 
-impl From<Request> for Message {
-    fn from(request: Request) -> Self {
-        Message::Log(request)
-    }
-}
-
-impl From<Durability> for Message {
-    fn from(event: Durability) -> Self {
-        Message::Journal(event)
-    }
-}
-
 impl fmt::Display for Match {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -389,16 +394,6 @@ impl fmt::Display for Match {
             }
             Match::Fetching => f.write_str("fetching"),
         }
-    }
-}
-
-impl fmt::Display for PeerRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            PeerRole::Follower => "follower",
-            PeerRole::Candidate => "candidate",
-            PeerRole::Leader => "leader",
-        })
     }
 }
 

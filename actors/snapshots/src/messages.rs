@@ -3,12 +3,13 @@
 use std::fmt;
 
 use bytes::Bytes;
+use derive_more::{Display, From};
 use quorate_persistence::FileEvent;
 use quorate_protocol::{NodeId, log::Index};
 use serde::{Deserialize, Serialize};
 
 /// A message to the snapshot transfer of a group on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
 pub enum Message {
     /// From the application: fetch a checkpoint at this index or later. The reply is
     /// [`Event::Fetched`]. The request may be repeated until then.
@@ -31,6 +32,7 @@ pub enum Message {
     },
     /// From the files actor.
     #[serde(skip)]
+    #[from]
     File(FileEvent),
     /// From another node: requests a part of a checkpoint. The reply is Part or Gone.
     Ask {
@@ -103,16 +105,11 @@ impl quorate_protocol::WireMessage for Message {
     }
 }
 
-impl From<FileEvent> for Message {
-    fn from(event: FileEvent) -> Self {
-        Message::File(event)
-    }
-}
-
 /// An event for the application.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Event {
     /// A transfer has made progress.
+    #[display("Carried {index} {done} of {total}")]
     Carried {
         /// The checkpoint's index.
         index: Index,
@@ -122,14 +119,17 @@ pub enum Event {
         total: u64,
     },
     /// A checkpoint is complete and durable on this node.
+    #[display("Fetched {index}")]
     Fetched {
         /// Its index.
         index: Index,
     },
     /// Whether other nodes are fetching checkpoints from this node, or did recently. They will need
     /// the log after those checkpoints. `true` is repeated when the fetch of a newer checkpoint begins.
+    #[display("Served {_0}")]
     Served(bool),
     /// Writing to the disk failed. The transfer restarts from the beginning later.
+    #[display("Failed {why}")]
     Failed {
         /// The disk error.
         why: String,
@@ -157,17 +157,6 @@ impl fmt::Display for Message {
             }
             Message::Gone { number } => write!(f, "Gone #{}", number & 0xffff),
             Message::Done { number } => write!(f, "Done #{}", number & 0xffff),
-        }
-    }
-}
-
-impl fmt::Display for Event {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Event::Carried { index, done, total } => write!(f, "Carried {index} {done} of {total}"),
-            Event::Fetched { index } => write!(f, "Fetched {index}"),
-            Event::Served(served) => write!(f, "Served {served}"),
-            Event::Failed { why } => write!(f, "Failed {why}"),
         }
     }
 }

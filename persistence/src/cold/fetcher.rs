@@ -2,8 +2,9 @@
 //!
 //! The scanner is a second one, for the reads that would hold the first one up.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use derive_more::Display;
 use quorate_protocol::{Name, cold::MissingBlock};
 use quorate_runtime::{Actor, Context, Mailbox, Message, Node, PendingActor};
 use tokio::task::AbortHandle;
@@ -11,6 +12,8 @@ use tokio::task::AbortHandle;
 use crate::disk::Disk;
 
 /// A request to read some blocks. Dropping it answers it, so a crash of the fetcher keeps nobody waiting.
+#[derive(Display)]
+#[display("Fetch {} blocks", self.blocks.len())]
 pub(super) struct Fetch {
     blocks: Vec<MissingBlock>,
     done: Option<Box<dyn FnOnce() + Send>>,
@@ -40,12 +43,6 @@ impl Message for Fetch {
 
     fn kind(&self) -> usize {
         0
-    }
-}
-
-impl fmt::Display for Fetch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fetch {} blocks", self.blocks.len())
     }
 }
 

@@ -1,15 +1,15 @@
 //! Maps keys to the 16384 hash slots exactly as Redis Cluster does, so that cluster-aware clients
 //! agree with the store.
 
-use std::fmt;
-
+use derive_more::Display;
 use quorate_protocol::families::Families;
 
 /// The number of hash slots of Redis Cluster.
 pub const HASH_SLOT_COUNT: u16 = 16384;
 
 /// The number of a hash slot, below [`HASH_SLOT_COUNT`]. (A bare "slot" is a place in the log.)
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("h{_0}")]
 pub struct HashSlot(u16);
 
 impl HashSlot {
@@ -43,12 +43,6 @@ impl HashSlot {
     /// Returns the index into a per-slot table.
     pub(crate) fn index(self) -> usize {
         usize::from(self.0)
-    }
-}
-
-impl fmt::Display for HashSlot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "h{}", self.0)
     }
 }
 

@@ -1,8 +1,7 @@
 //! Keys, their versions and their databases.
 
-use std::fmt;
-
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// A key: any bytes, at most [`KEY_BYTES_MAX`](crate::KEY_BYTES_MAX).
@@ -11,7 +10,10 @@ pub type Key = Bytes;
 /// A key's version: 1 on creation, incremented by every change (6.5840 2026, Lab 2). An absent key
 /// has version 0. Versions are never reused: new keys start above the versions of all deleted keys
 /// in their hash slot. (Below feature level 1 they restart at 1.)
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display,
+)]
+#[display("v{_0}")]
 pub struct Version(pub u64);
 
 /// No key has a version with this bit, because replies hold versions as signed numbers.
@@ -32,12 +34,6 @@ impl Version {
     /// Returns the `lost` of an `absent_since` condition, or `None` for an ordinary version.
     pub fn as_absent_since(self) -> Option<Version> {
         self.0.checked_sub(ABSENT_SINCE).map(Version)
-    }
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "v{}", self.0)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Restores a store from the chunks of a snapshot. `snapshot.rs` describes the encoding.
 
-use std::{fmt, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use bytes::{Buf, BytesMut};
 use quorate_protocol::{
@@ -25,69 +25,54 @@ use crate::{
 };
 
 /// An error decoding a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input does not start with the magic bytes.
+    #[error("not a snapshot of the key/value machine")]
     NotASnapshot,
     /// The format is newer than [`FORMAT`].
+    #[error("snapshot format {found}, but this version reads formats 1 to {FORMAT}")]
     Format {
         /// The format in the header.
         found: u16,
     },
     /// A key length exceeds [`KEY_BYTES_MAX`].
+    #[error("a key of {len} bytes, longer than {KEY_BYTES_MAX}")]
     KeyTooLong {
         /// The declared length.
         len: u32,
     },
     /// A value length exceeds [`VALUE_BYTES_MAX`].
+    #[error("a value of {len} bytes, longer than {VALUE_BYTES_MAX}")]
     ValueTooLong {
         /// The declared length.
         len: u32,
     },
     /// A collection has invalid or misordered items.
+    #[error("a collection with invalid items")]
     Items,
     /// A key has invalid flags.
+    #[error("a key with unknown flags {found:#04x}")]
     Flags {
         /// The invalid flags.
         found: u8,
     },
     /// A present key has version 0.
+    #[error("a present key with version 0")]
     ZeroVersion,
     /// A key is out of order, or belongs to another part.
+    #[error("keys out of order")]
     OutOfOrder,
     /// The input ends early.
+    #[error("truncated: {missing} keys missing")]
     Truncated {
         /// Number of keys known to be missing.
         missing: u64,
     },
     /// Data follows the last key, or parts follow a complete snapshot.
+    #[error("bytes after the last key")]
     TrailingBytes,
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DecodeError::NotASnapshot => write!(f, "not a snapshot of the key/value machine"),
-            DecodeError::Format { found } => {
-                write!(f, "snapshot format {found}, but this version reads formats 1 to {FORMAT}")
-            }
-            DecodeError::KeyTooLong { len } => {
-                write!(f, "a key of {len} bytes, longer than {KEY_BYTES_MAX}")
-            }
-            DecodeError::ValueTooLong { len } => {
-                write!(f, "a value of {len} bytes, longer than {VALUE_BYTES_MAX}")
-            }
-            DecodeError::Items => write!(f, "a collection with invalid items"),
-            DecodeError::Flags { found } => write!(f, "a key with unknown flags {found:#04x}"),
-            DecodeError::ZeroVersion => write!(f, "a present key with version 0"),
-            DecodeError::OutOfOrder => write!(f, "keys out of order"),
-            DecodeError::Truncated { missing } => write!(f, "truncated: {missing} keys missing"),
-            DecodeError::TrailingBytes => write!(f, "bytes after the last key"),
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// The section that the decoder expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,9 +6,9 @@
 //! memoized configurations could reject a correct history, but is far less likely than a memory
 //! fault.
 
+use derive_more::Display;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::fmt;
 
 use crate::fingerprint::Print;
 use crate::operation::{Blob, History, Input, Operation, Output, ValueDisplay};
@@ -34,55 +34,39 @@ impl Default for Budget {
 }
 
 /// Why there is no verdict.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Reason {
     /// The step budget ran out.
+    #[display("the budget of steps ran out")]
     Steps,
     /// The configuration budget ran out.
+    #[display("the budget of configurations ran out")]
     Configurations,
     /// The caller stopped the check.
+    #[display("the check was stopped")]
     Stopped,
     /// Two different values have the same fingerprint.
+    #[display("two values have the same fingerprint")]
     Collision,
 }
 
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reason::Steps => write!(f, "the budget of steps ran out"),
-            Reason::Configurations => write!(f, "the budget of configurations ran out"),
-            Reason::Stopped => write!(f, "the check was stopped"),
-            Reason::Collision => write!(f, "two values have the same fingerprint"),
-        }
-    }
-}
-
 /// The result of a check.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Verdict {
     /// There is an order that explains every answer.
+    #[display("linearizable")]
     Linearizable,
     /// No such order exists. The window shows the violation.
+    #[display("violation\n{}", _0.text())]
     Violation(Window),
     /// No violation was found, and at least one key was too hard for the budget.
+    #[display("unknown: key {}: {reason}", ValueDisplay(key))]
     Unknown {
         /// The first such key.
         key: Blob,
         /// Why its check did not finish.
         reason: Reason,
     },
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Verdict::Linearizable => write!(f, "linearizable"),
-            Verdict::Violation(window) => write!(f, "violation\n{}", window.text()),
-            Verdict::Unknown { key, reason } => {
-                write!(f, "unknown: key {}: {reason}", ValueDisplay(key))
-            }
-        }
-    }
 }
 
 /// The result of checking one key.

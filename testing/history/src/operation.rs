@@ -4,27 +4,34 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
+use derive_more::Display;
+
 /// The bytes of a key or value, shared between clones.
 pub type Blob = Arc<[u8]>;
 
 /// A client's request on one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Input {
     /// Reads the value.
+    #[display("get")]
     Get,
     /// Stores a value unconditionally.
+    #[display("put {}", ValueDisplay(value))]
     Put {
         /// The value to store.
         value: Blob,
     },
     /// Appends to the value, and creates the key if it is absent.
+    #[display("append {}", ValueDisplay(value))]
     Append {
         /// The bytes to append. An empty append still counts as a change.
         value: Blob,
     },
     /// Removes the key.
+    #[display("delete")]
     Delete,
     /// The versioned Put: stores a value only at this version.
+    #[display("cas v{version} {}", ValueDisplay(value))]
     Cas {
         /// The value to store.
         value: Blob,
@@ -167,18 +174,6 @@ impl fmt::Display for ValueDisplay<'_> {
         let half = SHOWN_BYTES_MAX / 2;
         let (head, tail) = (&bytes[..half], &bytes[bytes.len() - half..]);
         write!(f, "\"{}..{}\"", head.escape_ascii(), tail.escape_ascii())
-    }
-}
-
-impl fmt::Display for Input {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Input::Get => write!(f, "get"),
-            Input::Put { value } => write!(f, "put {}", ValueDisplay(value)),
-            Input::Append { value } => write!(f, "append {}", ValueDisplay(value)),
-            Input::Delete => write!(f, "delete"),
-            Input::Cas { value, version } => write!(f, "cas v{version} {}", ValueDisplay(value)),
-        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Queries between the debug endpoints of nodes. They are encoded as JSON, so that versions may
 //! differ in their fields.
 
-use std::{collections::BTreeMap, fmt, sync::Mutex};
+use std::{collections::BTreeMap, sync::Mutex};
 
 use bytes::Bytes;
+use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol, decode};
 use quorate_runtime::{Class, DecodeError, Inbox, WireMessage};
 use serde::{Deserialize, Serialize};
@@ -18,11 +19,13 @@ use super::lock::lock;
 const QUERIES_MAX: usize = 64;
 
 /// A message between the debug endpoints of two nodes.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, Display)]
 pub(super) enum Message {
     /// A [`Query`](super::local::Query) as JSON.
+    #[display("Query {id}")]
     Query { id: u64, json: Bytes },
     /// The answer or an error text, as JSON.
+    #[display("Reply {id}")]
     Reply { id: u64, json: Bytes },
 }
 
@@ -38,15 +41,6 @@ impl WireMessage for Message {
 
     fn protocol(&self) -> Protocol {
         Protocol::INSPECTION
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Query { id, .. } => write!(f, "Query {id}"),
-            Message::Reply { id, .. } => write!(f, "Reply {id}"),
-        }
     }
 }
 

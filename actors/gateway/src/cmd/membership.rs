@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use derive_more::Display;
 use quorate_protocol::{
     Address, GroupId, Incarnation, NodeId,
     families::{Choice, Pattern},
@@ -65,29 +66,40 @@ impl fmt::Debug for ArchiveCall {
 }
 
 /// The outcome of a membership request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum MembershipOutcome {
     /// The members of each group that has a replica here.
+    #[display("members of {} groups", _0.len())]
     Members(Vec<GroupMembers>),
     /// A log index and the replica's checksum at that index; `None` if there is none yet.
+    #[display("checksum")]
     Checksum(Option<(Index, u32)>),
     /// The change was applied. Contains the new members.
+    #[display("done: {_0}")]
     Done(String),
     /// The change was already in effect.
+    #[display("already so: {_0}")]
     AlreadySo(String),
     /// The joining node's number and initial configuration (TOML).
+    #[display("joined as {_0}")]
     Joined(NodeId, String),
     /// The change was rejected for this reason and will never be applied.
+    #[display("refused: {_0}")]
     Refused(String),
     /// No majority was reachable, so the change was not proposed.
+    #[display("no quorum")]
     NoQuorum,
     /// The change may have been applied, or may be applied later.
+    #[display("unknown")]
     Unknown,
     /// The node hands over its replicas and is then removed. Contains the current members.
+    #[display("leaving {_0}")]
     Leaving(String),
     /// The placement, as JSON.
+    #[display("placement")]
     Placement(String),
     /// The store does not place its groups, or this node does not have the plan yet.
+    #[display("placement")]
     NoPlacement,
 }
 
@@ -119,23 +131,4 @@ pub struct MemberView {
     pub client: String,
     /// Whether the reporting node can reach it.
     pub reachable: bool,
-}
-
-impl fmt::Display for MembershipOutcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MembershipOutcome::Members(groups) => write!(f, "members of {} groups", groups.len()),
-            MembershipOutcome::Checksum(_) => f.write_str("checksum"),
-            MembershipOutcome::Done(members) => write!(f, "done: {members}"),
-            MembershipOutcome::AlreadySo(members) => write!(f, "already so: {members}"),
-            MembershipOutcome::Joined(node, _) => write!(f, "joined as {node}"),
-            MembershipOutcome::Refused(why) => write!(f, "refused: {why}"),
-            MembershipOutcome::Leaving(members) => write!(f, "leaving {members}"),
-            MembershipOutcome::Placement(_) | MembershipOutcome::NoPlacement => {
-                f.write_str("placement")
-            }
-            MembershipOutcome::NoQuorum => f.write_str("no quorum"),
-            MembershipOutcome::Unknown => f.write_str("unknown"),
-        }
-    }
 }

@@ -1,21 +1,15 @@
 //! The work that a connection hands to the gateway.
 
-use std::fmt;
-
+use derive_more::Display;
 use quorate_kvserver::Op;
 use quorate_shardmaster::Command;
 
 use crate::{GatewayCall, Manage};
 
 /// The ascending sequence number of a pending request within its connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("q{_0}")]
 pub struct Seq(pub u64);
-
-impl fmt::Display for Seq {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "q{}", self.0)
-    }
-}
 
 /// A request to submit to the clerk.
 #[derive(Clone, Debug, PartialEq, Eq)]

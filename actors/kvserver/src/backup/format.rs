@@ -1,9 +1,6 @@
 //! The backup file format, with a streaming encoder and decoder.
 
-use std::{
-    fmt,
-    io::{self, Read, Write},
-};
+use std::io::{self, Read, Write};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
@@ -301,18 +298,25 @@ fn is_first(extras: &PairExtras) -> bool {
 }
 
 /// An error reading a backup.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Reading the input failed.
+    #[error("it cannot be read: {0}")]
     Io(io::Error),
     /// The input does not start with the magic bytes.
+    #[error("it is not a Quorate backup")]
     NotABackup,
     /// The backup has a newer format.
+    #[error(
+        "it has backup format {found}, and this version knows formats up to {BACKUP_FORMAT}: use \
+        the newer version"
+    )]
     Newer {
         /// The format in the header.
         found: u32,
     },
     /// The backup is corrupt.
+    #[error("it is damaged at offset {offset}: {what}")]
     Damaged {
         /// Byte offset of the corrupt part.
         offset: u64,
@@ -320,25 +324,6 @@ pub enum BackupError {
         what: &'static str,
     },
 }
-
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BackupError::Io(error) => write!(f, "it cannot be read: {error}"),
-            BackupError::NotABackup => f.write_str("it is not a Quorate backup"),
-            BackupError::Newer { found } => write!(
-                f,
-                "it has backup format {found}, and this version knows formats up to {BACKUP_FORMAT}: use \
-                 the newer version"
-            ),
-            BackupError::Damaged { offset, what } => {
-                write!(f, "it is damaged at offset {offset}: {what}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for BackupError {}
 
 /// Some pairs of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

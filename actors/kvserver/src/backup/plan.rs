@@ -10,8 +10,9 @@
 //! after the backup began, and the owner had not served the shard yet. In any other case the groups
 //! are captured again.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
+use derive_more::Display;
 use quorate_shardmaster::ShardId;
 
 use super::{Heading, Held, HeldAs, Point};
@@ -62,15 +63,28 @@ impl Plan {
 }
 
 /// Why the captures do not form a consistent backup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum NoPlan {
     /// There are no captures.
+    #[display("there is no group")]
     Nothing,
     /// The captures differ in cluster or in shard count.
+    #[display(
+        "the groups belong to different clusters or have different shard counts: name \
+        the debug addresses of one cluster"
+    )]
     Unlike,
     /// The store is sharded, but no group has adopted a configuration yet.
+    #[display("no group has received a shard configuration yet")]
     Unformed,
     /// The groups are at different configurations.
+    #[display(
+        "g{} is at configuration {}, but g{} is still at {}",
+        ahead.0,
+        ahead.1,
+        behind.0,
+        behind.1
+    )]
     Apart {
         /// A lagging group and its configuration number.
         behind: (u32, u64),
@@ -78,6 +92,7 @@ pub enum NoPlan {
         ahead: (u32, u64),
     },
     /// A shard was migrating during the captures.
+    #[display("shard {shard} was migrating to g{owner}")]
     Moving {
         /// The shard id.
         shard: ShardId,
@@ -85,6 +100,10 @@ pub enum NoPlan {
         owner: u32,
     },
     /// A group was not captured.
+    #[display(
+        "shard {shard} belongs to g{owner}, and none of the contacted nodes has a replica of \
+        that group: name the debug addresses of all nodes"
+    )]
     Missing {
         /// The group.
         owner: u32,
@@ -97,32 +116,6 @@ impl NoPlan {
     /// Whether the error is transient, so that a retry may succeed.
     pub fn passes(&self) -> bool {
         matches!(self, NoPlan::Unformed | NoPlan::Apart { .. } | NoPlan::Moving { .. })
-    }
-}
-
-impl fmt::Display for NoPlan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            NoPlan::Nothing => f.write_str("there is no group"),
-            NoPlan::Unlike => f.write_str(
-                "the groups belong to different clusters or have different shard counts: name \
-                 the debug addresses of one cluster",
-            ),
-            NoPlan::Unformed => f.write_str("no group has received a shard configuration yet"),
-            NoPlan::Apart { behind, ahead } => write!(
-                f,
-                "g{} is at configuration {}, but g{} is still at {}",
-                ahead.0, ahead.1, behind.0, behind.1
-            ),
-            NoPlan::Moving { shard, owner } => {
-                write!(f, "shard {shard} was migrating to g{owner}")
-            }
-            NoPlan::Missing { owner, shard } => write!(
-                f,
-                "shard {shard} belongs to g{owner}, and none of the contacted nodes has a replica of \
-                 that group: name the debug addresses of all nodes"
-            ),
-        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Commands and replies for shard migration.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use derive_more::{Display, From};
 use quorate_protocol::families::{Families, Wishes};
 use quorate_rsm::SessionImage;
 use quorate_shardmaster::{Configuration, ShardId};
@@ -15,15 +16,19 @@ use crate::{
 };
 
 /// A command in the log of a group.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display, From)]
 pub enum Command {
     /// From a client.
+    #[display("{}", _0.kind())]
+    #[from]
     Op(Op),
     /// From a migrator: adopt the next configuration. Returns the current configuration number as
     /// [`Reply::Count`].
+    #[display("configure {}", _0.number)]
     Configure(Arc<Configuration>),
     /// From a migrator, on behalf of the new owner: stop serving a shard. Returns [`Reply::Count`]
     /// 1 if the shard is now given up, otherwise 0.
+    #[display("give-up {shard}@{number}")]
     GiveUp {
         /// The shard id.
         shard: ShardId,
@@ -32,6 +37,7 @@ pub enum Command {
     },
     /// From a migrator: the next chunk of an incoming shard. Returns [`Reply::Count`] 1 if it was
     /// accepted, otherwise 0.
+    #[display("receive {shard}@{number} bytes={}", piece.len())]
     Receive {
         /// The shard id.
         shard: ShardId,
@@ -42,6 +48,7 @@ pub enum Command {
     },
     /// From a migrator: delete a shard that its new owner has stored durably. Returns
     /// [`Reply::Count`] 1 if it was deleted, otherwise 0.
+    #[display("delete {shard}@{number}")]
     Delete {
         /// The shard id.
         shard: ShardId,
@@ -50,10 +57,13 @@ pub enum Command {
     },
     /// From the leader's rsm: evict these keys unless they have changed. Requires feature level 1.
     /// Returns the number evicted as [`Reply::Count`].
+    #[display("evict {}", _0.len())]
     Evict(Vec<Watched>),
     /// Queries the served and migrating shards. Returns [`Reply::View`].
+    #[display("view")]
     View,
     /// From a migrator: read a chunk of an outgoing shard. Returns [`Reply::Piece`].
+    #[display("piece {shard}@{number}")]
     Piece {
         /// The shard id.
         shard: ShardId,
@@ -65,8 +75,10 @@ pub enum Command {
         bytes_max: u32,
     },
     /// For a backup: the current state, unaffected by later entries. Answer: [`Reply::Captured`].
+    #[display("capture")]
     Capture,
     /// From a kvserver: a message about lent keys. Requires [`Op::LOANS`].
+    #[display("{message} from {}", from.group)]
     Loan {
         /// The group that has sent it.
         from: Peer,
@@ -74,15 +86,19 @@ pub enum Command {
         message: LoanMessage,
     },
     /// From a kvserver: asks for the loan messages without an answer. Returns [`Reply::Unsettled`].
+    #[display("unsettled")]
     Unsettled,
     /// For a backup: take a consistent snapshot of all groups, under this id. Requires
     /// [`Op::LOANS`]. Returns [`Reply::Count`] 1, or 0 if not all groups have that level.
+    #[display("cut {_0}")]
     Cut(u64),
     /// For a backup: this group's part of a consistent snapshot. Returns [`Reply::Captured`], or
     /// [`Reply::Count`] 0 if the replica does not have it.
+    #[display("capture {_0}")]
     CaptureOf(u64),
     /// From a migrator, on behalf of the new owner: begin a round of a shard's copy. Requires
     /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH). Returns [`Reply::Count`] 1 if that round has begun, otherwise 0.
+    #[display("round {round} of {shard}@{number}")]
     Round {
         /// The shard id.
         shard: ShardId,
@@ -95,6 +111,7 @@ pub enum Command {
     },
     /// From a migrator: adopt a later configuration at once, if the group has no shards. Requires
     /// [`FeatureLevel::GROWTH`](quorate_protocol::FeatureLevel::GROWTH). Returns the current configuration number as [`Reply::Count`].
+    #[display("skip to {}", to.number)]
     Skip {
         /// The migrator has seen that no configuration from this one to `to` gives the group a shard.
         from: u64,
@@ -103,6 +120,7 @@ pub enum Command {
     },
     /// From the placement: the memory that other groups use. Requires [`FeatureLevel::ONE_STORE`](quorate_protocol::FeatureLevel::ONE_STORE). Returns
     /// [`Reply::Count`] 1, or 0 if the group has another configuration.
+    #[display("share with {} bytes", neighbours.bytes)]
     Share {
         /// The configuration that says which shards are the group's own.
         number: u64,
@@ -111,6 +129,7 @@ pub enum Command {
     },
     /// From the placement: replace the families of the whole store. Requires feature level 5. Returns [`Reply::Count`] 1
     /// if that was done.
+    #[display("families {}", families.epoch())]
     Regroup {
         /// The configuration at which all groups must rest.
         number: u64,
@@ -118,8 +137,10 @@ pub enum Command {
         families: Arc<Families>,
     },
     /// From the placement or an operator: merge these wishes into the group's. Requires feature level 5.
+    #[display("wish")]
     Wish(Arc<Wishes>),
     /// From any replica's rsm: how its node keeps values. Requires feature level 5.
+    #[display("storage of {node}")]
     Storage {
         /// The node.
         node: quorate_protocol::NodeId,
@@ -136,16 +157,12 @@ pub enum Command {
     },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
+    #[display("holdings")]
     Holdings,
     /// Asks the local replica for [`Machine::partners`](crate::Machine::partners). Returns a [`Reply::Each`] of counts.
     #[serde(skip)]
+    #[display("partners")]
     Partners,
-}
-
-impl From<Op> for Command {
-    fn from(op: Op) -> Self {
-        Command::Op(op)
-    }
 }
 
 /// A part of a shard. It carries its start and end cursors, so any replica can supply it and the
@@ -316,38 +333,6 @@ impl Chunk {
         match &self.round {
             Some(round) => quorate_protocol::encode(&(self, round)),
             None => quorate_protocol::encode(self),
-        }
-    }
-}
-
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Command::Op(op) => f.write_str(op.kind()),
-            Command::Configure(next) => write!(f, "configure {}", next.number),
-            Command::GiveUp { shard, number } => write!(f, "give-up {shard}@{number}"),
-            Command::Receive { shard, number, piece: chunk } => {
-                write!(f, "receive {shard}@{number} bytes={}", chunk.len())
-            }
-            Command::Delete { shard, number } => write!(f, "delete {shard}@{number}"),
-            Command::Evict(chosen) => write!(f, "evict {}", chosen.len()),
-            Command::View => f.write_str("view"),
-            Command::Piece { shard, number, .. } => write!(f, "piece {shard}@{number}"),
-            Command::Capture => f.write_str("capture"),
-            Command::Share { neighbours, .. } => write!(f, "share with {} bytes", neighbours.bytes),
-            Command::Regroup { families, .. } => write!(f, "families {}", families.epoch()),
-            Command::Storage { node, .. } => write!(f, "storage of {node}"),
-            Command::Wish(_) => f.write_str("wish"),
-            Command::Holdings => f.write_str("holdings"),
-            Command::Partners => f.write_str("partners"),
-            Command::Loan { from, message } => write!(f, "{message} from {}", from.group),
-            Command::Unsettled => f.write_str("unsettled"),
-            Command::Cut(id) => write!(f, "cut {id}"),
-            Command::CaptureOf(id) => write!(f, "capture {id}"),
-            Command::Skip { to, .. } => write!(f, "skip to {}", to.number),
-            Command::Round { shard, number, round, .. } => {
-                write!(f, "round {round} of {shard}@{number}")
-            }
         }
     }
 }

@@ -20,9 +20,10 @@ mod idle;
 mod notes;
 mod producers;
 
-use std::{fmt, ops::Range};
+use std::ops::Range;
 
 use bytes::{Buf, BufMut};
+use derive_more::Display;
 
 pub(crate) use self::producers::{Idempotence, Message};
 use super::items::{Items, Key};
@@ -38,7 +39,8 @@ const ENTRY: u8 = 5;
 const UNKNOWN: u64 = u64::MAX;
 
 /// An entry id: Unix milliseconds in the upper half, a sequence number in the lower half.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[display("{}-{}", self.ms(), self.number())]
 pub(crate) struct Id(pub(crate) u128);
 
 impl Id {
@@ -63,12 +65,6 @@ impl Id {
 
     pub(crate) fn former(self) -> Option<Id> {
         self.0.checked_sub(1).map(Id)
-    }
-}
-
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.ms(), self.number())
     }
 }
 

@@ -10,6 +10,7 @@ mod selector;
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -45,43 +46,34 @@ pub struct KeyUse<'a> {
 }
 
 /// Why an ACL rule is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Problem {
     /// The command or category is unknown.
+    #[display("Unknown command or category name in ACL")]
     NoCommand,
     /// The rule is malformed.
+    #[display("Syntax error")]
     Syntax,
     /// A key pattern follows `allkeys`.
+    #[display(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
+        effect. Try 'resetkeys' to start with an empty list of patterns"
+    )]
     AfterAllKeys,
     /// A channel pattern follows `allchannels`.
+    #[display(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any \
+        effect. Try 'resetchannels' to start with an empty list of channels"
+    )]
     AfterAllChannels,
     /// A password that the user does not have.
+    #[display("The password you are trying to remove from the user does not exist")]
     NoPassword,
     /// The password digest is malformed.
+    #[display(
+        "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+    )]
     NoSum,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Problem::NoCommand => "Unknown command or category name in ACL",
-            Problem::Syntax => "Syntax error",
-            Problem::AfterAllKeys => {
-                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
-                 effect. Try 'resetkeys' to start with an empty list of patterns"
-            }
-            Problem::AfterAllChannels => {
-                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any \
-                 effect. Try 'resetchannels' to start with an empty list of channels"
-            }
-            Problem::NoPassword => {
-                "The password you are trying to remove from the user does not exist"
-            }
-            Problem::NoSum => {
-                "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
-            }
-        })
-    }
 }
 
 /// Returns a password's SHA-256 digest in hexadecimal.
