@@ -3,6 +3,7 @@
 use std::fmt;
 
 use derive_more::{Display, From};
+use quorate_protocol::internal::spaced;
 use quorate_protocol::{Member, NodeId};
 use quorate_runtime::{Envelope, Message as RuntimeMessage};
 
@@ -50,7 +51,8 @@ pub(crate) enum Direction {
 }
 
 /// Identifies a connection that was established or closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
+#[display("{} {peer}", if matches!(way, Direction::Out) { "to" } else { "from" })]
 pub struct LinkEvent {
     /// The run of the actor that spawned the reporting task. Events from earlier runs are ignored.
     pub(crate) epoch: u64,
@@ -84,23 +86,12 @@ impl RuntimeMessage for Message {
     }
 }
 
-impl fmt::Display for LinkEvent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let arrow = match self.way {
-            Direction::Out => "to",
-            Direction::In => "from",
-        };
-        write!(f, "{arrow} {}", self.peer)
-    }
-}
-
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Message::Send(envelope) => write!(f, "Send {} to {}", envelope.kind, envelope.to),
             Message::PinsSaved(members) => {
-                f.write_str("PinsSaved")?;
-                members.iter().try_for_each(|member| write!(f, " {member}"))
+                write!(f, "PinsSaved{}", spaced(members))
             }
             Message::Peers(peers) => {
                 f.write_str("Peers")?;

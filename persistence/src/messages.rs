@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use derive_more::Display;
+use quorate_protocol::internal::spaced;
 use quorate_protocol::{
     GroupId, Name,
     cold::{Hole, UnexpectedHole},
@@ -101,19 +102,13 @@ pub enum JournalEvent {
 }
 
 /// Whether the disk has enough space for a group's journal, including the reserve.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Room {
     /// Free space is below the reserve, or a write is waiting for space. The receiver should not
     /// start new work.
     Full,
     /// Space is available again.
     Free,
-}
-
-impl fmt::Display for Room {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{self:?}")
-    }
 }
 
 /// The content of a file to write. Its pieces are produced lazily on the files actor's thread.
@@ -240,8 +235,10 @@ pub trait Reader: Send {
 }
 
 /// A message to the files actor.
+#[derive(Display)]
 pub enum FilesMessage {
     /// List a directory. Reply: [`FileEvent::Listed`].
+    #[display("List {}", name(dir))]
     List {
         /// The directory. A missing directory counts as empty.
         dir: PathBuf,
@@ -250,6 +247,7 @@ pub enum FilesMessage {
     },
     /// Feed an atomic file to a reader, followed by the images that the reader requests. Reply:
     /// [`FileEvent::Read`] or [`FileEvent::Refused`].
+    #[display("Read {} #{id}", name(path))]
     Read {
         /// The file's path.
         path: PathBuf,
@@ -262,6 +260,7 @@ pub enum FilesMessage {
     },
     /// Replace a file atomically. Reply: [`FileEvent::Saved`] once it is durable, or
     /// [`FileEvent::Failed`] if the disk is full. A failed save leaves nothing behind.
+    #[display("Save {} #{id}", name(path))]
     Save {
         /// The file's path.
         path: PathBuf,
@@ -275,6 +274,7 @@ pub enum FilesMessage {
     /// Write a checkpoint: first the new images, and then the manifest once they are durable.
     /// Reply: [`FileEvent::Checkpointed`] once the manifest is durable, or [`FileEvent::Lacking`] if images to reuse
     /// are gone.
+    #[display("Checkpoint {} #{id} new={} kept={}", name(path), fresh.len(), kept.len())]
     Checkpoint {
         /// The manifest.
         path: PathBuf,
@@ -290,12 +290,14 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Stop throttling the write to this file, because a requester is now waiting for it. No reply.
+    #[display("Hurry {}", name(path))]
     Hurry {
         /// The file's path.
         path: PathBuf,
     },
     /// Query the status of a long request for this file. Reply: [`FileEvent::Asked`]. A request
     /// that is neither in progress nor answered was lost in an actor crash.
+    #[display("Ask {} #{id}", name(path))]
     Ask {
         /// The file's path.
         path: PathBuf,
@@ -305,11 +307,13 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Remove these files if they exist. No reply.
+    #[display("Remove{}", spaced(paths.iter().map(|path| name(path))))]
     Remove {
         /// The files, all in one directory.
         paths: Vec<PathBuf>,
     },
     /// Abandon all work in these directories, and remove their files. Subdirectories stay.
+    #[display("Clear{}", spaced(dirs.iter().map(|dir| name(dir))))]
     Clear {
         /// The directories. Missing ones count as empty.
         dirs: Vec<PathBuf>,
@@ -317,11 +321,13 @@ pub enum FilesMessage {
         reply: Sender<()>,
     },
     /// Remove a directory's images that no complete or incoming checkpoint references. No reply.
+    #[display("Sweep {}", name(dir))]
     Sweep {
         /// The checkpoint directory.
         dir: PathBuf,
     },
     /// Compute the checksum of some content, and write nothing.
+    #[display("Checksum {}", name(path))]
     Checksum {
         /// Identifies the request. It replaces an earlier request with the same path.
         path: PathBuf,
@@ -331,8 +337,10 @@ pub enum FilesMessage {
         reply: Sender<u32>,
     },
     /// Drop a value on the files actor's thread, because freeing a lot of memory is slow. No reply.
+    #[display("Drop")]
     Drop(Box<dyn Send>),
     /// Read a range of a file's raw bytes. Reply: [`FileEvent::Part`].
+    #[display("ReadPart {} #{id} from={offset}", name(path))]
     ReadPart {
         /// The file's path.
         path: PathBuf,
@@ -346,6 +354,7 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Write a range of a partial file. Reply: [`FileEvent::Written`] or [`FileEvent::Failed`].
+    #[display("WritePart {} #{id} from={offset} {} bytes", name(path), bytes.len())]
     WritePart {
         /// The file, which is created if it is missing.
         path: PathBuf,
@@ -362,6 +371,7 @@ pub enum FilesMessage {
     },
     /// Truncate a partial file to its valid prefix. Reply: [`FileEvent::Resumed`] or
     /// [`FileEvent::Failed`].
+    #[display("Resume {} #{id}", name(path))]
     Resume {
         /// The file's path.
         path: PathBuf,
@@ -371,6 +381,7 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Verify a fully received manifest and list its missing images. Reply: [`FileEvent::Lacking`].
+    #[display("Lacking {} #{id}", name(path))]
     Lacking {
         /// The file's path.
         path: PathBuf,
@@ -380,6 +391,7 @@ pub enum FilesMessage {
         reply: Sender<FileEvent>,
     },
     /// Verify, sync and rename a fully received file. Reply: [`FileEvent::Adopted`].
+    #[display("Adopt {} #{id}", name(path))]
     Adopt {
         /// The file's path.
         path: PathBuf,
@@ -412,46 +424,6 @@ quorate_runtime::kinds!(FilesMessage {
     Lacking,
     Adopt,
 });
-
-impl fmt::Display for FilesMessage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |path: &Path| {
-            let name = path.file_name().map(|name| name.display().to_string());
-            name.unwrap_or_default()
-        };
-        match self {
-            FilesMessage::List { dir, .. } => write!(f, "List {}", name(dir)),
-            FilesMessage::Read { path, id, .. } => write!(f, "Read {} #{id}", name(path)),
-            FilesMessage::Save { path, id, .. } => write!(f, "Save {} #{id}", name(path)),
-            FilesMessage::Checkpoint { path, id, kept, fresh, .. } => {
-                let (kept, fresh) = (kept.len(), fresh.len());
-                write!(f, "Checkpoint {} #{id} new={fresh} kept={kept}", name(path))
-            }
-            FilesMessage::Hurry { path } => write!(f, "Hurry {}", name(path)),
-            FilesMessage::Ask { path, id, .. } => write!(f, "Ask {} #{id}", name(path)),
-            FilesMessage::Clear { dirs, .. } => {
-                f.write_str("Clear")?;
-                dirs.iter().try_for_each(|dir| write!(f, " {}", name(dir)))
-            }
-            FilesMessage::Remove { paths } => {
-                f.write_str("Remove")?;
-                paths.iter().try_for_each(|path| write!(f, " {}", name(path)))
-            }
-            FilesMessage::Sweep { dir } => write!(f, "Sweep {}", name(dir)),
-            FilesMessage::Checksum { path, .. } => write!(f, "Checksum {}", name(path)),
-            FilesMessage::Drop(_) => f.write_str("Drop"),
-            FilesMessage::ReadPart { path, id, offset, .. } => {
-                write!(f, "ReadPart {} #{id} from={offset}", name(path))
-            }
-            FilesMessage::WritePart { path, id, offset, bytes, .. } => {
-                write!(f, "WritePart {} #{id} from={offset} {} bytes", name(path), bytes.len())
-            }
-            FilesMessage::Resume { path, id, .. } => write!(f, "Resume {} #{id}", name(path)),
-            FilesMessage::Lacking { path, id, .. } => write!(f, "Lacking {} #{id}", name(path)),
-            FilesMessage::Adopt { path, id, .. } => write!(f, "Adopt {} #{id}", name(path)),
-        }
-    }
-}
 
 /// A reply from the files actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -566,4 +538,8 @@ impl fmt::Display for FileEvent {
             FileEvent::Adopted { id, right } => write!(f, "Adopted #{id} right={right}"),
         }
     }
+}
+
+fn name(path: &Path) -> impl std::fmt::Display {
+    path.file_name().unwrap_or_default().display()
 }

@@ -23,6 +23,7 @@ pub mod planted_bugs;
 pub mod pulse;
 mod quorum;
 mod sharding;
+mod text;
 mod version;
 
 pub use crate::configuration::{
@@ -54,4 +55,5 @@ pub type Unchanged = ChangeError;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::planted_bugs::flaws::*;
+    pub use crate::text::{abridged, labelled, spaced};
 }

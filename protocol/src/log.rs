@@ -141,41 +141,50 @@ pub struct UnreadableTestimony {
 }
 
 /// A request from an rsm to its engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Request {
     /// Gets a proposal chosen. The rsm retries until it appears in a `Chosen`. A restarted engine
     /// loses its proposals and reports that.
+    #[display("Propose {}", _0.id)]
     Propose(Proposal),
     /// Gets a proposal chosen if this node leads. It is assigned one index, and is never forwarded
     /// or retried. The reply is [`Event::Offered`], followed by [`Event::Dropped`] if it loses that
     /// index.
+    #[display("Offer {}", _0.id)]
     Offer(Proposal),
     /// Log time has reached this value. A leader advances its clock from there and timestamps new
     /// entries. Needs feature level 1.
+    #[display("KeepTime {ms}")]
     KeepTime {
         /// A time that is in the log, in milliseconds.
         ms: u64,
     },
     /// Requests the index at which local reads received before this request are linearizable.
+    #[display("ReadBarrier {id}")]
     ReadBarrier {
         /// Echoed in the reply. A reply to a later id of the same epoch also covers this one.
         id: ProposalId,
     },
     /// Changes the members. Retry until [`Event::Configured`] shows the change: an engine may
     /// ignore it if it does not lead, or if another change is in progress.
+    #[display("Reconfigure {_0}")]
     Reconfigure(Change),
     /// This voter should lead. Send it to the engines of the voter and of the leader; one of them acts.
+    #[display("PreferLeader {_0}")]
     PreferLeader(NodeId),
     /// One voter has lost its disk, and the third is unreachable. The engine fences the lost voter
     /// and reports its own state in [`Event::Testified`]. It does not reply unless there are
     /// exactly three voters.
+    #[display("Testify lost={lost}")]
     Testify {
         /// The lost voter.
         lost: NodeId,
     },
     /// Delivers the testimony of a voter that this node cannot reach.
+    #[display("TakeTestimony {_0}")]
     TakeTestimony(Testimony),
     /// Requests the chosen entries, in order, starting at `from`.
+    #[display("Subscribe from={from}")]
     Subscribe {
         /// The first index to deliver.
         from: Index,
@@ -183,6 +192,7 @@ pub enum Request {
     /// The state through `saved` is durable on this node, and entries before `below` are no longer
     /// needed. If the log ends before `saved`, the state came from a snapshot and the log resumes
     /// there.
+    #[display("Forget saved={saved} below={below}")]
     Forget {
         /// Where the durable state ends.
         saved: Position,

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use derive_more::{Display, From};
+use quorate_protocol::internal::labelled;
 use quorate_protocol::{Durability, Fenced, Member, NodeId, Protocol, log::Proposal};
 use serde::{Deserialize, Serialize};
 
@@ -91,10 +92,11 @@ pub struct Vote {
 }
 
 /// A message to an acceptor.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From, Display)]
 pub enum Message {
     /// Phase 1a. Asks the acceptor to ignore lower ballots in every slot, and to return its votes
     /// starting at `from`.
+    #[display("Prepare {ballot} from={from}")]
     Prepare {
         /// The ballot campaigned for.
         ballot: Ballot,
@@ -102,6 +104,7 @@ pub enum Message {
         from: Slot,
     },
     /// Phase 2a, from the proposer of the ballot. In the null ballot, the local learner hands in values that are chosen.
+    #[display("Accept {ballot} r{round} slots={} chosen=r{}", Slots(entries), progress.through)]
     Accept {
         /// The ballot, for which a majority has promised.
         ballot: Ballot,
@@ -113,6 +116,7 @@ pub enum Message {
         progress: Progress,
     },
     /// From the leader, for reads: asks whether a higher ballot has been promised.
+    #[display("Confirm {ballot} #{id}")]
     Confirm {
         /// The leader's ballot.
         ballot: Ballot,
@@ -121,6 +125,7 @@ pub enum Message {
     },
     /// From a new leader: the log time at which it continues. The acceptor cannot take that time
     /// from recovered values, because their timestamps are old. Requires protocol 15.
+    #[display("KeepTime {ballot} ms={time_ms}")]
     KeepTime {
         /// The leader's ballot.
         ballot: Ballot,
@@ -136,6 +141,7 @@ pub enum Message {
     /// From the local learner: discard the votes below this slot. This node's durable state covers
     /// those slots or, in the labs' library, all members are done with them.
     #[serde(skip)]
+    #[display("Forget below={below}")]
     Forget {
         /// First slot that is kept.
         below: Slot,
@@ -146,10 +152,12 @@ pub enum Message {
     Intact,
     /// From the local proposer: a configuration that is in effect. The acceptor ignores the campaigns of former members.
     #[serde(skip)]
+    #[display("Members {_0}")]
     Members(Box<quorate_protocol::Configuration>),
     /// From the local proposer: a member is permanently lost. The acceptor fences it, promises a
     /// ballot far above all known ones, and reports its votes.
     #[serde(skip)]
+    #[display("Testify lost={lost}")]
     Testify {
         /// The lost member.
         lost: NodeId,
@@ -163,10 +171,15 @@ pub enum Message {
 }
 
 /// An acceptor's reply to a proposer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Answer {
     /// Phase 1b. The acceptor now ignores lower ballots, and returns its votes. A large promise is
     /// split into several parts.
+    #[display(
+        "Promise {ballot} from={from} votes={}{}",
+        Slots(votes),
+        labelled(" more from=", below.as_ref())
+    )]
     Promise {
         /// The promised ballot.
         ballot: Ballot,
@@ -181,6 +194,7 @@ pub enum Answer {
         forgotten: Slot,
     },
     /// Phase 2b. The acceptor voted for every entry of the round.
+    #[display("Accepted {ballot} r{round}")]
     Accepted {
         /// The ballot.
         ballot: Ballot,
@@ -189,6 +203,7 @@ pub enum Answer {
     },
     /// The round includes slots below `below`, which are chosen and forgotten here. The acceptor
     /// voted only for the remaining slots, if any.
+    #[display("Forgotten {ballot} r{round} below={below}")]
     Forgotten {
         /// The ballot.
         ballot: Ballot,
@@ -198,6 +213,7 @@ pub enum Answer {
         below: Slot,
     },
     /// Refused, since a higher ballot has been promised.
+    #[display("Nack {refused} promised={promised}")]
     Nack {
         /// The ballot that was refused.
         refused: Ballot,
@@ -205,6 +221,7 @@ pub enum Answer {
         promised: Ballot,
     },
     /// No higher ballot has been promised.
+    #[display("Confirmed {ballot} #{id}")]
     Confirmed {
         /// The ballot asked about.
         ballot: Ballot,
@@ -212,6 +229,7 @@ pub enum Answer {
         id: u64,
     },
     /// To the local proposer: the highest ballot promised.
+    #[display("Promised {promised}")]
     Promised {
         /// The highest ballot promised.
         promised: Ballot,
@@ -221,6 +239,7 @@ pub enum Answer {
     },
     /// The acceptor's copy of the last leader's log clock, if it has one. Sent before a Promise.
     /// Requires protocol 15.
+    #[display("Counted {ballot} ms={time_ms}")]
     Counted {
         /// The promised ballot.
         ballot: Ballot,
@@ -229,6 +248,7 @@ pub enum Answer {
     },
     /// To the local proposer, after Testify.
     #[serde(skip)]
+    #[display("Testified lost={lost} promised={}", known.promised)]
     Testified {
         /// The lost member.
         lost: NodeId,
@@ -391,52 +411,9 @@ impl<T> fmt::Display for Slots<'_, T> {
     }
 }
 
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Prepare { ballot, from } => write!(f, "Prepare {ballot} from={from}"),
-            Message::Accept { ballot, round, entries, progress } => {
-                let through = progress.through;
-                write!(f, "Accept {ballot} r{round} slots={} chosen=r{through}", Slots(entries))
-            }
-            Message::Confirm { ballot, id } => write!(f, "Confirm {ballot} #{id}"),
-            Message::KeepTime { ballot, time_ms } => write!(f, "KeepTime {ballot} ms={time_ms}"),
-            Message::AskPromised => f.write_str("AskPromised"),
-            Message::Recall => f.write_str("Recall"),
-            Message::Forget { below } => write!(f, "Forget below={below}"),
-            Message::Intact => f.write_str("Intact"),
-            Message::Members(members) => write!(f, "Members {members}"),
-            Message::Testify { lost, .. } => write!(f, "Testify lost={lost}"),
-            Message::Journal(event) => write!(f, "{event}"),
-        }
-    }
-}
-
 impl Answer {
     /// Returns a Nack that rejects no request, and only announces that ballot `promised` is in use.
     pub fn heard(promised: Ballot) -> Answer {
         Answer::Nack { refused: Ballot::NONE, promised }
-    }
-}
-
-impl fmt::Display for Answer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Answer::Promise { ballot, from, below, votes, .. } => {
-                write!(f, "Promise {ballot} from={from} votes={}", Slots(votes))?;
-                below.map_or(Ok(()), |below| write!(f, " more from={below}"))
-            }
-            Answer::Accepted { ballot, round } => write!(f, "Accepted {ballot} r{round}"),
-            Answer::Forgotten { ballot, round, below } => {
-                write!(f, "Forgotten {ballot} r{round} below={below}")
-            }
-            Answer::Nack { refused, promised } => write!(f, "Nack {refused} promised={promised}"),
-            Answer::Confirmed { ballot, id } => write!(f, "Confirmed {ballot} #{id}"),
-            Answer::Promised { promised, .. } => write!(f, "Promised {promised}"),
-            Answer::Counted { ballot, time_ms } => write!(f, "Counted {ballot} ms={time_ms}"),
-            Answer::Testified { lost, known } => {
-                write!(f, "Testified lost={lost} promised={}", known.promised)
-            }
-        }
     }
 }

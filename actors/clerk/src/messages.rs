@@ -1,9 +1,10 @@
 //! The messages that a clerk receives and sends. Plain data.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use derive_more::{Display, From};
 use quorate_kvserver::{Holdings, Message as ToServer, Op, Reply, Served};
+use quorate_protocol::internal::{abridged, spaced};
 use quorate_protocol::{
     GroupId, NodeId,
     families::{Families, FamilyReport},
@@ -14,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 /// A message to a clerk. `U` is the address of a user, and `A` that of an administrator. The core
 /// only stores and compares addresses.
-#[derive(Clone, Debug, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, Serialize, Deserialize, From, Display)]
 pub enum Inbound<U, A> {
     /// From a user: execute these operations.
     #[serde(skip)]
+    #[display("Submit{}", abridged(ops.iter().map(|(_, op)| op.kind())))]
     Submit {
         /// Each with a token that comes back with its outcome.
         ops: Vec<(u64, Op)>,
@@ -26,6 +28,7 @@ pub enum Inbound<U, A> {
     },
     /// From a user: execute each of these shardmaster commands once.
     #[serde(skip)]
+    #[display("Administer {}", calls.len())]
     Administer {
         /// Each with a token that comes back with its outcome.
         calls: Vec<(u64, Command)>,
@@ -34,6 +37,7 @@ pub enum Inbound<U, A> {
     },
     /// From a kvserver.
     #[from]
+    #[display("Served{}", abridged(_0.answers.iter().map(|(serial, _)| serial)))]
     Served(Served),
     /// From a shardmaster.
     #[from]
@@ -47,9 +51,11 @@ pub enum Inbound<U, A> {
     /// From the node: the nodes of an unsharded store's group, of a group that has left, or of the
     /// shardmaster as group 0.
     #[serde(skip)]
+    #[display("Nodes {_0}{}", spaced(_1))]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a long-polling read. A replica holds it for a while, until it finds data.
     #[serde(skip)]
+    #[display("Wait {}", op.kind())]
     Wait {
         /// The token that is returned with the outcome.
         token: u64,
@@ -60,10 +66,12 @@ pub enum Inbound<U, A> {
     },
     /// From the node: whether another node can be reached.
     #[serde(skip)]
+    #[display("Peer {_0} up={_1}")]
     Peer(NodeId, bool),
     /// From a user that serves many clients: execute these operations. Order is kept only within a
     /// stream, so an operation that waits for its key does not delay other streams.
     #[serde(skip)]
+    #[display("Submit{}", abridged(ops.iter().map(|(.., op)| op.kind())))]
     SubmitInStreams {
         /// Each with its token and its stream.
         ops: Vec<(u64, Stream, Op)>,
@@ -102,48 +110,6 @@ pub enum Outbound<U, A> {
     CallOutcomes(A, CallOutcomes),
     /// To the node: a new configuration.
     Configuration(Arc<Configuration>),
-}
-
-impl<U, A> fmt::Display for Inbound<U, A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Inbound::Submit { ops, .. } => write_submit(f, ops.iter().map(|(_, op)| op)),
-            Inbound::SubmitInStreams { ops, .. } => write_submit(f, ops.iter().map(|(.., op)| op)),
-            Inbound::Administer { calls, .. } => write!(f, "Administer {}", calls.len()),
-            Inbound::Served(Served { answers, .. }) => {
-                write!(f, "Served")?;
-                for (serial, _) in answers.iter().take(4) {
-                    write!(f, " {serial}")?;
-                }
-                match answers.len() {
-                    0..=4 => Ok(()),
-                    n => write!(f, " and {} more", n - 4),
-                }
-            }
-            Inbound::Notice(notice) => write!(f, "{notice}"),
-            Inbound::MasterStarted => f.write_str("MasterStarted"),
-            Inbound::Wait { op, .. } => write!(f, "Wait {}", op.kind()),
-            Inbound::Peer(node, up) => write!(f, "Peer {node} up={up}"),
-            Inbound::Stop => f.write_str("Stop"),
-            Inbound::Nodes(group, nodes) => {
-                write!(f, "Nodes {group}")?;
-                nodes.iter().try_for_each(|node| write!(f, " {node}"))
-            }
-        }
-    }
-}
-
-fn write_submit<'a>(
-    f: &mut fmt::Formatter<'_>,
-    ops: impl ExactSizeIterator<Item = &'a Op>,
-) -> fmt::Result {
-    let count = ops.len();
-    f.write_str("Submit")?;
-    ops.take(4).try_for_each(|op| write!(f, " {}", op.kind()))?;
-    match count {
-        0..=4 => Ok(()),
-        n => write!(f, " and {} more", n - 4),
-    }
 }
 
 /// The result of an operation.

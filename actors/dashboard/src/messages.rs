@@ -19,6 +19,7 @@ pub enum Message {
     /// From this node: the measurements for the reply to Ask.
     #[serde(skip)]
     #[display("Measured")]
+    #[from]
     Measured(Figures),
     /// From the debug endpoints: requests the state of all nodes. At most one is in flight.
     #[serde(skip)]

@@ -166,12 +166,6 @@ fn set_behind(views: &mut [NodeView]) {
     }
 }
 
-impl From<Figures> for Message {
-    fn from(figures: Figures) -> Message {
-        Message::Measured(figures)
-    }
-}
-
 impl Actor for Monitor {
     type Message = Message;
     type Timer = Late;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use bytes::{Bytes, BytesMut};
 use quorate_clerk::{Administered, Outcomes};
 use quorate_kvserver::{Changes, Database, MemoryLimit};
+use quorate_protocol::internal::spaced;
 use quorate_protocol::{FeatureLevel, GroupId, NodeId, Protocol, families::Families};
 use quorate_runtime::Sender;
 use quorate_shardmaster::Configuration;
@@ -302,8 +303,7 @@ impl fmt::Display for Message {
             }
             Message::Managed(id, _, managed) => write!(f, "Managed c{} {managed}", id.0),
             Message::Members { peers, .. } => {
-                f.write_str("Members")?;
-                peers.iter().try_for_each(|peer| write!(f, " {}", peer.node))
+                write!(f, "Members{}", spaced(peers.iter().map(|peer| peer.node)))
             }
             Message::Published(Publication { channel, message, .. }) => {
                 write!(f, "Published {} {} bytes", channel.escape_ascii(), message.len())

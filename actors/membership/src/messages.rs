@@ -1,17 +1,18 @@
 //! The messages of the membership actor. Plain data.
 
-use std::fmt;
-
+use derive_more::Display;
+use quorate_protocol::internal::labelled;
 use quorate_protocol::{Change, Configuration, FeatureLevel, Incarnation, NodeId, log::Testimony};
 use serde::{Deserialize, Serialize};
 
 /// A message to the membership actor of a group on a node. `R` is the address of the local
 /// replica, and `O` that of an operator. The core only stores addresses and hands them back.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, Display)]
 #[serde(rename = "Message")]
 pub enum Inbound<R, O> {
     /// From another node: requests the member list, and optionally admission. The reply is Members.
     #[serde(rename = "Petition")]
+    #[display("JoinRequest {incarnation}{}", labelled(" after life ", wants.as_ref()))]
     JoinRequest {
         /// The incarnation of the sender's data directory.
         incarnation: Incarnation,
@@ -22,21 +23,25 @@ pub enum Inbound<R, O> {
     },
     /// The answer to JoinRequest: the last configuration that the sender knows to be chosen.
     #[serde(rename = "Told")]
+    #[display("Members {configuration}")]
     Members {
         /// The chosen configuration.
         configuration: Configuration,
     },
     /// From the local engine: the current members.
     #[serde(skip)]
+    #[display("Configured {_0}")]
     Configured(Configuration),
     /// From the node: the replica has started.
     #[serde(skip)]
+    #[display("Begun")]
     Begun(R),
     /// From the files actor: the membership record is durable.
     #[serde(skip)]
     Recorded,
     /// From an operator: change the members, and answer with the outcome.
     #[serde(skip)]
+    #[display("Manage {change}")]
     Manage {
         /// The change.
         change: Change,
@@ -46,16 +51,19 @@ pub enum Inbound<R, O> {
     },
     /// From the cluster: whether a machine is reachable.
     #[serde(skip)]
+    #[display("Reached {_0} up={_1}")]
     Reached(NodeId, bool),
     /// From another node: an operator's change, which the receiver proposes if it is the leader.
     /// The sender retries until `Configured` includes the change.
     #[serde(rename = "Wish")]
+    #[display("ChangeRequest {change}")]
     ChangeRequest {
         /// The change.
         change: Change,
     },
     /// From a machine that has lost its disk and cannot join yet: requests a testimony for the
     /// members that the receiver cannot reach. The reply, if any, is `Testimony`.
+    #[display("Testify {incarnation}")]
     Testify {
         /// The incarnation of the sender's data directory.
         incarnation: Incarnation,
@@ -64,23 +72,28 @@ pub enum Inbound<R, O> {
     },
     /// A voter's state. The voter sends it to the newcomer that replaces a lost voter, and the
     /// newcomer relays it to the third voter.
+    #[display("Testimony {_0}")]
     Testimony(Testimony),
     /// From the local engine: a testimony to send to a newcomer.
     #[serde(skip)]
+    #[display("Testified {_0}")]
     Testified(Testimony),
     /// From the local journal: whether the disk has free space. Repeated every second while it is
     /// full.
     #[serde(skip)]
+    #[display("Room {}", if *is_full { "Full" } else { "Free" })]
     Room {
         /// True if the disk is full.
         is_full: bool,
     },
     /// From another node: whether its disk is full.
+    #[display("Short {short}")]
     Short {
         /// True if the disk is full.
         short: bool,
     },
     /// From another node: the feature level that it supports.
+    #[display("Supports {level}")]
     Supports {
         /// The highest feature level.
         level: FeatureLevel,
@@ -91,16 +104,19 @@ pub enum Inbound<R, O> {
     },
     /// From the node that raises the level: asks whether the receiver still supports a higher one.
     /// The reply is `Supports`.
+    #[display("AskSupport")]
     AskSupport {
         /// The request id, echoed in the reply.
         question: u64,
     },
     /// From the rsm of this node: the feature level of the group.
     #[serde(skip)]
+    #[display("Level {_0}")]
     Level(FeatureLevel),
     /// From the node: the placement actor manages this group, and all nodes of the cluster support
     /// this level.
     #[serde(skip)]
+    #[display("Placed level={_0}")]
     Placed(FeatureLevel),
 }
 
@@ -115,33 +131,4 @@ pub enum ChangeOutcome {
     Refused(String),
     /// It may have been made, or may still be made.
     Unknown,
-}
-
-impl<R, O> fmt::Display for Inbound<R, O> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Inbound::JoinRequest { incarnation, wants } => {
-                write!(f, "JoinRequest {incarnation}")?;
-                wants.map_or(Ok(()), |generation| write!(f, " after life {generation}"))
-            }
-            Inbound::Members { configuration } => write!(f, "Members {configuration}"),
-            Inbound::Configured(configuration) => write!(f, "Configured {configuration}"),
-            Inbound::Begun(_) => f.write_str("Begun"),
-            Inbound::Recorded => f.write_str("Recorded"),
-            Inbound::Manage { change, .. } => write!(f, "Manage {change}"),
-            Inbound::Reached(node, up) => write!(f, "Reached {node} up={up}"),
-            Inbound::ChangeRequest { change } => write!(f, "ChangeRequest {change}"),
-            Inbound::Testify { incarnation, .. } => write!(f, "Testify {incarnation}"),
-            Inbound::Testimony(testimony) => write!(f, "Testimony {testimony}"),
-            Inbound::Testified(testimony) => write!(f, "Testified {testimony}"),
-            Inbound::Room { is_full } => {
-                f.write_str(if *is_full { "Room Full" } else { "Room Free" })
-            }
-            Inbound::Short { short } => write!(f, "Short {short}"),
-            Inbound::Supports { level, .. } => write!(f, "Supports {level}"),
-            Inbound::AskSupport { .. } => f.write_str("AskSupport"),
-            Inbound::Level(level) => write!(f, "Level {level}"),
-            Inbound::Placed(level) => write!(f, "Placed level={level}"),
-        }
-    }
 }

@@ -1,11 +1,12 @@
 //! Messages that a migrator receives. They are plain data.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use derive_more::From;
+use derive_more::{Display, From};
 use quorate_kvserver::{Cursor, Reply};
 use quorate_protocol::Protocol;
+use quorate_protocol::internal::abridged;
 use quorate_rsm::{Answers, StateChanged};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 use serde::{Deserialize, Serialize};
@@ -18,24 +19,29 @@ use serde::{Deserialize, Serialize};
 pub const TAKES_ROUNDS: u64 = 1 << 63;
 
 /// A message to a migrator.
-#[derive(Clone, Debug, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, Serialize, Deserialize, From, Display)]
 pub enum Message {
     /// From the rsm: the applied state or the leader has changed.
     #[serde(skip)]
     #[from]
+    #[display("Stirred")]
     Stirred(StateChanged),
     /// From the rsm: replies to queries on the locally applied state.
     #[serde(skip)]
+    #[display("Peeked {}", _0.len())]
     Peeked(Answers<Reply>),
     /// From the rsm: results of submitted commands.
     #[serde(skip)]
+    #[display("Answered {}", _0.len())]
     Answered(Answers<Reply>),
     /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
     MasterStarted,
     /// From a shardmaster: the next configuration.
+    #[display("Told {}", _0.number)]
     Told(Arc<Configuration>),
     /// From the destination group's migrator: requests a chunk of a shard. The reply is `Pulled`.
+    #[display("Pull #{} {shard}@{number}", question & 0xffff)]
     Pull {
         /// The request id, echoed in the reply. It may include [`TAKES_ROUNDS`].
         question: u64,
@@ -47,6 +53,7 @@ pub enum Message {
         after: Cursor,
     },
     /// The reply to `Pull`.
+    #[display("Pulled #{} bytes={}", question & 0xffff, piece.as_ref().map_or(0, Bytes::len))]
     Pulled {
         /// The request id.
         question: u64,
@@ -57,11 +64,13 @@ pub enum Message {
     },
     /// From the source group's migrator: asks whether these shards have arrived. The reply is
     /// `Received`.
+    #[display("Ask{}", listed(shards))]
     Ask {
         /// The shards, each with the number of the configuration that moves it.
         shards: Vec<(ShardId, u64)>,
     },
     /// From the destination group's migrator: these shards have arrived and are committed.
+    #[display("Received{}", listed(shards))]
     Received {
         /// The shards, each with the number of the configuration that moved it.
         shards: Vec<(ShardId, u64)>,
@@ -108,37 +117,6 @@ impl Message {
     }
 }
 
-struct Shards<'a>(&'a [(ShardId, u64)]);
-
-impl fmt::Display for Shards<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (shard, number) in self.0.iter().take(4) {
-            write!(f, " {shard}@{number}")?;
-        }
-        match self.0.len() {
-            0..=4 => Ok(()),
-            n => write!(f, " and {} more", n - 4),
-        }
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Stirred(_) => f.write_str("Stirred"),
-            Message::Peeked(answers) => write!(f, "Peeked {}", answers.len()),
-            Message::Answered(answers) => write!(f, "Answered {}", answers.len()),
-            Message::MasterStarted => f.write_str("MasterStarted"),
-            Message::Told(configuration) => write!(f, "Told {}", configuration.number),
-            Message::Pull { question, shard, number, .. } => {
-                write!(f, "Pull #{} {shard}@{number}", question & 0xffff)
-            }
-            Message::Pulled { question, piece: chunk, .. } => {
-                let bytes = chunk.as_ref().map_or(0, Bytes::len);
-                write!(f, "Pulled #{} bytes={bytes}", question & 0xffff)
-            }
-            Message::Ask { shards } => write!(f, "Ask{}", Shards(shards)),
-            Message::Received { shards } => write!(f, "Received{}", Shards(shards)),
-        }
-    }
+fn listed(shards: &[(ShardId, u64)]) -> String {
+    abridged(shards.iter().map(|(shard, number)| format!("{shard}@{number}")))
 }

@@ -1,10 +1,9 @@
 //! The proposer's messages. Plain data.
 
-use std::fmt;
-
-use derive_more::From;
+use derive_more::{Display, From};
 use quorate_acceptor::{Answer, Ballot, Progress, Slot};
 use quorate_learner::Notice;
+use quorate_protocol::internal::labelled;
 use quorate_protocol::{
     Change, NodeId, Protocol,
     log::{Proposal, ProposalId, Request},
@@ -32,7 +31,7 @@ impl Sendable for PendingProposal {
 }
 
 /// A message to a proposer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From, Display)]
 pub enum Message {
     /// A reply from an acceptor.
     #[from]
@@ -46,8 +45,16 @@ pub enum Message {
     Log(Request),
     /// From the labs' library: start(seq, value).
     #[serde(skip)]
+    #[display("Start{} {}", labelled(" slot=", _0.slot), _0.proposal.id)]
     Start(PendingProposal),
     /// Requests forwarded to the presumed leader, or by a non-voter to a voter that could lead.
+    #[display(
+        "Forward {} proposals{}{}{}",
+        proposals.len(),
+        labelled(" ", change.as_ref()),
+        labelled(" appeal over=", appeal.as_ref()),
+        labelled(" barrier=", barrier.as_ref())
+    )]
     Forward {
         /// The proposals to get chosen.
         proposals: Vec<PendingProposal>,
@@ -62,11 +69,13 @@ pub enum Message {
         appeal: Option<Ballot>,
     },
     /// The reply to Forward from a proposer that does not lead.
+    #[display("Redirect {ballot}")]
     Redirect {
         /// The highest ballot seen.
         ballot: Ballot,
     },
     /// The answer to a read barrier that was forwarded.
+    #[display("Barrier {id} {ballot} from={from}")]
     Barrier {
         /// The barrier's id. The reply also covers all earlier ids with the same epoch.
         id: ProposalId,
@@ -79,9 +88,11 @@ pub enum Message {
     },
     /// From the cluster: the link to a node has come up.
     #[serde(skip)]
+    #[display("LinkUp {_0}")]
     LinkUp(NodeId),
     /// From the cluster: the link to a node is down.
     #[serde(skip)]
+    #[display("LinkDown {_0}")]
     LinkDown(NodeId),
 }
 
@@ -118,42 +129,6 @@ impl quorate_protocol::WireMessage for Message {
             Message::Forward { proposals, .. } => proposals.is_empty(),
             Message::Answer(_) | Message::Barrier { .. } | Message::Redirect { .. } => true,
             _ => false,
-        }
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Answer(answer) => write!(f, "{answer}"),
-            Message::Notice(notice) => write!(f, "{notice}"),
-            Message::Log(Request::Propose(proposal)) => write!(f, "Propose {}", proposal.id),
-            Message::Log(Request::Offer(proposal)) => write!(f, "Offer {}", proposal.id),
-            Message::Log(Request::KeepTime { ms }) => write!(f, "KeepTime {ms}"),
-            Message::Log(Request::ReadBarrier { id }) => write!(f, "ReadBarrier {id}"),
-            Message::Log(Request::PreferLeader(node)) => write!(f, "PreferLeader {node}"),
-            Message::Log(Request::Reconfigure(change)) => write!(f, "Reconfigure {change}"),
-            Message::Log(Request::Testify { lost }) => write!(f, "Testify lost={lost}"),
-            Message::Log(Request::TakeTestimony(testimony)) => {
-                write!(f, "TakeTestimony {testimony}")
-            }
-            Message::Log(_) => f.write_str("Log"),
-            Message::Start(wanted) => match wanted.slot {
-                Some(slot) => write!(f, "Start slot={slot} {}", wanted.proposal.id),
-                None => write!(f, "Start {}", wanted.proposal.id),
-            },
-            Message::Forward { proposals, barrier, change, appeal } => {
-                write!(f, "Forward {} proposals", proposals.len())?;
-                change.as_ref().map_or(Ok(()), |change| write!(f, " {change}"))?;
-                appeal.map_or(Ok(()), |ballot| write!(f, " appeal over={ballot}"))?;
-                barrier.map_or(Ok(()), |id| write!(f, " barrier={id}"))
-            }
-            Message::Redirect { ballot } => write!(f, "Redirect {ballot}"),
-            Message::Barrier { id, ballot, from, .. } => {
-                write!(f, "Barrier {id} {ballot} from={from}")
-            }
-            Message::LinkUp(node) => write!(f, "LinkUp {node}"),
-            Message::LinkDown(node) => write!(f, "LinkDown {node}"),
         }
     }
 }

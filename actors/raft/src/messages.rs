@@ -1,8 +1,7 @@
 //! Raft messages and journal records. Plain data.
 
-use std::fmt;
-
 use derive_more::{Display, From};
+use quorate_protocol::internal::labelled;
 use quorate_protocol::{
     Configuration, Durability, Fenced, NodeId,
     log::{Index, Position, Proposal, ProposalId, Request},
@@ -85,11 +84,16 @@ pub struct Entry {
 }
 
 /// A follower's result for an AppendEntries or InstallSnapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Match {
     /// The follower's log is durable and matches the leader's through this log index.
+    #[display("through={_0}")]
     Through(LogIndex),
     /// The follower has no entry that matches the request's previous index and term (section 5.3).
+    #[display(
+        "conflict prev={prev_log_index} next={conflict_index}{}",
+        labelled(" of ", conflict_term.as_ref())
+    )]
     Conflict {
         /// Copied from the request.
         prev_log_index: LogIndex,
@@ -99,13 +103,19 @@ pub enum Match {
         conflict_index: LogIndex,
     },
     /// The follower is fetching a snapshot.
+    #[display("fetching")]
     Fetching,
 }
 
 /// A reply to AppendEntries or InstallSnapshot with pending requests attached. A follower sends it
 /// when the leader's messages arrive but its own Forwards have no effect.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Display)]
 #[serde(rename = "Appeal")]
+#[display(
+    "{term} r{round} {result} {} proposals{}",
+    proposals.len(),
+    labelled(" barrier=", barrier.as_ref())
+)]
 pub struct ReplyWithRequests {
     /// The follower's term.
     pub term: Term,
@@ -124,9 +134,14 @@ pub struct ReplyWithRequests {
 pub type Appeal = ReplyWithRequests;
 
 /// A message to a peer.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, From, Display)]
 pub enum Message {
     /// From a candidate, to gather votes (section 5.2).
+    #[display(
+        "{} {term} last={last_log_index}{last_log_term}{}",
+        if *pre_vote { "PreVote" } else { "RequestVote" },
+        if *transfer { " transfer" } else { "" }
+    )]
     RequestVote {
         /// The candidate's term. In a pre-vote, the term in which it would campaign.
         term: Term,
@@ -140,6 +155,11 @@ pub enum Message {
         transfer: bool,
     },
     /// The answer to RequestVote.
+    #[display(
+        "{}Vote {term} {}",
+        if *pre_vote { "Pre" } else { "" },
+        if *granted { "yes" } else { "no" }
+    )]
     Vote {
         /// The term that the vote is for, or the higher one that the voter is in.
         term: Term,
@@ -152,6 +172,10 @@ pub enum Message {
         fenced: Fenced,
     },
     /// From the leader: entries to append, or none as a heartbeat (section 5.3).
+    #[display(
+        "AppendEntries {term} r{round} prev={prev_log_index} +{} commit={leader_commit}",
+        entries.len()
+    )]
     AppendEntries {
         /// The leader's term.
         term: Term,
@@ -169,6 +193,7 @@ pub enum Message {
         round: u64,
     },
     /// The answer to AppendEntries and InstallSnapshot.
+    #[display("Appended {term} r{round} {result}")]
     Appended {
         /// The follower's term.
         term: Term,
@@ -179,6 +204,7 @@ pub enum Message {
     },
     /// From the leader, instead of AppendEntries, when a follower needs compacted entries (section
     /// 7). Carries no state: see the crate's Deviations.
+    #[display("InstallSnapshot {term} r{round} {position}")]
     InstallSnapshot {
         /// The leader's term.
         term: Term,
@@ -188,11 +214,13 @@ pub enum Message {
         round: u64,
     },
     /// From the leader to its successor: campaign at once (thesis, 3.10).
+    #[display("TimeoutNow {term}")]
     TimeoutNow {
         /// The leader's term.
         term: Term,
     },
     /// From a follower: its node's proposals and read barrier (section 8).
+    #[display("Forward {} proposals{}", proposals.len(), labelled(" barrier=", barrier.as_ref()))]
     Forward {
         /// Proposals.
         proposals: Vec<Proposal>,
@@ -200,6 +228,7 @@ pub enum Message {
         barrier: Option<ProposalId>,
     },
     /// From the leader: the answer to a read barrier that was forwarded.
+    #[display("Barrier {id} from={from}")]
     Barrier {
         /// The barrier's id. The reply also covers all earlier barriers of the same epoch.
         id: ProposalId,
@@ -208,9 +237,11 @@ pub enum Message {
     },
     /// From a follower, instead of Appended, when the leader seems to receive its replies but not
     /// its Forwards.
+    #[display("Appeal {_0}")]
     Appeal(ReplyWithRequests),
     /// Relayed through another follower when the leader seems to receive nothing from the original
     /// sender.
+    #[display("PassOn of={of} {appeal}")]
     PassOn {
         /// The original sender.
         of: NodeId,
@@ -227,15 +258,18 @@ pub enum Message {
     Journal(Durability),
     /// From an operator to the leader: transfer leadership to this voter (thesis, 3.10).
     #[serde(skip)]
+    #[display("Transfer {to}")]
     Transfer {
         /// The successor.
         to: NodeId,
     },
     /// From the cluster: the link to a node has come up.
     #[serde(skip)]
+    #[display("LinkUp {_0}")]
     LinkUp(NodeId),
     /// From the cluster: the link to a node is down.
     #[serde(skip)]
+    #[display("LinkDown {_0}")]
     LinkDown(NodeId),
 }
 
@@ -380,81 +414,6 @@ impl quorate_protocol::WireMessage for Message {
             | Message::TimeoutNow { .. }
             | Message::Barrier { .. } => true,
             _ => false,
-        }
-    }
-}
-
-impl fmt::Display for Match {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Match::Through(log_index) => write!(f, "through={log_index}"),
-            Match::Conflict { prev_log_index, conflict_term, conflict_index } => {
-                write!(f, "conflict prev={prev_log_index} next={conflict_index}")?;
-                conflict_term.map_or(Ok(()), |term| write!(f, " of {term}"))
-            }
-            Match::Fetching => f.write_str("fetching"),
-        }
-    }
-}
-
-impl fmt::Display for ReplyWithRequests {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ReplyWithRequests { term, round, result, proposals, barrier } = self;
-        write!(f, "{term} r{round} {result} {} proposals", proposals.len())?;
-        barrier.map_or(Ok(()), |id| write!(f, " barrier={id}"))
-    }
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::RequestVote { term, last_log_index, last_log_term, pre_vote, transfer } => {
-                let name = if *pre_vote { "PreVote" } else { "RequestVote" };
-                write!(f, "{name} {term} last={last_log_index}{last_log_term}")?;
-                if *transfer { f.write_str(" transfer") } else { Ok(()) }
-            }
-            Message::Vote { term, pre_vote, granted, .. } => {
-                let name = if *pre_vote { "PreVote" } else { "Vote" };
-                write!(f, "{name} {term} {}", if *granted { "yes" } else { "no" })
-            }
-            Message::AppendEntries {
-                term, prev_log_index, entries, leader_commit, round, ..
-            } => {
-                write!(f, "AppendEntries {term} r{round} prev={prev_log_index}")?;
-                write!(f, " +{} commit={leader_commit}", entries.len())
-            }
-            Message::Appended { term, round, result } => {
-                write!(f, "Appended {term} r{round} {result}")
-            }
-            Message::InstallSnapshot { term, position, round } => {
-                write!(f, "InstallSnapshot {term} r{round} {position}")
-            }
-            Message::TimeoutNow { term } => write!(f, "TimeoutNow {term}"),
-            Message::Forward { proposals, barrier } => {
-                write!(f, "Forward {} proposals", proposals.len())?;
-                barrier.map_or(Ok(()), |id| write!(f, " barrier={id}"))
-            }
-            Message::Barrier { id, from } => write!(f, "Barrier {id} from={from}"),
-            Message::Appeal(appeal) => write!(f, "Appeal {appeal}"),
-            Message::PassOn { of, appeal } => write!(f, "PassOn of={of} {appeal}"),
-            Message::Log(Request::Propose(proposal)) => write!(f, "Propose {}", proposal.id),
-            Message::Log(Request::Offer(proposal)) => write!(f, "Offer {}", proposal.id),
-            Message::Log(Request::KeepTime { ms }) => write!(f, "KeepTime {ms}"),
-            Message::Log(Request::ReadBarrier { id }) => write!(f, "ReadBarrier {id}"),
-            Message::Log(Request::PreferLeader(node)) => write!(f, "PreferLeader {node}"),
-            Message::Log(Request::Reconfigure(change)) => write!(f, "Reconfigure {change}"),
-            Message::Log(Request::Testify { lost }) => write!(f, "Testify lost={lost}"),
-            Message::Log(Request::TakeTestimony(testimony)) => {
-                write!(f, "TakeTestimony {testimony}")
-            }
-            Message::Log(Request::Subscribe { from }) => write!(f, "Subscribe from={from}"),
-            Message::Log(Request::Forget { saved, below }) => {
-                write!(f, "Forget saved={saved} below={below}")
-            }
-            Message::Journal(event) => write!(f, "{event}"),
-            Message::Transfer { to } => write!(f, "Transfer {to}"),
-            Message::LinkUp(node) => write!(f, "LinkUp {node}"),
-            Message::LinkDown(node) => write!(f, "LinkDown {node}"),
         }
     }
 }

@@ -1,19 +1,19 @@
 //! The messages of a snapshot transfer, and its events for the application. Plain data.
 
-use std::fmt;
-
 use bytes::Bytes;
 use derive_more::{Display, From};
 use quorate_persistence::FileEvent;
+use quorate_protocol::internal::labelled;
 use quorate_protocol::{NodeId, log::Index};
 use serde::{Deserialize, Serialize};
 
 /// A message to the snapshot transfer of a group on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, From, Display)]
 pub enum Message {
     /// From the application: fetch a checkpoint at this index or later. The reply is
     /// [`Event::Fetched`]. The request may be repeated until then.
     #[serde(skip)]
+    #[display("Fetch {index} from={from}")]
     Fetch {
         /// A node that should have one. Others are asked if it does not answer.
         from: NodeId,
@@ -26,6 +26,7 @@ pub enum Message {
     /// From the application: its checkpoint at this index is durable. Older checkpoints can be
     /// deleted.
     #[serde(skip)]
+    #[display("Kept {index}")]
     Kept {
         /// The checkpoint's index.
         index: Index,
@@ -35,6 +36,12 @@ pub enum Message {
     #[from]
     File(FileEvent),
     /// From another node: requests a part of a checkpoint. The reply is Part or Gone.
+    #[display(
+        "Ask #{} {index}{}{}",
+        number & 0xffff,
+        labelled(" having=", having.as_ref()),
+        labelled(" from=", having.map(|_| offset))
+    )]
     Ask {
         /// An increasing request number, echoed in the reply.
         number: u64,
@@ -47,14 +54,17 @@ pub enum Message {
     },
     /// The reply to Ask or AskImage. For Ask, it continues the partly fetched checkpoint at the
     /// offset, or starts another one. For AskImage, it is a part of that image.
+    #[display("Part {_0}")]
     Part(Part),
     /// The reply to Ask or AskImage if the source has no such file.
+    #[display("Gone #{}", number & 0xffff)]
     Gone {
         /// The request number.
         number: u64,
     },
     /// From another node: requests a part of an image listed in a checkpoint. The reply is Part or
     /// Gone.
+    #[display("AskImage #{} {index} image={part}-{changed} from={offset}", number & 0xffff)]
     AskImage {
         /// An increasing request number, echoed in the reply.
         number: u64,
@@ -69,6 +79,7 @@ pub enum Message {
     },
     /// From another node: it has finished fetching, so its files can be unpinned. If this message
     /// is lost, the pin expires ([`Config::pin`](crate::Config::pin)).
+    #[display("Done #{}", number & 0xffff)]
     Done {
         /// The number of the last request.
         number: u64,
@@ -76,7 +87,12 @@ pub enum Message {
 }
 
 /// A part of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display(
+    "#{} {index} bytes={offset}..{} of {total}",
+    number & 0xffff,
+    offset + bytes.len() as u64
+)]
 pub struct Part {
     /// The request number.
     pub number: u64,
@@ -134,29 +150,4 @@ pub enum Event {
         /// The disk error.
         why: String,
     },
-}
-
-impl fmt::Display for Message {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Message::Fetch { from, index } => write!(f, "Fetch {index} from={from}"),
-            Message::Enough => f.write_str("Enough"),
-            Message::Kept { index } => write!(f, "Kept {index}"),
-            Message::File(event) => write!(f, "{event}"),
-            Message::Ask { number, index, having, offset } => {
-                write!(f, "Ask #{} {index}", number & 0xffff)?;
-                having.map_or(Ok(()), |having| write!(f, " having={having} from={offset}"))
-            }
-            Message::AskImage { number, index, part, changed, offset } => {
-                let number = number & 0xffff;
-                write!(f, "AskImage #{number} {index} image={part}-{changed} from={offset}")
-            }
-            Message::Part(Part { number, index, offset, total, bytes, .. }) => {
-                let end = offset + bytes.len() as u64;
-                write!(f, "Part #{} {index} bytes={offset}..{end} of {total}", number & 0xffff)
-            }
-            Message::Gone { number } => write!(f, "Gone #{}", number & 0xffff),
-            Message::Done { number } => write!(f, "Done #{}", number & 0xffff),
-        }
-    }
 }

@@ -2,13 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    ops::{Deref, DerefMut},
     rc::Rc,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use bytes::BytesMut;
+use derive_more::{Deref, DerefMut};
 use quorate_runtime::{
     Actor, Context, Node,
     internal::{Charge, Kind, ledger},
@@ -38,8 +38,11 @@ const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 /// The connected clients. Other modules modify clients, but only this table adds and removes them.
+#[derive(Deref, DerefMut)]
 pub(super) struct ClientTable {
     config: Rc<Wiring>,
+    #[deref]
+    #[deref_mut]
     clients: Clients,
     logins: PendingLogins,
     throttle: Throttle,
@@ -308,19 +311,5 @@ impl ClientTable {
     fn count(&self, node: &mut NodeInfo) {
         node.counters.clients = self.clients.len() as u64;
         self.config.counts.totals.clients.store(node.counters.clients, Relaxed);
-    }
-}
-
-impl Deref for ClientTable {
-    type Target = Clients;
-
-    fn deref(&self) -> &Clients {
-        &self.clients
-    }
-}
-
-impl DerefMut for ClientTable {
-    fn deref_mut(&mut self) -> &mut Clients {
-        &mut self.clients
     }
 }

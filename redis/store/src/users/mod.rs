@@ -7,7 +7,7 @@
 mod categories;
 mod selector;
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use derive_more::Display;
@@ -321,27 +321,17 @@ impl Default for Users {
 }
 
 /// Why a change to a user failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum UserError {
     /// The name contains a space or a null character.
+    #[display("Usernames can't contain spaces or null characters")]
     Name,
     /// A rule, and what is wrong with it.
+    #[display("Error in ACL SETUSER modifier '{}': {_1}", String::from_utf8_lossy(_0))]
     Rule(Bytes, Problem),
     /// The users would exceed the size limit.
+    #[display("the users exceed {USERS_BYTES_MAX} bytes together")]
     TooLong,
-}
-
-impl fmt::Display for UserError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            UserError::Name => f.write_str("Usernames can't contain spaces or null characters"),
-            UserError::Rule(rule, problem) => {
-                let rule = String::from_utf8_lossy(rule);
-                write!(f, "Error in ACL SETUSER modifier '{rule}': {problem}")
-            }
-            UserError::TooLong => write!(f, "the users exceed {USERS_BYTES_MAX} bytes together"),
-        }
-    }
 }
 
 /// Why a line of `ACL LIST` is invalid.
