@@ -251,10 +251,7 @@ impl DiskError {
 /// Removes the temporary files that a crash left in `dir` and returns their count, or 0 if `dir` is
 /// missing. Call it at startup, before any write to `dir`.
 pub fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<usize, DiskError> {
-    let names = match disk.list(dir) {
-        Err(error) if error.is_not_found() => return Ok(0),
-        names => names?,
-    };
+    let names = list_or_empty(disk, dir)?;
     let mut removed = 0;
     for name in names.iter().filter(|name| name.starts_with(TEMP_PREFIX)) {
         disk.remove(&dir.join(name))?;
@@ -264,4 +261,12 @@ pub fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<usize, DiskError>
         disk.sync_dir(dir)?;
     }
     Ok(removed)
+}
+
+/// Lists a directory. One that does not exist is empty.
+pub(crate) fn list_or_empty(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
+    match disk.list(dir) {
+        Err(error) if error.is_not_found() => Ok(vec![]),
+        names => names,
+    }
 }

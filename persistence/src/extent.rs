@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use quorate_protocol::GroupId;
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, list_or_empty};
 use crate::journal::{JournalError, commits, is_kept, segment_name, sequence_of};
 
 /// First and last segment, by their first sequence numbers. A last of 0 means none.
@@ -56,10 +56,7 @@ pub(crate) fn parse(name: &str) -> Option<(Owner, Segments)> {
 
 /// Returns the journals that were discarded and not written since, with their commit counts.
 pub(crate) fn discarded(disk: &dyn Disk, home: &Path) -> Result<BTreeMap<Owner, u64>, DiskError> {
-    let names = match disk.list(home) {
-        Err(error) if error.is_not_found() => vec![],
-        names => names?,
-    };
+    let names = list_or_empty(disk, home)?;
     let empty = names.iter().filter_map(|name| parse(name)).filter(|(_, (_, last))| *last == 0);
     Ok(empty.filter_map(|(owner, (next, _))| Some((owner, next.checked_sub(1)?))).collect())
 }
@@ -73,10 +70,7 @@ pub(crate) fn check(
     dir: &Path,
     (first, last): Segments,
 ) -> Result<(), JournalError> {
-    let names = match disk.list(dir) {
-        Err(error) if error.is_not_found() => vec![],
-        names => names?,
-    };
+    let names = list_or_empty(disk, dir)?;
     let found = || names.iter().filter_map(|name| sequence_of(name));
     let missing = match last > 0 {
         true if found().next().is_none_or(|lowest| lowest > first) => first,
@@ -141,10 +135,7 @@ impl Extent {
 
     fn remove_discarded(&self, dir: &Path) -> Result<(), DiskError> {
         let Some((next, 0)) = self.recorded else { return Ok(()) };
-        let names = match self.disk.list(dir) {
-            Err(error) if error.is_not_found() => vec![],
-            names => names?,
-        };
+        let names = list_or_empty(self.disk.as_ref(), dir)?;
         let is_old = |name: &str| sequence_of(name).is_some_and(|first| first < next);
         for name in names.iter().filter(|name| is_old(name) || is_kept(name)) {
             // Sync each removal, because out-of-order removals would leave a gap.

@@ -15,7 +15,7 @@ use quorate_runtime::{Actor, Context, Sender};
 
 use crate::{
     cold::ColdTier,
-    disk::Disk,
+    disk::{Disk, list_or_empty},
     files::{Cursor, FileError, Sink, Stamp, dir_of, stamp},
     images::{self, CheckpointWriter, Image},
     layout::Numbered,
@@ -86,9 +86,20 @@ impl Job {
 /// The result of a step.
 enum Step {
     /// There is more to do.
-    More(Job),
-    /// The job is complete.
-    Done,
+    More(Work),
+    /// The job is complete, and this is its reply.
+    Done(Option<FileEvent>),
+}
+
+/// What a step of verifying a file has found.
+enum Verified {
+    /// There is more to read.
+    Partly(Cursor),
+    Missing,
+    /// The file is valid, and has this length.
+    Intact(u64),
+    /// The file is valid only up to this offset.
+    Damaged(u64),
 }
 
 /// Reads and replaces whole files.
@@ -170,7 +181,7 @@ impl FilesActor {
             *former = job;
             return Ok(());
         }
-        if let Step::More(job) = self.step(job, ctx.name())? {
+        if let Some(job) = self.step(job, ctx.name())? {
             assert!(self.jobs.len() < JOBS_MAX, "{JOBS_MAX} long requests for files are under way");
             if job.is_of_transfer() && ctx.uptime() < self.yields_until {
                 ctx.cancel_timer(&FilesTimer::Step);
@@ -221,8 +232,7 @@ impl FilesActor {
         };
         let is_of_transfer = job.is_of_transfer();
         match self.step(job, ctx.name()) {
-            Ok(Step::More(job)) => self.jobs.push_back(job),
-            Ok(Step::Done) => {}
+            Ok(job) => self.jobs.extend(job),
             Err(error) => ctx.fatal(error.to_string()),
         }
         let took = ctx.node().uptime() - began;
@@ -233,7 +243,8 @@ impl FilesActor {
         self.go_on(ctx);
     }
 
-    fn step(&mut self, job: Job, me: Name) -> Result<Step, FileError> {
+    /// Returns the job if it has more to do.
+    fn step(&mut self, job: Job, me: Name) -> Result<Option<Job>, FileError> {
         let Job { path, id, reply, mut work } = job;
         // The requester may remove a received file between two steps of its check.
         if let Work::Lacking { cursor } | Work::Adopt { cursor, .. } = &mut work
@@ -242,77 +253,64 @@ impl FilesActor {
         {
             *cursor = None;
         }
-        let work = match work {
-            Work::Save { sink, writer } => {
-                match self.save(&path, (sink, writer), id, &reply, me) {
-                    // Dropping the sink has removed the temporary file and freed its space.
-                    Err(FileError::Disk(error)) if error.is_full() => {
-                        tracing::warn!(actor = %me, "cannot write a file: {error}");
-                        reply.send(me, FileEvent::Failed { id, why: error.to_string() });
-                        None
-                    }
-                    saved => saved?,
+        let failed = |why: String| Step::Done(Some(FileEvent::Failed { id, why }));
+        let step = match work {
+            Work::Save { sink, writer } => match self.save(&path, sink, writer, id) {
+                // Dropping the sink has removed the temporary file and freed its space.
+                Err(FileError::Disk(error)) if error.is_full() => {
+                    tracing::warn!(actor = %me, "cannot write a file: {error}");
+                    failed(error.to_string())
                 }
-            }
+                saved => saved?,
+            },
             Work::Checkpoint(mut saving) => {
                 let step_bytes = self.checkpoint_step_bytes();
                 match saving.step(self.disk.as_ref(), step_bytes) {
-                    Ok(None) => Some(Work::Checkpoint(saving)),
+                    Ok(None) => Step::More(Work::Checkpoint(saving)),
                     Ok(Some((images, bytes))) => {
-                        reply.send(me, FileEvent::Checkpointed { id, bytes, images });
-                        None
+                        Step::Done(Some(FileEvent::Checkpointed { id, bytes, images }))
                     }
                     Err(FileError::Disk(error)) if error.is_full() => {
                         tracing::warn!(actor = %me, "cannot write a snapshot, trying again later: {error}");
                         reply.send(me, FileEvent::Failed { id, why: error.to_string() });
                         // Also free the space of the completed images.
                         let (path, reply) = (dir_of(&path).into(), Sender::from_fn(|_, _| {}));
-                        return Ok(Step::More(Job { path, id: 0, reply, work: Work::Sweep }));
+                        return Ok(Some(Job { path, id: 0, reply, work: Work::Sweep }));
                     }
                     Err(error) => return Err(error),
                 }
             }
             Work::Read(reading) => {
                 match reading.step(self.disk.as_ref(), (&path, id), self.step_bytes, me)? {
-                    Progress::More(reading) => Some(Work::Read(reading)),
-                    Progress::Done(event) => {
-                        reply.send(me, event);
-                        None
-                    }
+                    Progress::More(reading) => Step::More(Work::Read(reading)),
+                    Progress::Done(event) => Step::Done(Some(event)),
                 }
             }
-            Work::Lacking { cursor } => self.lacking(&path, cursor, id, &reply, me)?,
+            Work::Lacking { cursor } => self.lacking(&path, cursor, id)?,
             Work::Checksum { writer, sum, reply } => self.checksum(writer, sum, reply, me),
             Work::Sweep => {
                 let more = images::sweep_some(self.disk.as_ref(), &path, &self.busy(&path))?;
-                more.then_some(Work::Sweep)
+                if more { Step::More(Work::Sweep) } else { Step::Done(None) }
             }
-            Work::Resume { cursor } => match self.resume(&path, cursor, id, &reply, me) {
-                Ok(work) => work,
-                Err(error) => {
-                    reply.send(me, FileEvent::Failed { id, why: error.to_string() });
-                    None
-                }
-            },
-            Work::Adopt { cursor, to, stamp } => {
-                let left = self.adopt(&path, (cursor, to, stamp), id, &reply, me)?;
-                if left.is_none() {
-                    self.written.remove(&path);
-                }
-                left
+            Work::Resume { cursor } => {
+                self.resume(&path, cursor, id).unwrap_or_else(|error| failed(error.to_string()))
             }
+            Work::Adopt { cursor, to, stamp } => self.adopt(&path, (cursor, to, stamp), id)?,
         };
-        Ok(work.map_or(Step::Done, |work| Step::More(Job { path, id, reply, work })))
+        match step {
+            Step::More(work) => return Ok(Some(Job { path, id, reply, work })),
+            Step::Done(event) => event.into_iter().for_each(|event| reply.send(me, event)),
+        }
+        Ok(None)
     }
 
     fn save(
         &self,
         path: &Path,
-        (sink, mut writer): (Option<Sink>, Writer),
+        sink: Option<Sink>,
+        mut writer: Writer,
         id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
+    ) -> Result<Step, FileError> {
         let disk = self.disk.as_ref();
         let mut sink = match sink {
             Some(sink) => sink,
@@ -326,14 +324,12 @@ impl FilesActor {
         let end = sink.len() + self.step_bytes;
         while sink.len() < end {
             let Some(piece) = writer.next() else {
-                let bytes = sink.finish(disk)?;
-                reply.send(me, FileEvent::Saved { id, bytes });
-                return Ok(None);
+                return Ok(Step::Done(Some(FileEvent::Saved { id, bytes: sink.finish(disk)? })));
             };
             sink.write(&piece)?;
         }
         sink.sync()?;
-        Ok(Some(Work::Save { sink: Some(sink), writer }))
+        Ok(Step::More(Work::Save { sink: Some(sink), writer }))
     }
 
     fn checksum(
@@ -342,17 +338,17 @@ impl FilesActor {
         mut sum: crc32fast::Hasher,
         reply: Sender<u32>,
         me: Name,
-    ) -> Option<Work> {
+    ) -> Step {
         let mut bytes = 0;
         while bytes < self.step_bytes {
             let Some(piece) = writer.next() else {
                 reply.send(me, sum.finalize());
-                return None;
+                return Step::Done(None);
             };
             sum.update(&piece);
             bytes += piece.len() as u64;
         }
-        Some(Work::Checksum { writer, sum, reply })
+        Step::More(Work::Checksum { writer, sum, reply })
     }
 
     /// Returns the images in `dir` that in-progress checkpoints will reference, or that hold cold values.
@@ -366,175 +362,107 @@ impl FilesActor {
         saving.flat_map(CheckpointWriter::names).chain(cold).collect()
     }
 
+    /// Verifies one step's part of a file. Only the disk's errors are errors.
+    fn verify(&self, path: &Path, cursor: Option<Cursor>) -> Result<Verified, FileError> {
+        let disk = self.disk.as_ref();
+        let mut cursor = match cursor.map_or_else(|| Cursor::open(disk, path), |it| Ok(Some(it))) {
+            Ok(Some(cursor)) => cursor,
+            Ok(None) => return Ok(Verified::Missing),
+            Err(error @ FileError::Disk(_)) => return Err(error),
+            Err(_) => return Ok(Verified::Damaged(0)),
+        };
+        let step_end = cursor.offset() + self.step_bytes;
+        while cursor.offset() < step_end {
+            match cursor.next_chunk(disk) {
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(Verified::Intact(cursor.offset())),
+                Err(error @ FileError::Disk(_)) => return Err(error),
+                Err(_) => return Ok(Verified::Damaged(cursor.offset())),
+            }
+        }
+        Ok(Verified::Partly(cursor))
+    }
+
     /// Verifies a received manifest and reports which of its images are missing.
-    fn lacking(
-        &self,
-        path: &Path,
-        cursor: Option<Cursor>,
-        id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
-        let disk = self.disk.as_ref();
-        let wrong = || {
-            reply.send(me, FileEvent::Lacking { id, images: None });
-            Ok(None)
-        };
-        let opened = match cursor {
-            Some(cursor) => Ok(Some(cursor)),
-            None => Cursor::open(disk, path),
-        };
-        let mut cursor = match opened {
-            Ok(Some(cursor)) => cursor,
-            Err(FileError::Disk(error)) => return Err(error.into()),
-            Ok(None) | Err(_) => return wrong(),
-        };
-        let step_end = cursor.offset() + self.step_bytes;
-        while cursor.offset() < step_end {
-            match cursor.next_chunk(disk) {
-                Ok(Some(_)) => {}
-                Ok(None) => {
-                    // Treat an unparsable manifest as having no images.
-                    let named = images::named(disk, path)?.unwrap_or_default();
-                    let images = Some(images::lacking(disk, dir_of(path), named)?);
-                    reply.send(me, FileEvent::Lacking { id, images });
-                    return Ok(None);
-                }
-                Err(FileError::Disk(error)) => return Err(error.into()),
-                Err(_) => return wrong(),
+    fn lacking(&self, path: &Path, cursor: Option<Cursor>, id: u64) -> Result<Step, FileError> {
+        let images = match self.verify(path, cursor)? {
+            Verified::Partly(at) => return Ok(Step::More(Work::Lacking { cursor: Some(at) })),
+            Verified::Missing | Verified::Damaged(_) => None,
+            Verified::Intact(_) => {
+                // Treat an unparsable manifest as having no images.
+                let named = images::named(self.disk.as_ref(), path)?.unwrap_or_default();
+                Some(images::lacking(self.disk.as_ref(), dir_of(path), named)?)
             }
-        }
-        Ok(Some(Work::Lacking { cursor: Some(cursor) }))
+        };
+        Ok(Step::Done(Some(FileEvent::Lacking { id, images })))
     }
 
-    fn resume(
-        &self,
-        path: &Path,
-        cursor: Option<Cursor>,
-        id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
-        let disk = self.disk.as_ref();
-        let opened = match cursor {
-            Some(cursor) => Ok(Some(cursor)),
-            None => Cursor::open(disk, path),
-        };
-        let mut cursor = match opened {
-            Ok(Some(cursor)) => cursor,
-            Ok(None) => {
-                reply.send(me, FileEvent::Resumed { id, end: 0 });
-                return Ok(None);
+    /// Truncates a received file to its valid part.
+    fn resume(&self, path: &Path, cursor: Option<Cursor>, id: u64) -> Result<Step, FileError> {
+        let end = match self.verify(path, cursor)? {
+            Verified::Partly(at) => return Ok(Step::More(Work::Resume { cursor: Some(at) })),
+            Verified::Missing => 0,
+            Verified::Intact(end) | Verified::Damaged(end) => {
+                let mut file = self.disk.open_existing(path)?;
+                file.truncate(end)?;
+                file.sync_data()?;
+                end
             }
-            Err(FileError::Disk(error)) => return Err(error.into()),
-            Err(_) => return self.cut(path, 0, id, reply, me),
         };
-        let step_end = cursor.offset() + self.step_bytes;
-        while cursor.offset() < step_end {
-            match cursor.next_chunk(disk) {
-                Ok(Some(_)) => {}
-                Ok(None) | Err(FileError::Corrupt { .. } | FileError::NewerFormat { .. }) => {
-                    return self.cut(path, cursor.offset(), id, reply, me);
-                }
-                Err(FileError::Disk(error)) => return Err(error.into()),
-            }
-        }
-        Ok(Some(Work::Resume { cursor: Some(cursor) }))
-    }
-
-    /// Truncates the file at `end`, because the rest is invalid.
-    fn cut(
-        &self,
-        path: &Path,
-        end: u64,
-        id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
-        let mut file = self.disk.open_existing(path)?;
-        file.truncate(end)?;
-        file.sync_data()?;
-        reply.send(me, FileEvent::Resumed { id, end });
-        Ok(None)
+        Ok(Step::Done(Some(FileEvent::Resumed { id, end })))
     }
 
     fn adopt(
-        &self,
+        &mut self,
         path: &Path,
         (cursor, to, expected): (Option<Cursor>, PathBuf, Option<Stamp>),
         id: u64,
-        reply: &Sender<FileEvent>,
-        me: Name,
-    ) -> Result<Option<Work>, FileError> {
+    ) -> Result<Step, FileError> {
         let disk = self.disk.as_ref();
-        let wrong = || -> Result<Option<Work>, FileError> {
-            self.remove(&[path.to_path_buf()])?;
-            reply.send(me, FileEvent::Adopted { id, right: false });
-            Ok(None)
-        };
-        let opened = match cursor {
-            Some(cursor) => Ok(Some(cursor)),
-            None => Cursor::open(disk, path),
-        };
-        let mut cursor = match opened {
-            Ok(Some(cursor)) => cursor,
-            Ok(None) => {
-                // The actor may have adopted the file before a restart.
-                let right = disk.exists(&to)?;
-                reply.send(me, FileEvent::Adopted { id, right });
-                return Ok(None);
+        let right = match self.verify(path, cursor)? {
+            Verified::Partly(at) => {
+                return Ok(Step::More(Work::Adopt { cursor: Some(at), to, stamp: expected }));
             }
-            Err(FileError::Disk(error)) => return Err(error.into()),
-            Err(_) => return wrong(),
-        };
-        let step_end = cursor.offset() + self.step_bytes;
-        while cursor.offset() < step_end {
-            match cursor.next_chunk(disk) {
-                Ok(Some(_)) => {}
-                Ok(None) if expected.is_some() && stamp(disk, path)? != expected => return wrong(),
-                Ok(None) => {
-                    let mut file = disk.open_existing(path)?;
-                    // A sync failure is reported only once. Data from a previous process may exist
-                    // only in the page cache, where another sync would skip it, so rewrite it.
-                    if !self.written.contains(path) {
-                        for at in (0..file.len()?).step_by(STEP_BYTES as usize) {
-                            file.write_at(at, &disk.read_at(path, at, STEP_BYTES as usize)?)?;
-                        }
+            // The actor may have adopted the file before a restart.
+            Verified::Missing => disk.exists(&to)?,
+            Verified::Intact(_) if expected.is_none() || stamp(disk, path)? == expected => {
+                let mut file = disk.open_existing(path)?;
+                // A sync failure is reported only once. Data from a previous process may exist
+                // only in the page cache, where another sync would skip it, so rewrite it.
+                if !self.written.contains(path) {
+                    for at in (0..file.len()?).step_by(STEP_BYTES as usize) {
+                        file.write_at(at, &disk.read_at(path, at, STEP_BYTES as usize)?)?;
                     }
-                    if !is_planted(Bug::FetchedFileNotSynced) {
-                        file.sync_data()?;
-                    }
-                    let name = to.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-                    if matches!(Numbered::of(name), Some(Numbered::Image { .. })) {
-                        // The image's name becomes durable when the manifest is adopted, which
-                        // happens last.
-                        disk.rename(path, &to)?;
-                    } else {
-                        // The images must be durable before the manifest appears.
-                        disk.sync_dir(dir_of(&to))?;
-                        disk.rename(path, &to)?;
-                        disk.sync_dir(dir_of(&to))?;
-                    }
-                    reply.send(me, FileEvent::Adopted { id, right: true });
-                    return Ok(None);
                 }
-                Err(FileError::Disk(error)) => return Err(error.into()),
-                Err(_) => return wrong(),
+                if !is_planted(Bug::FetchedFileNotSynced) {
+                    file.sync_data()?;
+                }
+                let name = to.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+                if matches!(Numbered::of(name), Some(Numbered::Image { .. })) {
+                    // The image's name becomes durable when the manifest is adopted, which
+                    // happens last.
+                    disk.rename(path, &to)?;
+                } else {
+                    // The images must be durable before the manifest appears.
+                    disk.sync_dir(dir_of(&to))?;
+                    disk.rename(path, &to)?;
+                    disk.sync_dir(dir_of(&to))?;
+                }
+                true
             }
-        }
-        Ok(Some(Work::Adopt { cursor: Some(cursor), to, stamp: expected }))
-    }
-
-    fn list(&self, dir: &Path) -> Result<Vec<String>, FileError> {
-        match self.disk.list(dir) {
-            Err(error) if error.is_not_found() => Ok(vec![]),
-            names => Ok(names?),
-        }
+            Verified::Intact(_) | Verified::Damaged(_) => {
+                self.remove(&[path.to_path_buf()])?;
+                false
+            }
+        };
+        self.written.remove(path);
+        Ok(Step::Done(Some(FileEvent::Adopted { id, right })))
     }
 
     /// Returns the images that `dir` does not list.
     fn absent(&self, dir: &Path, images: &[Image]) -> Result<Vec<Image>, FileError> {
-        let names = if images.is_empty() { vec![] } else { self.list(dir)? };
+        let names =
+            if images.is_empty() { vec![] } else { list_or_empty(self.disk.as_ref(), dir)? };
         let here: BTreeSet<Numbered> = names.iter().filter_map(|name| Numbered::of(name)).collect();
         Ok(images.iter().filter(|image| !here.contains(&image.file())).copied().collect())
     }
@@ -583,7 +511,8 @@ impl Actor for FilesActor {
         let me = ctx.name();
         let done = match message {
             FilesMessage::List { dir, reply } => {
-                self.list(&dir).map(|names| reply.send(me, FileEvent::Listed(names)))
+                let names = list_or_empty(self.disk.as_ref(), &dir).map_err(FileError::from);
+                names.map(|names| reply.send(me, FileEvent::Listed(names)))
             }
             FilesMessage::Read { path, id, reader, reply } => {
                 self.cold.iter().for_each(|cold| cold.begin_loading(dir_of(&path)));

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use quorate_protocol::GroupId;
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{DirLock, Disk, DiskError, Kind, remove_leftovers};
+use crate::disk::{DirLock, Disk, DiskError, Kind, list_or_empty, remove_leftovers};
 use crate::extent::{self, Owner};
 use crate::files::{FileError, read_atomic, write_atomic};
 use crate::journal::{JournalError, commits};
@@ -214,10 +214,7 @@ impl DataDir {
         path: &Path,
         dir: impl Fn(GroupId) -> PathBuf,
     ) -> Result<u64, JournalError> {
-        let names = match disk.list(&path.join("groups")) {
-            Err(error) if error.is_not_found() => vec![],
-            names => names?,
-        };
+        let names = list_or_empty(disk, &path.join("groups"))?;
         let groups = names.iter().filter_map(|name| name.strip_prefix('g')?.parse().ok());
         let mut counts = extent::discarded(disk, path)?;
         for group in groups.map(GroupId) {
@@ -289,10 +286,7 @@ impl DataDir {
 fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
     let refused = |error| LayoutError::of(path, error);
     let groups = path.join("groups");
-    let names = match disk.list(&groups) {
-        Err(error) if error.is_not_found() => Vec::new(),
-        names => names.map_err(refused)?,
-    };
+    let names = list_or_empty(disk, &groups).map_err(refused)?;
     for path in names.iter().map(|name| groups.join(name).join("checkpoint")) {
         if disk.kind(&path).map_err(refused)? == Some(Kind::File) {
             return Err(LayoutError::OldCheckpoint { path });
@@ -303,20 +297,15 @@ fn refuse_old_checkpoints(disk: &dyn Disk, path: &Path) -> Result<(), LayoutErro
 
 /// Checks the other files that name the directory and its peers. If one is damaged, the directory counts as lost.
 fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
-    read_pins(disk, &path.join("peers")).map_err(|error| LayoutError::of_file(path, error))?;
-    read_atomic(disk, &path.join(LINEAGE_FILE))
-        .map_err(|error| LayoutError::of_file(path, error))?;
-    read_atomic(disk, &path.join(REPLICAS_FILE))
-        .map_err(|error| LayoutError::of_file(path, error))?;
+    let refused = |error| LayoutError::of_file(path, error);
+    read_pins(disk, &path.join("peers")).map_err(refused)?;
+    read_atomic(disk, &path.join(LINEAGE_FILE)).map_err(refused)?;
+    read_atomic(disk, &path.join(REPLICAS_FILE)).map_err(refused)?;
     let groups = path.join("groups");
-    let names = match disk.list(&groups) {
-        Err(error) if error.is_not_found() => vec![],
-        names => names.map_err(|error| LayoutError::of(path, error))?,
-    };
+    let names = list_or_empty(disk, &groups).map_err(|error| LayoutError::of(path, error))?;
     for group in names.iter().map(|name| groups.join(name)) {
         if disk.kind(&group).map_err(|error| LayoutError::of(path, error))? == Some(Kind::Dir) {
-            let member = read_atomic(disk, &group.join("member"));
-            member.map_err(|error| LayoutError::of_file(path, error))?;
+            read_atomic(disk, &group.join("member")).map_err(refused)?;
         }
     }
     Ok(())
@@ -325,10 +314,7 @@ fn check_names(disk: &dyn Disk, path: &Path) -> Result<(), LayoutError> {
 /// Removes leftover temporary files from all directories where this crate creates them.
 fn sweep(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     let groups = path.join("groups");
-    let names = match disk.list(&groups) {
-        Err(error) if error.is_not_found() => Vec::new(),
-        names => names?,
-    };
+    let names = list_or_empty(disk, &groups)?;
     let mut removed = remove_leftovers(disk, path)? + remove_leftovers(disk, &groups)?;
     let shared = DataDir::shared_journal_in(path);
     if disk.kind(&shared)? == Some(Kind::Dir) {

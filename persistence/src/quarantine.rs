@@ -8,6 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::files::dir_of;
 use crate::{
     disk::{Disk, DiskError, TEMP_PREFIX},
     layout::IDENTITY_FILE,
@@ -21,8 +22,7 @@ const WITHIN: &str = "damaged-";
 
 fn parts(dir: &Path) -> Option<(&Path, String)> {
     let name = dir.file_name()?.to_string_lossy();
-    let parent = dir.parent().filter(|parent| *parent != Path::new(""));
-    Some((parent.unwrap_or(Path::new(".")), format!("{name}{SUFFIX}")))
+    Some((dir_of(dir), format!("{name}{SUFFIX}")))
 }
 
 fn free_name(disk: &dyn Disk, parent: &Path, prefix: &str) -> Result<PathBuf, DiskError> {

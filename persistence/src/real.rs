@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tempfile::NamedTempFile;
 
 use crate::disk::{DirLock, Disk, DiskError, DiskFile, Kind, TEMP_PREFIX};
+use crate::files::dir_of;
 use direct::Direct;
 
 /// The name of the lock file in a locked directory. The file remains after the lock is released.
@@ -103,27 +104,19 @@ fn opening<T>(
     with_context(doing, path, open())
 }
 
-/// The directory that holds `path`; `.` for a bare name.
-fn parent(path: &Path) -> &Path {
-    match path.parent() {
-        Some(dir) if dir != Path::new("") => dir,
-        _ => Path::new("."),
-    }
-}
-
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &Path) -> Result<(), DiskError> {
         if self.kind(dir)? == Some(Kind::Dir) {
             return Ok(());
         }
-        if parent(dir) != Path::new(".") {
-            self.create_dir_all(parent(dir))?;
+        if dir_of(dir) != Path::new(".") {
+            self.create_dir_all(dir_of(dir))?;
         }
         match fs::create_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
             made => with_context("create directory", dir, made)?,
         }
-        self.sync_dir(parent(dir))
+        self.sync_dir(dir_of(dir))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError> {

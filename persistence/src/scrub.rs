@@ -12,7 +12,7 @@ use derive_more::Display;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_runtime::Sender;
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, list_or_empty};
 use crate::files::{Cursor, FileError};
 use crate::images;
 use crate::journal::{self, JournalError};
@@ -145,10 +145,7 @@ impl Scrub {
     }
 
     fn list(&mut self, disk: &dyn Disk) -> Result<(), DiskError> {
-        let names = |dir: &Path| match disk.list(dir) {
-            Err(error) if error.is_not_found() => Ok(Vec::new()),
-            names => names,
-        };
+        let names = |dir: &Path| list_or_empty(disk, dir);
         let closed_segments = |journal: &Path| -> Result<Vec<Target>, DiskError> {
             let firsts = names(journal)?;
             let firsts: Vec<u64> =

@@ -9,7 +9,7 @@ use super::{
     scan::scan,
     segment::{segment_name, sequence_of},
 };
-use crate::disk::Disk;
+use crate::disk::{Disk, list_or_empty};
 
 /// A block that was being written when the node went down. It was never acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,10 +73,7 @@ pub fn look(
 /// # Errors
 /// See [`Journal::open`](super::Journal::open).
 pub fn commits(disk: &dyn Disk, dir: &Path) -> Result<u64, JournalError> {
-    let names = match disk.list(dir) {
-        Err(error) if error.is_not_found() => vec![],
-        names => names?,
-    };
+    let names = list_or_empty(disk, dir)?;
     let Some(first) = names.iter().filter_map(|name| sequence_of(name)).max() else { return Ok(0) };
     let file = dir.join(segment_name(first));
     let scanned = scan(&file, &disk.read(&file)?, first, None, None)?;
