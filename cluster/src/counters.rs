@@ -10,6 +10,7 @@ use std::{
 
 use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol};
+use quorate_runtime::internal::lock;
 use serde::Serialize;
 
 use crate::faults::Loss;
@@ -167,7 +168,7 @@ impl PeerCounters {
     /// Returns the send counter for a message kind. This takes a lock, so the link caches the
     /// result.
     pub(crate) fn sent_of(&self, kind: &'static str) -> Arc<Tally> {
-        let mut sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut sent = lock(&self.sent);
         sent.entry(kind).or_default().clone()
     }
 
@@ -206,12 +207,12 @@ impl PeerCounters {
     }
 
     pub(crate) fn set_linked(&self, is_linked: Option<bool>) {
-        *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner) = is_linked;
+        *lock(&self.is_linked) = is_linked;
     }
 
     /// Returns whether the peer is connected in both directions, or `None` if no link is wanted.
     pub fn is_linked(&self) -> Option<bool> {
-        *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.is_linked)
     }
 
     pub(crate) fn set_protocol(&self, protocol: Option<Protocol>) {
@@ -256,7 +257,7 @@ impl PeerCounters {
 
     /// Returns the total number of envelopes sent.
     pub fn envelopes_sent(&self) -> u64 {
-        let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let sent = lock(&self.sent);
         sent.values().map(|tally| tally.envelopes()).sum()
     }
 
@@ -266,7 +267,7 @@ impl PeerCounters {
     }
 
     fn view(&self, node: NodeId) -> PeerView {
-        let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let sent = lock(&self.sent);
         let received = self.received.iter().filter(|(_, tally)| tally.envelopes() > 0);
         let lost = DropReason::ALL.into_iter().map(|why| (why.to_string(), self.dropped(why)));
         PeerView {

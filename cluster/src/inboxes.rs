@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use quorate_protocol::{GroupId, Name};
-use quorate_runtime::Inbox;
+use quorate_runtime::{Inbox, internal::lock};
 
 /// The local actors that other nodes may send to. The set grows when the node joins a group.
 #[derive(Clone, Default)]
@@ -15,19 +15,19 @@ pub struct Inboxes(Arc<Mutex<BTreeMap<Name, Arc<dyn Inbox>>>>);
 impl Inboxes {
     /// Registers more inboxes.
     pub fn open(&self, inboxes: impl IntoIterator<Item = (Name, Arc<dyn Inbox>)>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(inboxes);
+        lock(&self.0).extend(inboxes);
     }
 
     /// Removes the inboxes of a group, whose replica has left the node.
     pub fn close(&self, group: GroupId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|name, _| name.group != group);
+        lock(&self.0).retain(|name, _| name.group != group);
     }
 
     pub(crate) fn get(&self, name: &Name) -> Option<Arc<dyn Inbox>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        lock(&self.0).get(name).cloned()
     }
 
     pub(crate) fn names(&self) -> Vec<Name> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        lock(&self.0).keys().copied().collect()
     }
 }

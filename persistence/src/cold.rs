@@ -19,7 +19,7 @@ use std::{
     panic::resume_unwind,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -33,7 +33,10 @@ use quorate_protocol::{
     Name,
     cold::{Block, BlockFile, ColdImage, Hole, MissingBlock, Transit},
 };
-use quorate_runtime::{InjectedCrash, Mailbox, Node, Sender, internal::ledger};
+use quorate_runtime::{
+    InjectedCrash, Mailbox, Node, Sender,
+    internal::{ledger, lock},
+};
 use tokio::task::AbortHandle;
 
 use self::{
@@ -138,10 +141,6 @@ struct Replica {
 /// Whether a file with this name is an outline, or has pages.
 pub(crate) fn is_cache(name: &str) -> bool {
     outline::image_of(name).is_some() || name.starts_with(pages::FILE_PREFIX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ColdTier {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate_protocol::GroupId;
-use quorate_runtime::{Sender, Timings, TimingsView};
+use quorate_runtime::{Sender, Timings, TimingsView, internal::lock};
 
 use crate::{
     extent::Owner,
@@ -54,32 +54,32 @@ pub struct SyncTimes {
 
 impl JournalSubscribers {
     pub(crate) fn add(&self, group: GroupId, sender: Sender<JournalEvent>) {
-        let mut senders = self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut senders = lock(&self.senders);
         senders.insert(group, sender);
     }
 
     pub(crate) fn remove(&self, group: GroupId) {
-        self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
-        self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).remove(&group);
+        lock(&self.senders).remove(&group);
+        lock(&self.watchers).remove(&group);
     }
 
     pub(crate) fn all(&self) -> Vec<Sender<JournalEvent>> {
-        let senders = self.senders.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let senders = lock(&self.senders);
         senders.values().cloned().collect()
     }
 
     pub(crate) fn watch(&self, group: GroupId, sender: Sender<Room>) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut watchers = lock(&self.watchers);
         watchers.insert(group, sender);
     }
 
     pub(crate) fn watchers(&self) -> Vec<Sender<Room>> {
-        let watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let watchers = lock(&self.watchers);
         watchers.values().cloned().collect()
     }
 
     pub(crate) fn watcher(&self, group: GroupId) -> Option<Sender<Room>> {
-        let watchers = self.watchers.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let watchers = lock(&self.watchers);
         watchers.get(&group).cloned()
     }
 
@@ -90,7 +90,7 @@ impl JournalSubscribers {
     }
 
     pub(crate) fn count_commits(&self, owner: Owner, count: u64) {
-        let mut commits = self.commits.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut commits = lock(&self.commits);
         let known = commits.entry(owner).or_default();
         self.commits_total.fetch_add(count.saturating_sub(*known), Relaxed);
         *known = count.max(*known);
@@ -154,11 +154,11 @@ impl JournalSubscribers {
     /// Returns the free disk space at the last check, in bytes. See
     /// [`JournalMessage::Look`](crate::JournalMessage::Look).
     pub fn free_bytes(&self) -> Option<u64> {
-        *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        *lock(&self.free_bytes)
     }
 
     pub(crate) fn set_free_bytes(&self, bytes: u64) {
-        *self.free_bytes.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(bytes);
+        *lock(&self.free_bytes) = Some(bytes);
     }
 
     /// Records a completed sync.

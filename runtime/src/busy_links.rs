@@ -5,13 +5,14 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex,  },
     time::Duration,
 };
 
 use quorate_protocol::{Core, NodeId};
 use tokio::time::Instant;
 
+use crate::lock::lock;
 use crate::{Actor, Context};
 
 /// How long a link counts as busy after its last progress. The sender cannot see the end of a message leave its kernel.
@@ -29,18 +30,15 @@ pub struct BusyLinks(Mutex<BTreeMap<NodeId, Instant>>);
 impl BusyLinks {
     /// Notes that bytes of a long message have just moved to or from `node`.
     pub fn note(&self, node: NodeId) {
-        self.lock().insert(node, Instant::now());
+        lock(&self.0).insert(node, Instant::now());
     }
 
     fn any(&self, is_wanted: impl Fn(NodeId) -> bool) -> bool {
-        let mut nodes = self.lock();
+        let mut nodes = lock(&self.0);
         nodes.retain(|_, at| at.elapsed() < BUSY_FOR);
         nodes.keys().any(|node| is_wanted(*node))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// The delayed timers of one core, with the times of their first and last delay.

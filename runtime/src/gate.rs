@@ -8,6 +8,8 @@ use std::{
     task::{Context, Waker},
 };
 
+use crate::lock::lock;
+
 #[derive(Default)]
 struct State {
     closed: AtomicBool,
@@ -28,7 +30,7 @@ impl Gate {
     /// Resumes all actors.
     pub fn open(&self) {
         self.0.closed.store(false, SeqCst);
-        let waiting = std::mem::take(&mut *self.waiting());
+        let waiting = std::mem::take(&mut *lock(&self.0.waiting));
         waiting.into_iter().for_each(Waker::wake);
     }
 
@@ -37,16 +39,13 @@ impl Gate {
         self.0.closed.load(SeqCst)
     }
 
-    fn waiting(&self) -> std::sync::MutexGuard<'_, Vec<Waker>> {
-        self.0.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
 
     /// Whether the calling task must wait. It is woken when that changes.
     pub(crate) fn holds(&self, cx: &Context<'_>) -> bool {
         if !self.is_closed() {
             return false;
         }
-        let mut waiting = self.waiting();
+        let mut waiting = lock(&self.0.waiting);
         if !waiting.iter().any(|waker| waker.will_wake(cx.waker())) {
             waiting.push(cx.waker().clone());
         }

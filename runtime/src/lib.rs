@@ -25,6 +25,8 @@
 //! - `Stats`, `Timings`, the `Tracer` and the lists of busy links and nodes are memory shared between threads. They are the
 //!   one exception, since they describe actors that cannot answer.
 
+use crate::lock::lock;
+
 mod busy_links;
 mod busy_nodes;
 mod clock;
@@ -34,6 +36,7 @@ mod driver;
 mod durable_actor;
 mod gate;
 mod ledger;
+mod lock;
 mod mailbox;
 mod plain_actor;
 mod registry;
@@ -68,6 +71,7 @@ pub mod internal {
         busy_nodes::BusyNodes,
         disk_ledger::{DiskAccount, DiskLedger, DiskNeeds},
         ledger::{Charge, Kind, Ledger},
+
     };
 
     /// Locks the ledger of a node's memory.

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex,  OnceLock,
         atomic::{AtomicI64, Ordering::Relaxed},
     },
     time::Duration,
@@ -17,6 +17,7 @@ use quorate_protocol::{GroupId, Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::lock::lock;
 use crate::{
     busy_links::BusyLinks,
     busy_nodes::BusyNodes,
@@ -212,11 +213,11 @@ impl Node {
     }
 
     pub(crate) fn disk_ledger(&self) -> std::sync::MutexGuard<'_, DiskLedger> {
-        self.0.disk_ledger.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.0.disk_ledger)
     }
 
     pub(crate) fn busy_nodes(&self) -> std::sync::MutexGuard<'_, BusyNodes> {
-        self.0.busy_nodes.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.0.busy_nodes)
     }
 
     pub(crate) fn command_time(&self) -> &OnceLock<Duration> {
@@ -224,7 +225,7 @@ impl Node {
     }
 
     pub(crate) fn ledger(&self) -> std::sync::MutexGuard<'_, Ledger> {
-        self.0.ledger.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.0.ledger)
     }
 
     /// The clock that orders events across nodes.
@@ -255,13 +256,10 @@ impl Node {
     /// derive their client ids from it, so reusing it would make a returning group's requests look
     /// like duplicates.
     pub(crate) fn seed(&self, group: GroupId) -> u64 {
-        let departures = self.departures().get(&group).copied().unwrap_or_default();
+        let departures = lock(&self.0.departures).get(&group).copied().unwrap_or_default();
         self.0.seed.wrapping_add(departures.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    fn departures(&self) -> MutexGuard<'_, BTreeMap<GroupId, u64>> {
-        self.0.departures.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
 
     pub(crate) fn limits(&self) -> Limits {
         self.0.limits
@@ -276,9 +274,6 @@ impl Node {
         (self.0.fatal)(Fatal { actor, reason });
     }
 
-    fn actors(&self) -> MutexGuard<'_, BTreeMap<Name, Entry>> {
-        self.0.actors.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
 
     pub(crate) fn register(
         &self,
@@ -286,23 +281,23 @@ impl Node {
         faults: Recipient<Fault>,
         inspections: Recipient<Inspection>,
     ) {
-        self.actors().insert(stats.name(), Entry { stats, faults, inspections });
+        lock(&self.0.actors).insert(stats.name(), Entry { stats, faults, inspections });
     }
 
     /// Removes the actors of a group after they were permanently stopped.
     pub fn unregister(&self, group: GroupId) {
-        self.actors().retain(|name, _| name.group != group);
-        *self.departures().entry(group).or_default() += 1;
+        lock(&self.0.actors).retain(|name, _| name.group != group);
+        *lock(&self.0.departures).entry(group).or_default() += 1;
     }
 
     /// The mailboxes of all actors, by name.
     pub fn mailboxes(&self) -> Vec<Arc<Stats>> {
-        self.actors().values().map(|entry| entry.stats.clone()).collect()
+        lock(&self.0.actors).values().map(|entry| entry.stats.clone()).collect()
     }
 
     /// One actor's mailbox.
     pub fn mailbox(&self, name: Name) -> Option<Arc<Stats>> {
-        self.actors().get(&name).map(|entry| entry.stats.clone())
+        lock(&self.0.actors).get(&name).map(|entry| entry.stats.clone())
     }
 
     /// Like [`crate::Mailbox::inspect`], by name. There is no reply if the actor has no core `C`.
@@ -312,7 +307,7 @@ impl Node {
         read: impl FnOnce(&C) -> T + Send + 'static,
         reply: Sender<T>,
     ) {
-        if let Some(entry) = self.actors().get(&name) {
+        if let Some(entry) = lock(&self.0.actors).get(&name) {
             #[expect(clippy::disallowed_methods, reason = "the runtime's own signal")]
             entry.inspections.do_send(Inspection::new(name, read, reply));
         }
@@ -330,7 +325,7 @@ impl Node {
     }
 
     fn inject(&self, name: Name, fault: Fault) -> Result<(), CrashError> {
-        let actors = self.actors();
+        let actors = lock(&self.0.actors);
         let entry = actors.get(&name).ok_or(CrashError::Unknown(name))?;
         #[expect(clippy::disallowed_methods, reason = "not a message of the protocol")]
         entry.faults.do_send(fault);

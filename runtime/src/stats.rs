@@ -4,7 +4,7 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, 
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -14,6 +14,7 @@ use quorate_protocol::{Message, Name};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::lock::lock;
 use crate::{registry::Node, trace::Tracer};
 
 /// Number of recently handled messages to keep.
@@ -172,10 +173,6 @@ pub struct Stats {
     last_panic: Mutex<Option<PanicView>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic while the lock is held leaves counters that are still worth reading.
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-}
 
 impl Stats {
     pub(crate) fn new<M: Message>(name: Name, node: &Node) -> Self {

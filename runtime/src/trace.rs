@@ -8,9 +8,9 @@
 
 use std::{
     cell::{Cell, RefCell},
-    fmt::{self, Write as _},
+    fmt::{self, Write as },
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,  
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -19,6 +19,8 @@ use std::{
 use quorate_protocol::{Name, NodeId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use crate::lock::lock;
 
 /// The maximum number of events buffered for [`Tracer::take`]. Further ones are only counted.
 const EVENTS_MAX: usize = 1 << 16;
@@ -254,15 +256,15 @@ impl Tracer {
     /// events. It never blocks an actor for long.
     pub fn take(&self) -> (Vec<Event>, u64) {
         // Preallocate here, so that no actor's thread has to grow the buffer.
-        let events = Vec::with_capacity(self.recorded().events.len() * 5 / 4);
+        let events = Vec::with_capacity(lock(&self.recorded).events.len() * 5 / 4);
         let next = Recorded { events, dropped: 0 };
-        let Recorded { events, dropped } = std::mem::replace(&mut *self.recorded(), next);
+        let Recorded { events, dropped } = std::mem::replace(&mut *lock(&self.recorded), next);
         (events, dropped)
     }
 
     /// Copies the events, in the order in which they began.
     pub fn events(&self) -> Vec<Event> {
-        let mut events = self.recorded().events.clone();
+        let mut events = lock(&self.recorded).events.clone();
         events.sort_by_key(|event| event.id);
         events
     }
@@ -309,16 +311,13 @@ impl Tracer {
     }
 
     fn record(&self, event: Event) {
-        let mut recorded = self.recorded();
+        let mut recorded = lock(&self.recorded);
         match self.is_bounded && recorded.events.len() >= EVENTS_MAX {
             true => recorded.dropped += 1,
             false => recorded.events.push(event),
         }
     }
 
-    fn recorded(&self) -> MutexGuard<'_, Recorded> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// One message of a trace stream, and one line of a trace file.

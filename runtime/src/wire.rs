@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, },
 };
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use quorate_protocol::{
     Class, GroupId, Message, Name, NodeId, Protocol, Role, WireMessage, decode, encode,
 };
 
+use crate::lock::lock;
 use crate::{
     mailbox::Mailbox,
     trace::{self, Cause, fingerprint},
@@ -239,38 +240,35 @@ impl<M: WireMessage> Directory<M> {
         Directory { node, role, entries: Arc::new(Mutex::new(entries)), transport }
     }
 
-    fn entries(&self) -> MutexGuard<'_, Entries<M>> {
-        self.entries.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
 
     /// Forgets the local actor of `group`.
     pub fn remove(&self, group: GroupId) {
-        self.entries().here.remove(&group);
+        lock(&self.entries).here.remove(&group);
     }
 
     /// Sets the current nodes of each group. A message for any other node is diverted to one of
     /// them, because senders may take addresses from old log entries.
     pub fn locate(&self, nodes: BTreeMap<GroupId, Vec<NodeId>>) {
-        self.entries().nodes = nodes;
+        lock(&self.entries).nodes = nodes;
     }
 
     /// Says how to tell whether the link to another node is up. Messages are diverted only to
     /// reachable nodes, if their group has any.
     pub fn watch_links(&self, reaches: impl Fn(NodeId) -> bool + Send + 'static) {
-        self.entries().reaches = Box::new(reaches);
+        lock(&self.entries).reaches = Box::new(reaches);
     }
 
     /// Returns the nodes at which to reach a group: its current ones, or else the `named` ones. It
     /// leaves out the unreachable ones, unless all are.
     pub fn candidates(&self, group: GroupId, named: Vec<NodeId>) -> Vec<NodeId> {
-        let entries = self.entries();
+        let entries = lock(&self.entries);
         let current = entries.nodes.get(&group).filter(|nodes| !nodes.is_empty());
         reachable(current.cloned().unwrap_or(named), self.node, &entries.reaches)
     }
 
     /// Whether most of a group's nodes are reachable. These are its current ones, or else the `named` ones.
     pub fn reaches_majority(&self, group: GroupId, named: &[NodeId]) -> bool {
-        let entries = self.entries();
+        let entries = lock(&self.entries);
         let current = entries.nodes.get(&group).filter(|nodes| !nodes.is_empty());
         let nodes = current.map_or(named, Vec::as_slice);
         let reached = nodes.iter().filter(|node| **node == self.node || (entries.reaches)(**node));
@@ -279,22 +277,22 @@ impl<M: WireMessage> Directory<M> {
 
     /// Registers a local actor.
     pub fn add(&self, mailbox: Mailbox<M>) {
-        self.entries().here.insert(mailbox.name().group, mailbox);
+        lock(&self.entries).here.insert(mailbox.name().group, mailbox);
     }
 
     /// Returns the local actor of `group`, if any.
     pub fn here(&self, group: GroupId) -> Option<Mailbox<M>> {
-        self.entries().here.get(&group).cloned()
+        lock(&self.entries).here.get(&group).cloned()
     }
 
     /// Returns all local actors.
     pub fn all_here(&self) -> Vec<Mailbox<M>> {
-        self.entries().here.values().cloned().collect()
+        lock(&self.entries).here.values().cloned().collect()
     }
 
     /// Sends to the actor of `group` on `node`.
     pub fn send(&self, from: Name, group: GroupId, node: NodeId, message: M) {
-        let mut entries = self.entries();
+        let mut entries = lock(&self.entries);
         let Entries { here, nodes, diverted, reaches } = &mut *entries;
         // A replica that is about to be dropped still gets the messages that it sends to itself.
         // Other messages are diverted, because it would lose them.

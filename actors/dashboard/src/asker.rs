@@ -1,13 +1,13 @@
 //! Queries an actor on behalf of all HTTP requests, one query at a time and with a timeout.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
 use derive_more::Display;
 use quorate_protocol::Name;
-use quorate_runtime::Sender;
+use quorate_runtime::{Sender, internal::lock};
 use tokio::{sync::oneshot, time::timeout};
 
 /// Why a query failed.
@@ -19,10 +19,6 @@ pub(crate) enum NoAnswer {
     /// The query was lost because the actor restarted or stopped.
     #[display("dropped the request because it restarted or stopped")]
     Lost,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 /// The waiters of a pending query; `None` after the reply. Only the actor's reply sender keeps it

@@ -28,7 +28,7 @@ use actix_web::{
 use bytes::Bytes;
 use quorate_kvserver::backup::{Capture, Heading, Stream};
 use quorate_protocol::Name;
-use quorate_runtime::Sender;
+use quorate_runtime::{Sender, internal::lock};
 use tokio::{sync::oneshot, time::timeout};
 
 use crate::answer::Refusal;
@@ -150,7 +150,7 @@ async fn ask(
     let (sender, receiver) = oneshot::channel();
     let sender = Mutex::new(Some(sender));
     let reply = Sender::from_fn(move |_, captured: Captured| {
-        let sender = sender.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
+        let sender = lock(&sender).take();
         if let Some(sender) = sender {
             // The receiver may be gone.
             let _ = sender.send(captured);
@@ -177,7 +177,7 @@ struct Shared {
 
 impl Shared {
     fn stream(&self) -> std::sync::MutexGuard<'_, Option<Stream>> {
-        self.stream.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.stream)
     }
 }
 

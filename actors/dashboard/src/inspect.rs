@@ -15,7 +15,7 @@ mod faults;
 mod health;
 pub(crate) mod inspector;
 mod local;
-mod lock;
+
 mod queries;
 mod relay;
 mod relayed;

@@ -8,6 +8,7 @@ use std::{
 use actix_web::{HttpRequest, http::StatusCode, web};
 use quorate_cluster::Faults;
 use quorate_protocol::{Name, Role};
+use quorate_runtime::internal::lock;
 use serde_json::json;
 
 use crate::{
@@ -67,7 +68,7 @@ impl AppState {
     }
 
     pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.faults)
     }
 
     pub(crate) fn archive(&self) -> quorate_archive::Status {

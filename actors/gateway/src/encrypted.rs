@@ -2,10 +2,11 @@
 
 use std::{
     io::{self, ErrorKind, IoSlice, Read, Write},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
 };
 
 use bytes::BytesMut;
+use quorate_runtime::internal::lock;
 use quorate_tls::Tls;
 use rustls::ServerConnection;
 use tokio::net::TcpStream;
@@ -68,13 +69,9 @@ impl TlsSession {
         Ok(TlsSession(Mutex::new(connection)))
     }
 
-    fn connection(&self) -> MutexGuard<'_, ServerConnection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the handshake is still running, so that replies cannot be written yet.
     pub(crate) fn is_handshaking(&self) -> bool {
-        self.connection().is_handshaking()
+        lock(&self.0).is_handshaking()
     }
 
     /// Appends the received plaintext and returns its length. 0 means end of stream.
@@ -84,7 +81,7 @@ impl TlsSession {
         into: &mut BytesMut,
         enough: usize,
     ) -> io::Result<usize> {
-        let (mut connection, before) = (self.connection(), into.len());
+        let (mut connection, before) = (lock(&self.0), into.len());
         loop {
             let came = match connection.read_tls(&mut Raw(stream)) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock && into.len() > before => break,
@@ -118,7 +115,7 @@ impl TlsSession {
     /// Returns the number of bytes accepted for writing. Some may stay buffered; see
     /// [`TlsSession::is_behind`].
     pub(crate) fn write(&self, stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
-        let mut connection = self.connection();
+        let mut connection = lock(&self.0);
         flush(&mut connection, stream)?;
         let taken = connection.writer().write(bytes)?;
         flush_some(&mut connection, stream)?;
@@ -127,12 +124,12 @@ impl TlsSession {
 
     /// Whether buffered output is waiting for the socket.
     pub(crate) fn is_behind(&self) -> bool {
-        self.connection().wants_write()
+        lock(&self.0).wants_write()
     }
 
     /// Sends `close_notify`.
     pub(crate) fn end(&self, stream: &TcpStream) {
-        let mut connection = self.connection();
+        let mut connection = lock(&self.0);
         connection.send_close_notify();
         // The socket is closed in any case.
         let _ = flush(&mut connection, stream);

@@ -4,11 +4,12 @@
 use std::{
     future::poll_fn,
     io::{self, ErrorKind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
 };
 
 use bytes::{BufMut, BytesMut};
+use quorate_runtime::internal::lock;
 
 /// The bytes that may be unread in each direction.
 const CAPACITY: usize = 256 * 1024;
@@ -39,10 +40,6 @@ impl Direction {
         self.waiting = Some(cx.waker().clone());
         Poll::Pending
     }
-}
-
-fn lock(direction: &Mutex<Direction>) -> MutexGuard<'_, Direction> {
-    direction.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// One end of a connection in memory. Dropping it closes the connection.

@@ -7,9 +7,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_runtime::internal::lock;
 use tokio::{sync::OnceCell, time::Instant};
-
-use super::lock::lock;
 
 /// How long a cached answer is valid.
 const FRESH: Duration = Duration::from_millis(50);

@@ -6,14 +6,12 @@ use std::{collections::BTreeMap, sync::Mutex};
 use bytes::Bytes;
 use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol, decode};
-use quorate_runtime::{Class, DecodeError, Inbox, WireMessage};
+use quorate_runtime::{Class, DecodeError, Inbox, WireMessage, internal::lock};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,
 };
-
-use super::lock::lock;
 
 /// The maximum number of queued queries from other nodes. Further ones are dropped.
 const QUERIES_MAX: usize = 64;

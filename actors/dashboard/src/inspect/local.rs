@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_protocol::{GroupId, Name, Role};
-use quorate_runtime::{ActorView, Stats, Waiting};
+use quorate_runtime::{ActorView, Stats, Waiting, internal::lock};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::timeout;
@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use super::{
     error::{QueryError, REPLICAS_TIMEOUT},
     faults::{self, Fault},
-    lock::lock,
     relay, relayed,
     trace_log::TraceQuery,
     views::*,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_protocol::{GroupId, Name, NodeId, Protocol, Role};
-use quorate_runtime::Link;
+use quorate_runtime::{Link, internal::lock};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::oneshot,
@@ -15,7 +15,6 @@ use super::{
     error::QueryError,
     exchange::{Message, Silence},
     local::{self, Query},
-    lock::lock,
 };
 use crate::state::{AppState, SharedState};
 

@@ -18,6 +18,7 @@ use actix_web::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use quorate_protocol::{Name, NodeId, Role};
+use quorate_runtime::internal::lock;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
@@ -27,7 +28,6 @@ use tokio::{
 use super::{
     error::QueryError,
     local::Query,
-    lock::lock,
     queries::{Failure, ask_within},
     relayed::{Id, Source},
 };

@@ -3,13 +3,13 @@
 use std::{
     cell::{Cell, RefCell},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use quorate_runtime::{Timings, TimingsView};
+use quorate_runtime::{Timings, TimingsView, internal::lock};
 use tokio::time::Instant;
 
 use super::timer::LOOK_EVERY;
@@ -83,11 +83,11 @@ impl Totals {
     /// What limited the node at the last sample, if clients waited then.
     #[doc(hidden)]
     pub fn bottleneck(&self) -> Option<Bottleneck> {
-        self.bottleneck.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.bottleneck).clone()
     }
 
     pub(super) fn set_bottleneck(&self, bottleneck: Option<Bottleneck>) {
-        *self.bottleneck.lock().unwrap_or_else(PoisonError::into_inner) = bottleneck;
+        *lock(&self.bottleneck) = bottleneck;
     }
 
     /// Latency of store reads, from parsing to reply.
@@ -106,7 +106,7 @@ impl Totals {
     }
 
     pub(super) fn lock_load(&self) -> MutexGuard<'_, Load> {
-        self.load.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.load)
     }
 
     pub(super) fn time(&self, answered: &Completion) {
