@@ -134,6 +134,15 @@ macro_rules! numbers {
     )*};
 }
 
+/// Defines methods that ignore their further arguments, and decode as another method does.
+macro_rules! aliases {
+    ($($method:ident($($ignored:ty),*) => $other:ident)*) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* visitor: V) -> Result<V::Value, Unreadable> {
+            self.$other(visitor)
+        }
+    )*};
+}
+
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = Unreadable;
 
@@ -142,6 +151,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     numbers! { text: deserialize_str deserialize_string deserialize_identifier deserialize_char,
     visit_borrowed_str }
     numbers! { bytes: deserialize_bytes deserialize_byte_buf, visit_borrowed_bytes }
+
+    aliases! {
+        deserialize_tuple(usize) => deserialize_seq
+        deserialize_tuple_struct(&'static str, usize) => deserialize_seq
+        deserialize_struct(&'static str, &'static [&'static str]) => deserialize_seq
+        deserialize_ignored_any() => deserialize_any
+    }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
         let found = read::read_bool(&mut self.rest).map_err(|error| refused("a boolean", error));
@@ -194,32 +210,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         parts.of.depth -= 1;
         left_over(parts.left)?;
         Ok(value)
-    }
-
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, Unreadable> {
-        self.deserialize_seq(visitor)
-    }
-
-    fn deserialize_tuple_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, Unreadable> {
-        self.deserialize_seq(visitor)
-    }
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Unreadable> {
-        self.deserialize_seq(visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
@@ -275,10 +265,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => self.deserialize_map(visitor),
             other => Err(Unreadable(format!("{other:?} is not a supported marker"))),
         }
-    }
-
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Unreadable> {
-        self.deserialize_any(visitor)
     }
 
     fn is_human_readable(&self) -> bool {

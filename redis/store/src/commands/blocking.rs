@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{
     answers::counted,
-    command::{Run, StoreCommand},
+    command::{Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     key_positions::Keys,
     lists, sort_options, sorted_sets, stream_groups,
@@ -100,12 +100,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         ),
 ];
 
-const fn wait(
-    name: &'static str,
-    arity: i32,
-    group: &'static str,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn wait(name: &'static str, arity: i32, group: &'static str, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, group, Run::Write(run)).flags("write blocking").since("2.0.0")
 }
 
@@ -130,11 +125,7 @@ fn without_timeout(args: &[Bytes]) -> Vec<Bytes> {
 }
 
 /// Pops from the first existing key and names that key in the reply.
-fn pop(
-    writer: &mut Writer<'_>,
-    args: &[Bytes],
-    take: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> Answer {
+fn pop(writer: &mut Writer<'_>, args: &[Bytes], take: WriteFn) -> Answer {
     timeout(&args[args.len() - 1])?;
     let mut keys = args[1..args.len() - 1].iter();
     let Some(key) = keys.find(|key| writer.entry(key).is_some()) else {

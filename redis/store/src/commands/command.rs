@@ -12,15 +12,18 @@ use crate::users::CommandTraits;
 /// The first feature level at which commands behave as in Redis 8.8. Below it, they behave as in Redis 7.
 pub const REDIS_8: FeatureLevel = FeatureLevel::ONE_STORE;
 
+pub(crate) type ReadFn = fn(&Reader<'_>, &[Bytes]) -> Answer;
+pub(crate) type WriteFn = fn(&mut Writer<'_>, &[Bytes]) -> Answer;
+
 /// A command's handler.
 #[derive(Clone, Copy)]
 pub(crate) enum Run {
     /// Only reads the store.
-    Read(fn(&Reader<'_>, &[Bytes]) -> Answer),
+    Read(ReadFn),
     /// Only reads the store, but the client may block if there is no data.
-    ReadOrWait(fn(&Reader<'_>, &[Bytes]) -> Answer),
+    ReadOrWait(ReadFn),
     /// May modify the store.
-    Write(fn(&mut Writer<'_>, &[Bytes]) -> Answer),
+    Write(WriteFn),
 }
 
 /// A Redis command that the store executes.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
 };
@@ -39,15 +39,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key", "Returns the seconds until a key expires"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "generic", Run::Write(run)).flags("write fast")
 }
 
-const fn read(name: &'static str, run: fn(&Reader<'_>, &[Bytes]) -> Answer) -> StoreCommand {
+const fn read(name: &'static str, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, 2, "generic", Run::Read(run)).flags("readonly fast")
 }
 

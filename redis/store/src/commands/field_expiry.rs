@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     answers::many,
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     expiry::{ExpiryConditions, ExpiryTime, Time},
@@ -59,18 +59,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key FIELDS numfields field...", "Returns the milliseconds until hash fields expire"),
 ];
 
-const fn expiring(
-    name: &'static str,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn expiring(name: &'static str, run: WriteFn) -> StoreCommand {
     let command = StoreCommand::new(name, -6, "hash", Run::Write(run));
     command.flags("write fast").since("7.4.0")
 }
 
-const fn expiry_query(
-    name: &'static str,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn expiry_query(name: &'static str, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, -5, "hash", Run::Read(run)).flags("readonly fast").since("7.4.0")
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     answers::many,
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     floats::ReadFloat,
@@ -61,19 +61,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     ),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "geo", Run::Write(run)).flags("write denyoom").since("3.2.0")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "geo", Run::Read(run)).flags("readonly").since("3.2.0")
 }
 

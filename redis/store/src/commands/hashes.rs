@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     answers::{Scan, bulk, chosen, many, pairs},
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     decimal, errors,
 };
@@ -92,19 +92,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .says("key", "Returns all values of a hash"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "hash", Run::Write(run)).since("2.0.0")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "hash", Run::Read(run)).flags("readonly").since("2.0.0")
 }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::context::string;
 use super::{
-    command::{Run, StoreCommand},
+    command::{Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
 };
 use crate::store::Text;
@@ -41,11 +41,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("destkey [sourcekey...]", "Stores all elements of several HyperLogLogs in one"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "hyperloglog", Run::Write(run))
         .flags("write denyoom")
         .since("2.8.9")

@@ -5,7 +5,7 @@ use quorate_protocol::FeatureLevel;
 
 use super::{
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{ALL_SLOTS, Answer, Reader, Writer},
     errors, glob,
 };
@@ -144,19 +144,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key...", "Removes keys (the same as DEL)"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "generic", Run::Write(run)).flags("write")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "generic", Run::Read(run))
 }
 

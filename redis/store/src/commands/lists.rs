@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     answers::{bulk, counted, how_many, many, place, places},
     arguments::{self, integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
@@ -100,19 +100,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key element...", "Adds elements at the tail of an existing list"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "list", Run::Write(run)).flags("write denyoom")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "list", Run::Read(run)).flags("readonly")
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{
     answers::{Scan, bulk, chosen, counted, how_many, many},
     arguments::{self, integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
@@ -90,19 +90,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("destination key...", "Stores the members found in any of the sets"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "set", Run::Write(run)).flags("write denyoom")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "set", Run::Read(run)).flags("readonly")
 }
 

@@ -8,7 +8,7 @@ use super::{
     answers::{Scan, bulk, chosen, counted, many, pairs, places, with_score},
     arguments::{self, integer, is},
     combined_sets::{SetOperation, combined, store, zintercard},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     floats::{digits, float},
@@ -203,21 +203,13 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         ),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "sorted-set", Run::Write(run))
         .flags("write denyoom")
         .since("1.2.0")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "sorted-set", Run::Read(run)).flags("readonly").since("1.2.0")
 }
 

@@ -8,7 +8,7 @@ use quorate_protocol::FeatureLevel;
 use super::{
     answers::many,
     arguments::{integer, is},
-    command::StoreCommand,
+    command::{StoreCommand, WriteFn},
     context::{Answer, Writer},
     errors,
     stream_counts::advanced,
@@ -56,11 +56,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("", "Manages the consumer groups of a stream"),
 ];
 
-const fn part(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn part(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     write(name, arity, run).keys(2, 2, 1).flags("write")
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     answers::{ReplySize, bulk, many},
     arguments::{integer, is},
-    command::StoreCommand,
+    command::{ReadFn, StoreCommand},
     context::{Answer, Reader},
     errors,
     stream_counts::lag,
@@ -35,11 +35,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     ),
 ];
 
-const fn info(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn info(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     read(name, arity, run).keys(2, 2, 1)
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     answers::{ReplySize, many},
     arguments::{integer, is},
-    command::{Run, StoreCommand},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
@@ -58,19 +58,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     ),
 ];
 
-pub(super) const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+pub(super) const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "stream", Run::Write(run)).since("5.0.0")
 }
 
-pub(super) const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+pub(super) const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "stream", Run::Read(run)).flags("readonly").since("5.0.0")
 }
 

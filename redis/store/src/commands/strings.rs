@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     arguments::{integer, is},
-    command::{REDIS_8, Run, StoreCommand},
+    command::{REDIS_8, ReadFn, Run, StoreCommand, WriteFn},
     conditions::Comparison,
     context::{Answer, Reader, Writer},
     decimal, errors,
@@ -116,19 +116,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("key start end", "Returns a part of a value (an older name of GETRANGE)"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "string", Run::Write(run))
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "string", Run::Read(run))
 }
 

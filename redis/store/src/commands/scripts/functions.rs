@@ -16,7 +16,7 @@ use crate::{
     commands::{
         Keys,
         arguments::is,
-        command::{Run, StoreCommand},
+        command::{Run, StoreCommand, WriteFn},
         context::{Answer, Reader, Writer},
         dump, errors, glob, rdb,
     },
@@ -76,7 +76,7 @@ pub(in crate::commands) const COMMANDS: &[StoreCommand] = &[
         .says("", "Manages function libraries"),
 ];
 
-const fn called(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer) -> StoreCommand {
+const fn called(name: &'static str, run: WriteFn) -> StoreCommand {
     let command = StoreCommand::new(name, -3, "scripting", Run::Write(run)).since("7.0.0");
     command.keys(3, Keys::COUNTED, 1)
 }

@@ -28,7 +28,7 @@ use self::{cache::script_of, functions::Registry, host::Redis};
 use super::{
     Keys,
     arguments::integer,
-    command::{Run, StoreCommand},
+    command::{Run, StoreCommand, WriteFn},
     context::{Answer, Writer},
     errors,
 };
@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .level(FeatureLevel::LOW_COSTS.0),
 ];
 
-const fn script(name: &'static str, run: fn(&mut Writer<'_>, &[Bytes]) -> Answer) -> StoreCommand {
+const fn script(name: &'static str, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, -3, "scripting", Run::Write(run)).since("2.6.0").keys(
         3,
         Keys::COUNTED,
