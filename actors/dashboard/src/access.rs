@@ -9,7 +9,7 @@ use actix_web::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 
-use crate::answer::Refusal;
+use crate::answer::{Refusal, forbidden};
 
 /// The health check paths. They reveal only whether the node is serving.
 const HEALTH: [&str; 2] = ["/readyz", "/healthz"];
@@ -113,8 +113,7 @@ pub(crate) fn own_page(request: &HttpRequest) -> Result<(), Refusal> {
     if origin.is_some_and(|origin| text(header::HOST) != Some(origin))
         || site.is_some_and(|site| !["same-origin", "none"].contains(&site))
     {
-        return Err(Refusal::new(
-            StatusCode::FORBIDDEN,
+        return Err(forbidden(
             "requests from another site are not allowed; use this node's own page, or curl",
         ));
     }

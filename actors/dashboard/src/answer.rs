@@ -1,8 +1,18 @@
 //! JSON responses and error responses.
 
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
 use actix_web::{
     HttpResponse, ResponseError,
     http::{StatusCode, header},
+};
+use actix_web::{
+    body::{BodySize, MessageBody},
+    web::Bytes,
 };
 use derive_more::Display;
 use serde::Serialize;
@@ -28,6 +38,18 @@ impl Refusal {
     pub(crate) fn instead(self, key: &'static str, list: Vec<String>) -> Self {
         Refusal { instead: Some((key, list)), ..self }
     }
+}
+
+pub(crate) fn bad(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::BAD_REQUEST, text)
+}
+
+pub(crate) fn forbidden(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::FORBIDDEN, text)
+}
+
+pub(crate) fn unavailable(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
 impl ResponseError for Refusal {
@@ -56,4 +78,25 @@ impl ResponseError for Refusal {
 /// A 200 response with a JSON body.
 pub(crate) fn json(body: impl Serialize) -> HttpResponse {
     HttpResponse::Ok().json(body)
+}
+
+type Polled = Poll<Option<io::Result<Bytes>>>;
+
+/// A body of unknown length, which asks `poll` for each part. An error aborts the connection.
+pub(crate) fn streamed(poll: impl FnMut(&mut Context<'_>) -> Polled + Unpin) -> impl MessageBody {
+    Streamed(poll)
+}
+
+struct Streamed<F>(F);
+
+impl<F: FnMut(&mut Context<'_>) -> Polled + Unpin> MessageBody for Streamed<F> {
+    type Error = io::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        (self.get_mut().0)(cx)
+    }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     access::own_page,
-    answer::{Answer, Refusal},
+    answer::{Answer, Refusal, bad, forbidden},
     client_port, routes,
     state::SharedState,
 };
@@ -41,11 +41,10 @@ pub(crate) async fn change(request: HttpRequest, body: web::Payload, state: Shar
     own_page(&request)?;
     if !client_port::is_logged_in(&request) {
         let text = "only the client port has this, because it needs a login";
-        return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        return Err(forbidden(text));
     }
     let wanted = serde_json::from_slice(&routes::read_body(body).await?);
-    let wanted =
-        wanted.map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "use `quorate rotate-ca`"))?;
+    let wanted = wanted.map_err(|_| bad("use `quorate rotate-ca`"))?;
     let refused = |text: String| Refusal::new(StatusCode::CONFLICT, text);
     let change =
         state.extras.authority.clone().ok_or_else(|| refused("this node has no [tls]".into()))?;

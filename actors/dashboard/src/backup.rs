@@ -17,21 +17,17 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
-use actix_web::{
-    body::{BodySize, MessageBody},
-    http::StatusCode,
-};
+use actix_web::http::StatusCode;
 use bytes::Bytes;
 use quorate_kvserver::backup::{Capture, Heading, Stream};
 use quorate_protocol::Name;
 use quorate_runtime::{Sender, internal::lock};
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::answer::Refusal;
+use crate::answer::{Refusal, unavailable};
 
 /// A backup is aborted if the client reads nothing for this long.
 pub const BACKUP_STALL: Duration = Duration::from_secs(30);
@@ -106,7 +102,7 @@ impl Backups {
         me: Name,
     ) -> Result<Body, Refusal> {
         let full = || {
-            unready(format!(
+            unavailable(format!(
                 "{BACKUPS_MAX} backups are already running on this node; try again later"
             ))
         };
@@ -114,7 +110,7 @@ impl Backups {
         let capture = match ask(of, group, snapshot_id, me).await? {
             Captured::Done(capture) if hides_users => Arc::new(capture.without_users()),
             Captured::Done(capture) => capture,
-            Captured::Refused(why) => return Err(unready(format!("g{group}: {why}"))),
+            Captured::Refused(why) => return Err(unavailable(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {
                 let text = format!("no replica of g{group} serves on this node; see `groups`");
                 let here = here.iter().map(|group| format!("g{group}")).collect();
@@ -137,10 +133,6 @@ impl Backups {
     }
 }
 
-fn unready(text: String) -> Refusal {
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
-}
-
 async fn ask(
     of: &BackupOf,
     group: u32,
@@ -159,10 +151,10 @@ async fn ask(
     of.capture.send(me, AskCapture { group, cut: snapshot_id, reply });
     match timeout(CAPTURE_TIMEOUT, receiver).await {
         Ok(Ok(captured)) => Ok(captured),
-        Ok(Err(_)) => Err(unready(format!(
+        Ok(Err(_)) => Err(unavailable(format!(
             "g{group} dropped the request because it restarted or stopped; try again"
         ))),
-        Err(_) => Err(unready(format!(
+        Err(_) => Err(unavailable(format!(
             "g{group} has not answered a read within {CAPTURE_TIMEOUT:?}: a majority of its nodes must be \
              up and reach each other"
         ))),
@@ -223,21 +215,6 @@ impl Body {
 #[derive(Debug, thiserror::Error)]
 #[error("the backup was not read for {BACKUP_STALL:?}, or its replica has moved")]
 pub(crate) struct StallError;
-
-impl MessageBody for Body {
-    type Error = io::Error;
-
-    fn size(&self) -> BodySize {
-        BodySize::Stream
-    }
-
-    fn poll_next(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, io::Error>>> {
-        Poll::Ready(self.next_block())
-    }
-}
 
 #[cfg(test)]
 mod tests {

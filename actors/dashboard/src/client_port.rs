@@ -18,7 +18,7 @@ use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
     access,
-    answer::Refusal,
+    answer::{Refusal, forbidden, unavailable},
     asker::Asker,
     server::{CONNECTIONS_MAX, DISCONNECT_TIMEOUT, KEEP_ALIVE, REQUEST_TIMEOUT, app},
     state::SharedState,
@@ -171,8 +171,8 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
     if access::is_health(path) {
         return Ok(());
     }
-    let unavailable = |text: String| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text);
-    let port = state.extras.client_port.as_ref().ok_or(unavailable("no client port".into()))?;
+
+    let port = state.extras.client_port.as_ref().ok_or(unavailable("no client port"))?;
     let known = port.users.ask().await.map_err(|why| unavailable(format!("the gateway {why}")))?;
     let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
     let (name, password) = given.and_then(access::basic).unwrap_or_default();
@@ -188,7 +188,7 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
         if name == DEFAULT && known.is_protected && !access::is_local(request) {
             let text =
                 "this cluster has no password yet: run `quorate password` on a node's machine";
-            return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+            return Err(forbidden(text));
         }
     }
     let right = Right::of(request.method(), path);
@@ -199,11 +199,11 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
             _ => "",
         };
         let text = format!("this needs the right to run {}{keys}", right.command().join(" "));
-        return Err(Refusal::new(StatusCode::FORBIDDEN, text));
+        return Err(forbidden(text));
     }
     if !known.is_fresh && right != Right::Info {
         let text = "no majority confirms the users; the debug port of a node works without one";
-        return Err(unavailable(text.into()));
+        return Err(unavailable(text));
     }
     if !Right::Users.is_granted(user) {
         request.extensions_mut().insert(HidesUsers);

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::{
     access::{self, own_page},
-    answer::{Answer, Refusal, json},
+    answer::{Answer, Refusal, bad, json, streamed, unavailable},
     asker::Asker,
     backup, client_port,
     endpoints::{get_resource, unknown_path, wrong_method},
@@ -92,7 +92,7 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
 async fn cluster(request: HttpRequest, state: SharedState) -> Answer {
     let nodes = state.looker.ask().await.map_err(|why| {
         let text = format!("the monitor {why}; /debug/actors shows which actor is stuck");
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        unavailable(text)
     })?;
     let (node, cluster) = (state.sources.node.id(), &state.sources.backup.cluster_id);
     let mut answer =
@@ -109,9 +109,12 @@ async fn cluster(request: HttpRequest, state: SharedState) -> Answer {
 
 /// Reports each node's share of a sharded store, and the moves under way.
 async fn placement(state: SharedState) -> Answer {
-    state.placement.ask().await.map(json).map_err(|why| {
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the placement actor {why}"))
-    })
+    state
+        .placement
+        .ask()
+        .await
+        .map(json)
+        .map_err(|why| unavailable(format!("the placement actor {why}")))
 }
 
 async fn pause(request: HttpRequest, state: SharedState) -> Answer {
@@ -120,7 +123,7 @@ async fn pause(request: HttpRequest, state: SharedState) -> Answer {
         "paused=true" => true,
         "paused=false" => false,
         _ => {
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, "add ?paused=true or ?paused=false"));
+            return Err(bad("add ?paused=true or ?paused=false"));
         }
     };
     let (me, pause) =
@@ -128,8 +131,7 @@ async fn pause(request: HttpRequest, state: SharedState) -> Answer {
     let ask = Sender::from_fn(move |from, reply| pause.send(from, (is_paused, reply)));
     match Asker::new(me, ask, LOOK_TIMEOUT).ask().await {
         Ok(true) => Ok(json(json!({ "paused": is_paused }))),
-        Ok(false) | Err(_) => Err(Refusal::new(
-            StatusCode::SERVICE_UNAVAILABLE,
+        Ok(false) | Err(_) => Err(unavailable(
             "the shardmaster has not confirmed it; GET /debug/placement shows the present state",
         )),
     }
@@ -171,7 +173,7 @@ async fn checkpointed(state: SharedState) -> Answer {
             Ok(HttpResponse::Ok()
                 .json(json!({ "checkpointed": checkpointed, "taken": taken, "applied": applied })))
         }
-        Err(why) => Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("the rsm {why}"))),
+        Err(why) => Err(unavailable(format!("the rsm {why}"))),
     }
 }
 
@@ -191,17 +193,16 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     if request.method() == Method::HEAD {
         return Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).finish());
     }
-    let bad = |text: String| Refusal::new(StatusCode::BAD_REQUEST, text);
+
     let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string());
     let query = query.map_err(|error| bad(format!("{error}; write ?group=1")))?;
     let group = query.get("group").map_or("1", String::as_str);
     let group = group.trim_start_matches('g').parse();
-    let group = group.map_err(|_| bad("the group must be a number; write ?group=1".into()))?;
+    let group = group.map_err(|_| bad("the group must be a number; write ?group=1"))?;
     let snapshot_id = query.get("cut").map(|id| id.parse()).transpose();
-    let snapshot_id =
-        snapshot_id.map_err(|_| bad("the cut must be a number; write &cut=42".into()))?;
+    let snapshot_id = snapshot_id.map_err(|_| bad("the cut must be a number; write &cut=42"))?;
     let source = query.get("node").map(|node| node.trim_start_matches('n').parse()).transpose();
-    let source = source.map_err(|_| bad("the node must be a number; write &node=4".into()))?;
+    let source = source.map_err(|_| bad("the node must be a number; write &node=4"))?;
     let me = Name::of_node(state.sources.node.id(), Role::Outside);
     let wanted = (group, snapshot_id, client_port::hides_users(&request));
     if let Some(source) = source.map(NodeId).filter(|source| *source != me.node) {
@@ -209,6 +210,7 @@ async fn backup(request: HttpRequest, state: SharedState) -> Answer {
     }
     let body =
         state.backups.open(&state.sources.backup, wanted, &state.sources.version, me).await?;
+    let body = streamed(move |_| body.next_block().into());
     Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(body))
 }
 
@@ -218,7 +220,7 @@ async fn crash(request: HttpRequest, state: SharedState) -> Answer {
     let Some(text) = tail.strip_suffix("/crash") else {
         return Err(wrong_method(&request));
     };
-    let bad = |text: String| Refusal::new(StatusCode::BAD_REQUEST, text);
+
     let query = web::Query::<BTreeMap<String, String>>::from_query(request.query_string());
     let query = query.map_err(|error| bad(format!("{error}; write ?mode=now|before|after")))?;
     let (mode, strikes) = match query.get("mode").map_or("now", String::as_str) {
@@ -273,7 +275,7 @@ async fn fill_disk(request: HttpRequest, state: SharedState) -> Answer {
         "full=false" => false,
         _ => {
             let text = "write ?full=true to simulate a full disk, or ?full=false to stop";
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, text));
+            return Err(bad(text));
         }
     };
     state.sources.full_disk.set(full);
@@ -309,10 +311,6 @@ pub(crate) async fn read_body(body: web::Payload) -> Result<web::Bytes, Refusal>
         Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
     read.map_err(|error| bad(format!("the body cannot be read: {error}")))
-}
-
-fn bad(text: String) -> Refusal {
-    Refusal::new(StatusCode::BAD_REQUEST, text)
 }
 
 /// Rejects links to unknown nodes. Such a typo would otherwise be accepted silently.
@@ -384,6 +382,6 @@ async fn readyz(request: HttpRequest, state: SharedState) -> Answer {
         .and_then(|()| {
             crate::inspect::hanging(&state).map(readiness::NotReady::Stuck).map_or(Ok(()), Err)
         })
-        .map_err(|why| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
+        .map_err(|why| unavailable(why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
 }

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     access::own_page,
-    answer::Refusal,
+    answer::{Refusal, forbidden, unavailable},
     asker::{Asker, NoAnswer},
     backup::Backups,
     inspect::inspector::Inspector,
@@ -123,7 +123,7 @@ impl AppState {
             }
             text += &format!(", see /debug/actors/{}/mailbox", view.name);
         }
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        unavailable(text)
     }
 
     pub(crate) fn no_actor(&self, text: &str) -> Refusal {
@@ -144,12 +144,11 @@ impl AppState {
 
     /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
     pub(crate) fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
-        let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
         if !self.sources.faults_allowed {
-            return forbidden(
+            return Err(forbidden(
                 "faults are not allowed on this node; to crash actors and cut links on purpose, \
                  write `allow_fault_injection = true` into its configuration and start it again",
-            );
+            ));
         }
         own_page(request)
     }

@@ -3,18 +3,9 @@
 //! The relay asks for one part at a time, which keeps the links free for consensus. The source
 //! keeps its last part, since the links may lose a message.
 
-use std::{
-    io,
-    pin::Pin,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
-use actix_web::{
-    HttpResponse,
-    body::{BodySize, MessageBody},
-    http::StatusCode,
-};
+use actix_web::HttpResponse;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use quorate_protocol::{Name, NodeId, Role};
@@ -32,7 +23,7 @@ use super::{
     relayed::{Id, Source},
 };
 use crate::{
-    answer::{Answer, Refusal},
+    answer::{Answer, streamed, unavailable},
     backup::{self, BACKUP_STALL, CAPTURE_TIMEOUT},
     state::SharedState,
 };
@@ -117,10 +108,8 @@ pub(crate) async fn relay(
     relay
         .ask(Step::Open { group, snapshot_id, hides_users }, CAPTURE_TIMEOUT + PART_TIMEOUT)
         .await
-        .map_err(|failure| {
-            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, format!("{source} {failure}"))
-        })?;
-    let (parts, body) = mpsc::channel(1);
+        .map_err(|failure| unavailable(format!("{source} {failure}")))?;
+    let (parts, mut received) = mpsc::channel(1);
     actix_web::rt::spawn(async move {
         for number in 1.. {
             let part = relay.read(number).await;
@@ -132,7 +121,12 @@ pub(crate) async fn relay(
         // If this is lost, the source frees the capture after a while.
         let _ = relay.ask(Step::Close, PART_TIMEOUT).await;
     });
-    Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(Body(body)))
+    // A relay that ends without `Ok(None)` aborts the connection, so the reader sees that the backup is incomplete.
+    let stalled = || Err(io::Error::other(backup::StallError));
+    let body = streamed(move |cx| {
+        received.poll_recv(cx).map(|part| part.unwrap_or_else(stalled).transpose())
+    });
+    Ok(HttpResponse::Ok().content_type(backup::CONTENT_TYPE).body(body))
 }
 
 impl Relay {
@@ -161,24 +155,5 @@ impl Relay {
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         }
-    }
-}
-
-/// The parts as a response body. Only `Ok(None)` marks a complete body.
-struct Body(mpsc::Receiver<io::Result<Option<Bytes>>>);
-
-impl MessageBody for Body {
-    type Error = io::Error;
-
-    fn size(&self) -> BodySize {
-        BodySize::Stream
-    }
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Bytes>>> {
-        let stalled = || Err(io::Error::other(backup::StallError));
-        self.0.poll_recv(cx).map(|part| part.unwrap_or_else(stalled).transpose())
     }
 }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     access::own_page,
-    answer::{Answer, Refusal},
+    answer::{Answer, Refusal, bad},
     endpoints::{get_resource, wrong_method},
     sources::Kill,
     state::SharedState,
@@ -42,10 +42,6 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(
             faults.default_service(web::to(async |request| Answer::Err(wrong_method(&request)))),
         );
-}
-
-fn bad(text: String) -> Refusal {
-    Refusal::new(StatusCode::BAD_REQUEST, text)
 }
 
 /// The parameters of a request.
@@ -233,7 +229,7 @@ fn targets(request: &HttpRequest, state: &SharedState) -> Result<Vec<(NodeId, Fa
         Ok(vec![(member(actor.node.machine(), state)?, fault(actor))])
     };
     let of_link = |fault: fn(NodeId) -> Fault| match (node("node")?, node("to")?) {
-        (one, other) if one == other => Err(bad("a link has two different ends".into())),
+        (one, other) if one == other => Err(bad("a link has two different ends")),
         (one, other) => Ok(vec![(one, fault(other)), (other, fault(one))]),
     };
     match request.match_info().query("fault") {

@@ -2,14 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    pin::Pin,
-    task::{Context, Poll},
     time::Duration,
 };
 
-use actix_web::body::{BodySize, MessageBody};
-use bytes::Bytes;
+use actix_web::body::MessageBody;
 use quorate_protocol::NodeId;
 use quorate_runtime::TraceBatch;
 use tokio::{
@@ -22,6 +18,7 @@ use super::{
     queries::{ask, nodes},
     trace_log::{Command, Excerpt, Filter, TracePart, TraceQuery},
 };
+use crate::answer::streamed;
 use crate::state::SharedState;
 
 /// The highest rate that a reader may ask for, in events per second and node.
@@ -59,8 +56,8 @@ impl Reader {
     }
 
     /// Starts the stream. It holds `permit` until its reader leaves.
-    pub(super) fn start(mut self, permit: OwnedSemaphorePermit) -> Body {
-        let (batches, body) = mpsc::channel(1);
+    pub(super) fn start(mut self, permit: OwnedSemaphorePermit) -> impl MessageBody {
+        let (batches, mut body) = mpsc::channel(1);
         actix_web::rt::spawn(async move {
             let (_permit, mut ticks, mut lost) =
                 (permit, interval(Duration::from_secs(1) / BATCHES_PER_S), 0);
@@ -78,7 +75,7 @@ impl Reader {
                 }
             }
         });
-        Body(body)
+        streamed(move |cx| body.poll_recv(cx).map(|batch| batch.map(Ok)))
     }
 
     fn query(
@@ -134,23 +131,5 @@ impl Reader {
         }
         batch.events.sort_by_key(|event| event.at_us);
         batch
-    }
-}
-
-/// The batches as a response body.
-pub(super) struct Body(mpsc::Receiver<Bytes>);
-
-impl MessageBody for Body {
-    type Error = Infallible;
-
-    fn size(&self) -> BodySize {
-        BodySize::Stream
-    }
-
-    fn poll_next(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Infallible>>> {
-        self.0.poll_recv(cx).map(|batch| batch.map(Ok))
     }
 }

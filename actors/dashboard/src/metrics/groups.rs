@@ -45,30 +45,27 @@ fn write_memory(groups: &[GroupStatus], page: &mut Page<'_>) -> fmt::Result {
     let figures = |name: &'static str| {
         stores().map(move |group| group.status.figures.get(name).copied().unwrap_or_default())
     };
+    let total = |name| figures(name).sum::<u64>();
     let help = "Memory used by the keys, as counted for maxmemory";
-    page.gauge("store_memory_bytes", help, figures("maxmemory_used").sum::<u64>() as f64)?;
+    page.gauge("store_memory_bytes", help, total("maxmemory_used") as f64)?;
     let help = "Keys that are locked for operations on several groups";
-    page.gauge("store_lent_keys", help, figures("lent_keys").sum::<u64>() as f64)?;
+    page.gauge("store_lent_keys", help, total("lent_keys") as f64)?;
     let help = "Operations that wait for lent keys, or for keys of other groups";
-    page.gauge(
-        "store_deferred_operations",
-        help,
-        figures("deferred_operations").sum::<u64>() as f64,
-    )?;
+    page.gauge("store_deferred_operations", help, total("deferred_operations") as f64)?;
     let most = figures("maxmemory").max().unwrap_or_default();
     page.gauge("store_memory_max_bytes", "The maxmemory limit, or 0 for none", most as f64)?;
     let help = "Keys whose values are on disk";
-    page.gauge("store_cold_keys", help, figures("cold_keys").sum::<u64>() as f64)?;
+    page.gauge("store_cold_keys", help, total("cold_keys") as f64)?;
     let help = "Bytes of the values that are on disk";
-    page.gauge("store_cold_bytes", help, figures("cold_bytes").sum::<u64>() as f64)?;
+    page.gauge("store_cold_bytes", help, total("cold_bytes") as f64)?;
     let cached = figures("cache_bytes").max().unwrap_or_default();
     page.gauge("store_cache_bytes", "Memory used by the cache of values on disk", cached as f64)?;
     let help = "Values on disk that commands found in the cache";
-    page.counter("store_cache_hits", help, figures("cache_hits").sum::<u64>())?;
+    page.counter("store_cache_hits", help, total("cache_hits"))?;
     let help = "Values that were fetched from disk for commands";
-    page.counter("store_cache_misses", help, figures("cache_misses").sum::<u64>())?;
+    page.counter("store_cache_misses", help, total("cache_misses"))?;
     let help = "Keys that expired";
-    page.counter("store_expired_keys", help, figures("expired_keys").sum::<u64>())?;
+    page.counter("store_expired_keys", help, total("expired_keys"))?;
     let help = "Keys evicted to free memory";
-    page.counter("store_evicted_keys", help, figures("evicted_keys").sum::<u64>())
+    page.counter("store_evicted_keys", help, total("evicted_keys"))
 }
