@@ -3,11 +3,7 @@
 //! A link carries one message at a time, so heartbeats and replies wait behind a long one. Without this, each new leader
 //! would send the message again, and time out in turn.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex,  },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use quorate_protocol::{Core, NodeId};
 use tokio::time::Instant;
@@ -38,7 +34,6 @@ impl BusyLinks {
         nodes.retain(|_, at| at.elapsed() < BUSY_FOR);
         nodes.keys().any(|node| is_wanted(*node))
     }
-
 }
 
 /// The delayed timers of one core, with the times of their first and last delay.

@@ -39,7 +39,6 @@ impl Gate {
         self.0.closed.load(SeqCst)
     }
 
-
     /// Whether the calling task must wait. It is woken when that changes.
     pub(crate) fn holds(&self, cx: &Context<'_>) -> bool {
         if !self.is_closed() {

@@ -25,8 +25,6 @@
 //! - `Stats`, `Timings`, the `Tracer` and the lists of busy links and nodes are memory shared between threads. They are the
 //!   one exception, since they describe actors that cannot answer.
 
-use crate::lock::lock;
-
 mod busy_links;
 mod busy_nodes;
 mod clock;
@@ -71,7 +69,7 @@ pub mod internal {
         busy_nodes::BusyNodes,
         disk_ledger::{DiskAccount, DiskLedger, DiskNeeds},
         ledger::{Charge, Kind, Ledger},
-
+        lock::lock,
     };
 
     /// Locks the ledger of a node's memory.

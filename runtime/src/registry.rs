@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex,  OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicI64, Ordering::Relaxed},
     },
     time::Duration,
@@ -260,7 +260,6 @@ impl Node {
         self.0.seed.wrapping_add(departures.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-
     pub(crate) fn limits(&self) -> Limits {
         self.0.limits
     }
@@ -273,7 +272,6 @@ impl Node {
     pub fn fatal(&self, actor: Name, reason: String) {
         (self.0.fatal)(Fatal { actor, reason });
     }
-
 
     pub(crate) fn register(
         &self,

@@ -4,7 +4,7 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     sync::{
-        Arc, Mutex, 
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -172,7 +172,6 @@ pub struct Stats {
     restarts: AtomicU64,
     last_panic: Mutex<Option<PanicView>>,
 }
-
 
 impl Stats {
     pub(crate) fn new<M: Message>(name: Name, node: &Node) -> Self {

@@ -8,9 +8,9 @@
 
 use std::{
     cell::{Cell, RefCell},
-    fmt::{self, Write as },
+    fmt::{self, Write as _},
     sync::{
-        Mutex,  
+        Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -317,7 +317,6 @@ impl Tracer {
             false => recorded.events.push(event),
         }
     }
-
 }
 
 /// One message of a trace stream, and one line of a trace file.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, },
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
@@ -239,7 +239,6 @@ impl<M: WireMessage> Directory<M> {
         let entries = Entries { here, nodes, diverted: 0, reaches: Box::new(|_| true) };
         Directory { node, role, entries: Arc::new(Mutex::new(entries)), transport }
     }
-
 
     /// Forgets the local actor of `group`.
     pub fn remove(&self, group: GroupId) {

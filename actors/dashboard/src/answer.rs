@@ -7,10 +7,6 @@ use std::{
 };
 
 use actix_web::{
-    HttpResponse, ResponseError,
-    http::{StatusCode, header},
-};
-use actix_web::{
     body::{BodySize, MessageBody},
     web::Bytes,
 };
