@@ -49,7 +49,7 @@ pub(crate) struct Args {
     node: String,
     /// Print the result as JSON
     #[arg(long, global = true)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -103,7 +103,7 @@ fn days(text: &str) -> Result<u64, String> {
 
 /// Runs `quorate archive`.
 pub(crate) fn run(Args { action, node, json }: Args) -> Done {
-    let done = match action {
+    match action {
         Action::Start { place, keep_days, access } => {
             start(&node, (&place, keep_days, &access), json)
         }
@@ -118,8 +118,7 @@ pub(crate) fn run(Args { action, node, json }: Args) -> Done {
         Action::Extract { place, out, when, access } => {
             extract((&place, &access, &when), &out, json)
         }
-    };
-    done.map_err(|failure| failure.in_json(json))
+    }
 }
 
 fn print(json: bool, answer: &Json, text: &str) -> Done {

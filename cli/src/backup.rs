@@ -42,7 +42,7 @@ pub(crate) struct Args {
     nodes: Nodes,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// The running store to read.
@@ -81,11 +81,6 @@ impl Nodes {
 
 /// Runs `quorate backup`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    make(args).map_err(|failure| failure.in_json(json))
-}
-
-fn make(args: Args) -> Done {
     let Args { out, nodes, json } = args;
     let new_file = NewFile::at(&out)?;
     let begun = clock::now();

@@ -32,7 +32,7 @@ pub(crate) struct Args {
     days: u32,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// A node and its host names.
@@ -57,11 +57,6 @@ impl FromStr for Node {
 
 /// Runs `quorate certs`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    make(args).map_err(|failure| failure.in_json(json))
-}
-
-fn make(args: Args) -> Done {
     let Args { nodes, dir, days, json } = args;
     let nodes = match nodes.is_empty() {
         true => (1..=3).map(|number| Node { number, hosts: vec![] }).collect(),

@@ -46,16 +46,11 @@ pub(crate) struct Args {
     memory: u32,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate check`.
-pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    judge(&args).map_err(|failure| failure.in_json(json))
-}
-
-fn judge(args: &Args) -> Done {
+pub(crate) fn run(args: &Args) -> Done {
     let begun = clock::now();
     let history = load(&args.file)?;
     let operations = history.ops.len() as u64;

@@ -15,15 +15,15 @@ pub(crate) struct Args {
     actor: String,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate crash`.
 pub(crate) fn run(args: Args) -> Done {
     let Args { debug_url, actor, json } = args;
     let path = format!("/debug/actors/{}/crash", escape(&actor));
-    let answer = http::request("POST", &debug_url, &path)
-        .map_err(|error| Failure::unreachable(error).in_json(json))?;
+    let answer =
+        http::request("POST", &debug_url, &path).map_err(|error| Failure::unreachable(error))?;
     match answer.status {
         200..300 => {
             let line = json!({ "actor": actor, "crashed": true }).to_string();
@@ -33,7 +33,7 @@ pub(crate) fn run(args: Args) -> Done {
         }
         status => {
             let body = answer.body.trim();
-            Err(Failure::refused(format!("the node has refused: {status} {body}")).in_json(json))
+            Err(Failure::refused(format!("the node has refused: {status} {body}")))
         }
     }
 }

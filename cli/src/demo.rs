@@ -34,14 +34,14 @@ pub(crate) struct Args {
     engine: Option<Engine>,
     /// Print each sentence as one line of JSON, without pauses
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 type Outcome<T = ()> = Result<T, Failure>;
 
 /// Runs `quorate demo`.
 pub(crate) fn run(args: &Args) -> Done {
-    play(args).map_err(|why| Failure::refused(why).in_json(args.json))
+    play(args).map_err(Failure::refused)
 }
 
 fn play(args: &Args) -> Outcome {

@@ -24,7 +24,7 @@ pub(crate) struct Args {
     node: Option<String>,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate doctor`.
@@ -39,8 +39,8 @@ pub(crate) fn run(args: &Args) -> Done {
                 .or_else(|error| fallback.map_or(Err(error), |config| of(Some(&config))))
                 .map_err(Failure::usage)
         }
-    };
-    let sections = sections.map_err(|failure| failure.in_json(args.json))?;
+    }?;
+
     let text = match args.json {
         true => to_json(&sections).to_string(),
         false => show(&sections, output::colours()),

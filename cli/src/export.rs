@@ -42,7 +42,7 @@ pub(crate) struct Args {
     no_functions: bool,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -106,11 +106,6 @@ fn check_library(text: &Bytes, server: Server) -> Done {
 
 /// Runs `quorate export`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    export(args).map_err(|failure| failure.in_json(json))
-}
-
-fn export(args: Args) -> Done {
     let Args { out, from, nodes, server, no_functions, json } = args;
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);

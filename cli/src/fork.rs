@@ -17,15 +17,11 @@ pub(crate) struct Args {
     config: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate fork`.
 pub(crate) fn run(args: &Args) -> Done {
-    fork(args).map_err(|failure| failure.in_json(args.json))
-}
-
-fn fork(args: &Args) -> Done {
     let config = NodeConfig::read(&args.config).map_err(Failure::usage)?;
     let former = quorate_node::fork_directory(&config).map_err(Failure::refused)?;
     let NodeConfig { node, cluster_id, dir, .. } = &config;

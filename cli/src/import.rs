@@ -14,6 +14,6 @@ pub(crate) fn run(args: &Args) -> Done {
             ErrorKind::Unfinished => Kind::Unknown,
             _ => Kind::Refused,
         };
-        Failure::new(kind, error).in_json(args.json)
+        Failure::new(kind, error)
     })
 }

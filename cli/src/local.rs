@@ -92,7 +92,7 @@ pub(crate) struct Args {
     log_bytes_max: Option<u64>,
     /// One JSON line for each event: starting, note, log, ready, node_exited, stopping, stopped
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 fn redirect(text: &str) -> Result<Redirect, Failure> {
@@ -105,16 +105,12 @@ fn redirect(text: &str) -> Result<Redirect, Failure> {
 
 /// Runs `quorate local`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Failure::refused);
-    let done = runtime.and_then(|runtime| {
-        let done = runtime.block_on(serve(args));
-        // Open requests to nodes must not delay the exit.
-        runtime.shutdown_background();
-        done
-    });
-    done.map_err(|failure| failure.in_json(json))
+    let runtime = runtime.map_err(Failure::refused)?;
+    let done = runtime.block_on(serve(args));
+    // Open requests to nodes must not delay the exit.
+    runtime.shutdown_background();
+    done
 }
 
 /// Why one run of the node processes ended.

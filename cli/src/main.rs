@@ -47,7 +47,7 @@ mod view;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_tools::{
     clock, encryption, formed_marker, http, node_url, output, pipe, progress, remote, tcp,
 };
@@ -73,10 +73,8 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a cluster of node processes on this machine, until Ctrl-C
-    #[command(after_help = exit::HELP)]
     Local(local::Args),
     /// Watch a cluster survive a dead leader and a lost disk, in half a minute
-    #[command(after_help = exit::HELP)]
     Demo(demo::Args),
     /// Found a protected cluster on this machine, and print how others join it
     #[command(after_help = exit::NODE_HELP)]
@@ -85,7 +83,6 @@ enum Command {
     #[command(after_help = exit::NODE_HELP)]
     Join(setup::join::Args),
     /// Create, list and revoke the tokens with which machines join
-    #[command(after_help = exit::HELP)]
     Token(setup::token::Args),
     /// Run one node, until Ctrl-C; with --join, add it to a running cluster
     #[command(after_help = exit::NODE_HELP)]
@@ -97,79 +94,56 @@ enum Command {
     #[command(after_help = exit::NODE_HELP)]
     Pod(setup::pod::Args),
     /// Read the value of a key
-    #[command(after_help = exit::HELP)]
     Get(kv::Get),
     /// Store a value
-    #[command(after_help = exit::HELP)]
     Put(kv::Put),
     /// Append to a value, creating it if absent
-    #[command(after_help = exit::HELP)]
     Append(kv::Append),
     /// Remove a key
-    #[command(after_help = exit::HELP)]
     Delete(kv::Delete),
     /// Store a value only if the key is at a version (0: absent)
-    #[command(after_help = exit::HELP)]
     Cas(kv::Cas),
     /// Show the status of the nodes
-    #[command(after_help = exit::HELP)]
     Status(status::Args),
     /// Watch the nodes, groups and busiest actors, until Ctrl-C
-    #[command(after_help = exit::HELP)]
     Top(top::Args),
     /// Print or save every message that the actors handle
-    #[command(after_help = exit::HELP)]
     Trace(trace::Args),
     /// Step through a saved trace or a simulated run in a browser
-    #[command(after_help = exit::HELP)]
     View(view::Args),
     /// Diagnose this machine and its node, and suggest fixes
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
     /// Show or change which group serves each shard
-    #[command(after_help = exit::HELP)]
     Shards(shards::Args),
     /// Show or change the members of the cluster
-    #[command(after_help = exit::HELP)]
     Members(members::Args),
     /// Set the password for clients
-    #[command(after_help = exit::HELP)]
     Password(password::Args),
     /// Create TLS certificates for a cluster
-    #[command(after_help = exit::HELP)]
     Certs(certs::Args),
     /// Replace the CA with which the nodes issue their certificates
-    #[command(after_help = exit::HELP)]
     RotateCa(rotate_ca::Args),
     /// Save a point-in-time copy of each group's data to a file
-    #[command(after_help = exit::HELP)]
     Backup(backup::Args),
     /// Copy every change to a directory or to S3, so that any moment can be restored
-    #[command(after_help = exit::HELP)]
     Archive(archive::Args),
     /// Restore a backup or a moment of an archive into a new cluster, or chosen keys into one that is in use
-    #[command(after_help = exit::HELP)]
     Restore(restore::Args),
     /// Copy a running Redis, or an RDB or AOF file, into an empty store
-    #[command(after_help = exit::HELP)]
     Import(import::Args),
     /// Write an RDB file that Redis or Valkey can load
-    #[command(after_help = exit::HELP)]
     Export(export::Args),
     /// Check every byte of a backup, an archive or a stopped node's directory
     #[command(after_help = verify::HELP)]
     Verify(verify::Args),
     /// Build a backup from surviving nodes after a majority is permanently lost
-    #[command(after_help = exit::HELP)]
     Recover(recover::Args),
     /// Turn a copy of a node's directory into a node of a new cluster
-    #[command(after_help = exit::HELP)]
     Fork(fork::Args),
     /// Make an actor of a node panic; it restarts from durable state
-    #[command(after_help = exit::HELP)]
     Crash(crash::Args),
     /// Measure throughput and latency
-    #[command(after_help = exit::HELP)]
     Bench(bench::Args),
     /// Check whether a recorded history is linearizable
     #[command(after_help = check::HELP)]
@@ -192,8 +166,22 @@ fn choose_cluster(ca: Option<PathBuf>) -> exit::Done {
     encryption::trust(ca).map_err(exit::Failure::usage)
 }
 
+/// The command line. A subcommand that has no exit codes of its own lists the usual ones.
+fn program() -> clap::Command {
+    Cli::command().mut_subcommands(|one| match one.get_after_help() {
+        None if !["completions", "man"].contains(&one.get_name()) => one.after_help(exit::HELP),
+        _ => one,
+    })
+}
+
+/// Has a subcommand's failure reported as JSON if `json` is set.
+fn in_json(json: bool, done: exit::Done) -> exit::Done {
+    done.map_err(|failure| failure.in_json(json))
+}
+
 fn main() -> ExitCode {
-    let Cli { ca, command } = Cli::parse();
+    let parsed = Cli::from_arg_matches(&program().get_matches());
+    let Cli { ca, command } = parsed.unwrap_or_else(|error| error.exit());
     // These commands take their TLS settings from the node configuration.
     let is_own = match &command {
         Command::Local(_) | Command::Demo(_) | Command::Init(_) | Command::Pod(_) => true,
@@ -204,43 +192,43 @@ fn main() -> ExitCode {
         return failure.report();
     }
     let done = match command {
-        Command::Local(args) => local::run(args),
+        Command::Local(args) => in_json(args.json, local::run(args)),
         Command::Node(args) => node::run(args),
-        Command::Init(args) => setup::init::run(&args),
-        Command::Join(args) => setup::join::run(&args),
+        Command::Init(args) => in_json(args.running.json, setup::init::run(&args)),
+        Command::Join(args) => in_json(args.running.json, setup::join::run(&args)),
         Command::Token(args) => setup::token::run(&args),
-        Command::MayStop(args) => may_stop::run(&args),
+        Command::MayStop(args) => in_json(args.json, may_stop::run(&args)),
         Command::Pod(args) => setup::pod::run(&args),
         Command::Get(args) => kv::get(args),
         Command::Put(args) => kv::put(args),
         Command::Append(args) => kv::append(args),
         Command::Delete(args) => kv::delete(args),
         Command::Cas(args) => kv::cas(args),
-        Command::Status(args) => status::run(args),
-        Command::Demo(args) => demo::run(&args),
-        Command::Top(args) => top::run(args),
-        Command::Trace(args) => trace::run(&args),
-        Command::View(args) => view::run(&args),
-        Command::Doctor(args) => doctor::run(&args),
-        Command::Shards(args) => shards::run(args),
-        Command::Members(args) => members::run(args),
+        Command::Status(args) => in_json(args.json, status::run(args)),
+        Command::Demo(args) => in_json(args.json, demo::run(&args)),
+        Command::Top(args) => in_json(args.json, top::run(args)),
+        Command::Trace(args) => in_json(args.json, trace::run(&args)),
+        Command::View(args) => in_json(args.json, view::run(&args)),
+        Command::Doctor(args) => in_json(args.json, doctor::run(&args)),
+        Command::Shards(args) => in_json(args.json, shards::run(args)),
+        Command::Members(args) => in_json(args.json, members::run(args)),
         Command::Password(args) => password::run(args),
-        Command::Certs(args) => certs::run(args),
-        Command::RotateCa(args) => rotate_ca::run(&args),
-        Command::Backup(args) => backup::run(args),
-        Command::Archive(args) => archive::run(args),
-        Command::Restore(args) => restore::run(args),
-        Command::Import(args) => import::run(&args),
-        Command::Export(args) => export::run(args),
-        Command::Verify(args) => verify::run(args),
-        Command::Recover(args) => recover::run(args),
-        Command::Fork(args) => fork::run(&args),
-        Command::Crash(args) => crash::run(args),
+        Command::Certs(args) => in_json(args.json, certs::run(args)),
+        Command::RotateCa(args) => in_json(args.json, rotate_ca::run(&args)),
+        Command::Backup(args) => in_json(args.json, backup::run(args)),
+        Command::Archive(args) => in_json(args.json, archive::run(args)),
+        Command::Restore(args) => in_json(args.json, restore::run(args)),
+        Command::Import(args) => in_json(args.json, import::run(&args)),
+        Command::Export(args) => in_json(args.json, export::run(args)),
+        Command::Verify(args) => in_json(args.json, verify::run(&args)),
+        Command::Recover(args) => in_json(args.json, recover::run(args)),
+        Command::Fork(args) => in_json(args.json, fork::run(&args)),
+        Command::Crash(args) => in_json(args.json, crash::run(args)),
         Command::Bench(args) => bench::run(args),
-        Command::Check(args) => check::run(args),
-        Command::Sim(args) => sim::run(args),
-        Command::Completions(args) => packaged::completions(&args, Cli::command()),
-        Command::Man(args) => packaged::man(&args, Cli::command()),
+        Command::Check(args) => in_json(args.json, check::run(&args)),
+        Command::Sim(args) => in_json(args.json, sim::run(args)),
+        Command::Completions(args) => packaged::completions(&args, program()),
+        Command::Man(args) => packaged::man(&args, program()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

@@ -32,7 +32,7 @@ pub(crate) struct Args {
     wait: bool,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// The answer of `/debug/v1/may-stop`.
@@ -65,10 +65,6 @@ pub(crate) fn ask(url: &str, number: Option<u32>) -> Result<Verdict, Failure> {
 
 /// Runs `quorate may-stop`.
 pub(crate) fn run(args: &Args) -> Done {
-    decide(args).map_err(|failure| failure.in_json(args.json))
-}
-
-fn decide(args: &Args) -> Done {
     let number = args.number.as_ref().map(|text| text.trim_start_matches(['n', 'N']).parse());
     let number = number.transpose().map_err(|_| Failure::usage("name a node as n2 or 2"))?;
     let url = args.debug.clone().unwrap_or_else(|| http::of_node(&args.node));

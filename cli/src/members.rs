@@ -23,7 +23,7 @@ pub(crate) struct Args {
     node: String,
     /// Print the result as JSON
     #[arg(long, global = true)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -65,11 +65,6 @@ enum Action {
 
 /// Runs `quorate members`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    manage(args).map_err(|failure| failure.in_json(json))
-}
-
-fn manage(args: Args) -> Done {
     let mut words = vec!["MEMBERS".to_string()];
     let named = |number: &str| match number.starts_with(['n', 'N']) {
         true => number.to_lowercase(),

@@ -38,13 +38,7 @@ pub(crate) struct Args {
     out: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
-}
-
-/// Runs `quorate recover`.
-pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    recover(args).map_err(|failure| failure.in_json(json))
+    pub(crate) json: bool,
 }
 
 /// Warns that the backup may lack acknowledged writes and include unacknowledged ones.
@@ -52,7 +46,8 @@ const WARNING: &str = "only the named directories are read. A write that was ack
     down or lagging is not in the backup. Its last writes may never have been acknowledged. Never \
     start the old nodes again: there would be two histories";
 
-fn recover(args: Args) -> Done {
+/// Runs `quorate recover`.
+pub(crate) fn run(args: Args) -> Done {
     let Args { from, force_new_group, out, json } = args;
     if let (Some(_), false) = (&out, force_new_group) {
         let text = format!(

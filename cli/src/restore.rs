@@ -74,19 +74,13 @@ pub(crate) struct Args {
     without_users: bool,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
     choice: choice::Args,
     #[command(flatten)]
     when: When,
     #[command(flatten)]
     access: Access,
-}
-
-/// Runs `quorate restore`.
-pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    restore(args).map_err(|failure| failure.in_json(json))
 }
 
 /// Opens the backup, or replays the archive.
@@ -112,7 +106,8 @@ fn open(source: (&Path, &Access, &When), node: &str, json: bool) -> Result<Backu
     Ok(Backup::Moment(Box::new(moment)))
 }
 
-fn restore(args: Args) -> Done {
+/// Runs `quorate restore`.
+pub(crate) fn run(args: Args) -> Done {
     let Args { file, node, go_on, wait_ms, without_users, json, choice, when, access } = args;
     let begun = clock::now();
     if go_on && when.at.is_some_and(|at| at.is_relative) {

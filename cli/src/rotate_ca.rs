@@ -34,12 +34,7 @@ pub(crate) struct Args {
     now: bool,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
-}
-
-/// Runs `quorate rotate-ca`.
-pub(crate) fn run(args: &Args) -> Done {
-    rotate(args).map_err(|failure| failure.in_json(args.json))
+    pub(crate) json: bool,
 }
 
 /// Reads or changes a node's files. Returns `None` if the node cannot answer now.
@@ -117,7 +112,8 @@ fn give(
     Ok(silent)
 }
 
-fn rotate(Args { node, now, json }: &Args) -> Done {
+/// Runs `quorate rotate-ca`.
+pub(crate) fn run(Args { node, now, json }: &Args) -> Done {
     if encryption::config().is_none() {
         return Err(Failure::usage(
             "this sends the CA's key, so it needs TLS: use the cluster's quorate:// URL, or --ca",

@@ -48,7 +48,7 @@ pub(crate) struct Args {
     no_wait: bool,
     /// Print the result as JSON
     #[arg(long, global = true)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -133,11 +133,6 @@ enum FamilyChoice {
 
 /// Runs `quorate shards`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    change(args).map_err(|failure| failure.in_json(json))
-}
-
-fn change(args: Args) -> Done {
     let mut words: Vec<String> = vec!["SHARDS".into()];
     let steer = |words: &[&str]| {
         ask(&args.node, &[&["SHARDS"], words].concat())?;

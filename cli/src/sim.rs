@@ -82,7 +82,7 @@ pub(crate) struct Args {
     out: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 fn faults_help() -> String {
@@ -101,13 +101,12 @@ fn minutes(text: &str) -> Result<Duration, Failure> {
 pub(crate) fn run(args: Args) -> Done {
     let json = args.json;
     // Fail before the run, so that its results cannot be lost.
-    make_folder(&args.out).map_err(|failure| failure.in_json(json))?;
-    let done = match (&args.replay, args.soak.is_some() || args.seeds.is_some()) {
+    make_folder(&args.out)?;
+    match (&args.replay, args.soak.is_some() || args.seeds.is_some()) {
         (Some(path), _) => replay(&args, path),
         (None, true) => soak(&args),
         (None, false) => once(&args),
-    };
-    done.map_err(|failure| failure.in_json(json))
+    }
 }
 
 fn plan(args: &Args, engine: Engine, seed: u64) -> Plan {

@@ -37,7 +37,7 @@ pub(crate) struct Args {
     dir: Option<PathBuf>,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// One node in the status table.
@@ -54,7 +54,7 @@ struct Row {
 pub(crate) fn run(args: Args) -> Done {
     let Args { mut debug, node, dir, json } = args;
     if let Some(dir) = dir {
-        let found = debug_urls(&dir).map_err(|failure| failure.in_json(json))?;
+        let found = debug_urls(&dir)?;
         debug.extend(found);
     }
     let row = |url: &String| {

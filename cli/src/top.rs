@@ -37,7 +37,7 @@ pub(crate) struct Args {
     count: Option<u64>,
     /// Print each screen as one line of JSON: the answers of /debug/v1
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// The cluster at one moment.
@@ -54,10 +54,8 @@ pub(crate) fn run(args: Args) -> Done {
     let is_screen = io::stdout().is_terminal() && !json;
     let own_urls = urls.iter().filter_map(|url| Some((node_at(url)?, url.as_str()))).collect();
     let take = || inspect::first(&urls, |url| Sample::take(url, &own_urls));
-    let unreachable = |why| {
-        Failure::unreachable(format!("{why}; name a running node with --debug or --node"))
-            .in_json(json)
-    };
+    let unreachable =
+        |why| Failure::unreachable(format!("{why}; name a running node with --debug or --node"));
     let mut samples = VecDeque::from([take().map_err(unreachable)?]);
     let mut begun = clock::now();
     for _ in 0..args.count.unwrap_or(if is_screen { u64::MAX } else { 1 }) {

@@ -46,15 +46,11 @@ pub(crate) struct Args {
     rate: usize,
     /// Print each batch of events as one line of JSON; with --out, the summary
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate trace`.
 pub(crate) fn run(args: &Args) -> Done {
-    follow(args).map_err(|failure| failure.in_json(args.json))
-}
-
-fn follow(args: &Args) -> Done {
     let number = |number: Option<u32>| number.map(|number| number.to_string());
     let filters = [
         ("node", number(args.on)),

@@ -34,18 +34,13 @@ pub(crate) struct Args {
     path: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
     access: Access,
 }
 
 /// Runs `quorate verify`.
-pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    verify(&args).map_err(|failure| failure.in_json(json))
-}
-
-fn verify(args: &Args) -> Done {
+pub(crate) fn run(args: &Args) -> Done {
     let Args { path, json, access } = args;
     if is_archive(path) {
         return report::verify(path, access, *json);

@@ -28,15 +28,11 @@ pub(crate) struct Args {
     plant: Option<String>,
     /// Print the page's address as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate view`.
 pub(crate) fn run(args: &Args) -> Done {
-    serve(args).map_err(|failure| failure.in_json(args.json))
-}
-
-fn serve(args: &Args) -> Done {
     let (trace, events) =
         load(args).map_err(|why| Failure::usage(format!("{}: {why}", args.file.display())))?;
     let refused =

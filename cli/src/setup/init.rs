@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N")]
     certificate_seconds: Option<u32>,
     #[command(flatten)]
-    running: node::Running,
+    pub(crate) running: node::Running,
 }
 
 /// A cluster that has been founded.
@@ -58,10 +58,6 @@ pub(super) struct Founded {
 
 /// Runs `quorate init`.
 pub(crate) fn run(args: &Args) -> Done {
-    init(args).map_err(|failure| failure.in_json(args.running.json))
-}
-
-fn init(args: &Args) -> Done {
     let Args { place, running, .. } = args;
     if let Some(service) = Service::of(place)? {
         return service.init(running.json, |home, former| found_alone(args, home, Some(former)));

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     place: Place,
     #[command(flatten)]
-    running: node::Running,
+    pub(crate) running: node::Running,
 }
 
 /// The content of `joining.json`.
@@ -54,11 +54,10 @@ struct Joining {
 /// Runs `quorate join`.
 pub(crate) fn run(args: &Args) -> Done {
     let Args { via, place, running } = args;
-    let joined = Service::of(place).and_then(|service| match service {
+    match Service::of(place)? {
         Some(service) => service.join(place, via, running.json),
         None => node::serve(prepare(Home::take(place)?, place, via, everywhere)?, running),
-    });
-    joined.map_err(|failure| failure.in_json(running.json))
+    }
 }
 
 /// Prepares a node for `quorate node --join`, which listens only at the address by which it reaches the cluster.
