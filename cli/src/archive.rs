@@ -13,16 +13,16 @@ use std::{
 use clap::{Args as ClapArgs, Subcommand};
 use quorate_archive::{KEEP_MS_MIN, Location, Setting, State, Status};
 use quorate_client::{ErrorCode, Value};
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
 use self::source::{Access, When};
 use crate::{
     backup::described,
     clock,
-    exit::{Done, Failure, Kind},
+    exit::{Done, Failure, Kind, print, warn},
     new_file::NewFile,
     node_url,
-    output::{say, thousands},
+    output::thousands,
     remote::Client,
 };
 
@@ -121,12 +121,6 @@ pub(crate) fn run(Args { action, node, json }: Args) -> Done {
     }
 }
 
-fn print(json: bool, answer: &Json, text: &str) -> Done {
-    say(&if json { answer.to_string() } else { text.into() }).map_err(|error| {
-        Failure::refused(format!("done, but the result cannot be printed: {error}"))
-    })
-}
-
 /// Sends a subcommand of ARCHIVE. Returns the word and the text of its reply.
 fn ask(node: &str, args: &[&[u8]]) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     const ADVICE: &str = "`quorate archive status` shows the present state";
@@ -184,10 +178,6 @@ fn await_now(node: &str, doing: &str, json: bool) -> Result<Status, Failure> {
         }
     }
     Ok(now)
-}
-
-fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "warning: {text}");
 }
 
 fn start(node: &str, (place, keep_ms, access): (&Path, Option<u64>, &Access), json: bool) -> Done {

@@ -16,10 +16,10 @@ use quorate_kvserver::backup::plan::{NoPlan, Plan, plan};
 use quorate_kvserver::backup::{Block, Decoder, Encoder, End, Heading};
 use serde_json::{Value as Json, json};
 
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::http::Stream;
 use crate::new_file::NewFile;
-use crate::output::{say, thousands};
+use crate::output::thousands;
 use crate::progress::Progress;
 use rand::{TryRngCore, rngs::OsRng};
 
@@ -86,26 +86,20 @@ pub(crate) fn run(args: Args) -> Done {
     let begun = clock::now();
     let ((heading, end), bytes) = new_file.write(|file| nodes.save(file, json))?;
     let took = begun.elapsed();
-    let text = match json {
-        true => {
-            let mut answer = described(&heading, &end);
-            answer["file"] = json!(out.display().to_string());
-            answer["file_bytes"] = json!(bytes);
-            answer["seconds"] = json!(took.as_secs_f64());
-            answer.to_string()
-        }
-        false => format!(
-            "{}: {} keys of {}, {} bytes in {:.1} s",
-            out.display(),
-            thousands(end.keys),
-            groups_of(&heading),
-            thousands(bytes),
-            took.as_secs_f64()
-        ),
-    };
-    say(&text).map_err(|error| {
-        Failure::refused(format!("done, but the result cannot be printed: {error}"))
-    })
+
+    let mut answer = described(&heading, &end);
+    answer["file"] = json!(out.display().to_string());
+    answer["file_bytes"] = json!(bytes);
+    answer["seconds"] = json!(took.as_secs_f64());
+    let text = format!(
+        "{}: {} keys of {}, {} bytes in {:.1} s",
+        out.display(),
+        thousands(end.keys),
+        groups_of(&heading),
+        thousands(bytes),
+        took.as_secs_f64()
+    );
+    print(json, &answer, &text)
 }
 
 /// Describes a backup as JSON.

@@ -8,11 +8,11 @@ use std::str::FromStr;
 use clap::Args as ClapArgs;
 use quorate_protocol::NodeId;
 use quorate_tls::{Authority, KeyPair, LOCAL_HOSTS};
+use quorate_tools::internal::write_file;
 use serde_json::json;
 
-use crate::exit::{Done, Failure};
-use crate::output::say;
-use crate::setup::write_file;
+use crate::exit::{Done, Failure, print};
+use crate::setup::disk;
 
 /// The default validity of certificates.
 const DAYS: u32 = 365;
@@ -62,7 +62,7 @@ pub(crate) fn run(args: Args) -> Done {
         true => (1..=3).map(|number| Node { number, hosts: vec![] }).collect(),
         false => nodes,
     };
-    fs::create_dir_all(&dir).map_err(|error| unusable(&dir, &error))?;
+    fs::create_dir_all(&dir).map_err(|error| disk(&dir, &error))?;
     let authority = authority(&dir)?;
     let mut files = vec![];
     for Node { number, hosts } in &nodes {
@@ -73,26 +73,22 @@ pub(crate) fn run(args: Args) -> Done {
         write(&name, &signed)?;
         files.push(name);
     }
-    let text = match json {
-        true => {
-            let ca = dir.join("ca.crt");
-            let node = |(node, file): (&Node, &PathBuf)| {
-                json!({ "node": node.number, "certificate": file.with_extension("crt"),
+
+    let ca = dir.join("ca.crt");
+    let node = |(node, file): (&Node, &PathBuf)| {
+        json!({ "node": node.number, "certificate": file.with_extension("crt"),
                         "key": file.with_extension("key") })
-            };
-            let nodes: Vec<_> = nodes.iter().zip(&files).map(node).collect();
-            json!({ "ca": ca, "nodes": nodes, "days": days }).to_string()
-        }
-        false => instructions(&dir, &nodes, days),
     };
+    let listed: Vec<_> = nodes.iter().zip(&files).map(node).collect();
+    let answer = json!({ "ca": ca, "nodes": listed, "days": days });
     // The files are written, even if the output is closed.
-    let _ = say(&text);
+    let _ = print(json, &answer, &instructions(&dir, &nodes, days));
     Ok(())
 }
 
 /// Creates the missing node certificates of a local cluster.
 pub(crate) fn of_local(dir: &Path, nodes: u16) -> Result<(), Failure> {
-    fs::create_dir_all(dir).map_err(|error| unusable(dir, &error))?;
+    fs::create_dir_all(dir).map_err(|error| disk(dir, &error))?;
     let authority = authority(dir)?;
     for number in 1..=nodes {
         let name = dir.join(format!("n{number}"));
@@ -125,10 +121,6 @@ fn instructions(dir: &Path, nodes: &[Node], days: u32) -> String {
     )
 }
 
-fn unusable(path: &Path, error: &io::Error) -> Failure {
-    Failure::refused(format!("{} cannot be used: {error}", path.display()))
-}
-
 /// Loads the certificate authority in `dir`, or creates one.
 fn authority(dir: &Path) -> Result<Authority, Failure> {
     let (certificate, key) = (dir.join("ca.crt"), dir.join("ca.key"));
@@ -144,7 +136,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
             write(&dir.join("ca"), &kept)?;
             Ok(authority)
         }
-        (_, Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&key, &error)),
+        (_, Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(disk(&key, &error)),
         _ => Err(Failure::usage(format!(
             "{} has only one of ca.crt and ca.key: restore the missing file, or choose another --dir",
             dir.display()
@@ -156,7 +148,7 @@ fn authority(dir: &Path) -> Result<Authority, Failure> {
 fn write(name: &Path, pair: &KeyPair) -> Result<(), Failure> {
     for (extension, text, mode) in [("key", &pair.key, 0o600), ("crt", &pair.certificate, 0o644)] {
         let path = name.with_extension(extension);
-        write_file(&path, text.as_bytes(), mode, None).map_err(|error| unusable(&path, &error))?;
+        write_file(&path, text.as_bytes(), mode, None).map_err(|error| disk(&path, &error))?;
     }
     Ok(())
 }

@@ -1,10 +1,11 @@
 //! `quorate crash`: makes an actor panic, so that it restarts from durable state.
 
 use clap::Args as ClapArgs;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
-use crate::exit::{Done, Failure};
-use crate::{http, output};
+use crate::exit::{Done, Failure, print};
+use crate::http;
 
 /// `quorate crash`.
 #[derive(Debug, ClapArgs)]
@@ -26,9 +27,8 @@ pub(crate) fn run(args: Args) -> Done {
         http::request("POST", &debug_url, &path).map_err(|error| Failure::unreachable(error))?;
     match answer.status {
         200..300 => {
-            let line = json!({ "actor": actor, "crashed": true }).to_string();
-            let text = format!("{actor} was asked to crash");
-            let _ = output::say(if json { &line } else { &text });
+            let answer = json!({ "actor": actor, "crashed": true });
+            let _ = print(json, &answer, &format!("{actor} was asked to crash"));
             Ok(())
         }
         status => {
@@ -40,16 +40,9 @@ pub(crate) fn run(args: Args) -> Done {
 
 /// Percent-encodes a name for a URL path.
 fn escape(name: &str) -> String {
-    let mut text = String::new();
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' | b'/' => {
-                text.push(char::from(byte));
-            }
-            _ => text += &format!("%{byte:02X}"),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use self::cluster::{Cluster, Node};
 use self::witnesses::Witnesses;
 use crate::clock;
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
 
@@ -101,11 +101,8 @@ impl Demo {
     }
 
     fn say(&self, text: &str) {
-        let _ = say(&if self.json {
-            json!({ "chapter": self.chapter, "text": text }).to_string()
-        } else {
-            format!("  {text}")
-        });
+        let line = json!({ "chapter": self.chapter, "text": text });
+        let _ = print(self.json, &line, &format!("  {text}"));
     }
 
     fn node(&self, number: u32) -> Node {

@@ -55,7 +55,7 @@ pub(crate) fn clients(node: &str) -> Vec<String> {
 }
 
 /// Returns the output of CLUSTER NODES, which is empty if the node does not answer.
-fn cluster_nodes(node: &str) -> String {
+pub(crate) fn cluster_nodes(node: &str) -> String {
     let answer = Client::connect(node, LIMIT).and_then(|mut node| node.ask_cluster("NODES"));
     match answer {
         Ok(Value::Bytes(text)) => String::from_utf8_lossy(&text).into_owned(),

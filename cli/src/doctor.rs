@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args as ClapArgs;
 use quorate_tools::doctor::{INSTALLED, Section, examine, examine_remote, show, to_json};
 
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::{discovery, node_url, output, setup};
 
 /// The exit codes, for --help.
@@ -41,11 +41,7 @@ pub(crate) fn run(args: &Args) -> Done {
         }
     }?;
 
-    let text = match args.json {
-        true => to_json(&sections).to_string(),
-        false => show(&sections, output::colours()),
-    };
-    let _ = output::say(text.trim_end());
+    let _ = print(args.json, &to_json(&sections), show(&sections, output::colours()).trim_end());
     match sections.iter().any(Section::is_wrong) {
         true => Err(Failure::refused("something is wrong").silent()),
         false => Ok(()),

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use quorate_client::ErrorCode;
 use quorate_tools::remote::RequestError;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use crate::output::say;
 
@@ -73,6 +73,18 @@ enum OutputMode {
 
 /// The result of a subcommand.
 pub(crate) type Done = Result<(), Failure>;
+
+/// Prints the result of a subcommand: `answer` with `--json`, otherwise `text`.
+pub(crate) fn print(json: bool, answer: &Json, text: &str) -> Done {
+    say(&if json { answer.to_string() } else { text.into() }).map_err(|error| {
+        Failure::refused(format!("done, but the result cannot be printed: {error}"))
+    })
+}
+
+/// Prints a warning to standard error.
+pub(crate) fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "warning: {text}");
+}
 
 impl Failure {
     /// Creates a failure that prints as text.

@@ -6,8 +6,7 @@ use clap::Args as ClapArgs;
 use quorate_node::config::NodeConfig;
 use serde_json::json;
 
-use crate::exit::{Done, Failure};
-use crate::output;
+use crate::exit::{Done, Failure, print};
 
 /// `quorate fork`.
 #[derive(Debug, ClapArgs)]
@@ -25,17 +24,13 @@ pub(crate) fn run(args: &Args) -> Done {
     let config = NodeConfig::read(&args.config).map_err(Failure::usage)?;
     let former = quorate_node::fork_directory(&config).map_err(Failure::refused)?;
     let NodeConfig { node, cluster_id, dir, .. } = &config;
-    let line = match args.json {
-        true => {
-            json!({ "node": node, "dir": dir, "cluster": cluster_id, "former": former }).to_string()
-        }
-        false => format!(
-            "{} now belongs to cluster `{cluster_id}`, and no longer to `{former}`. Do the same for the other nodes of \
+    let answer = json!({ "node": node, "dir": dir, "cluster": cluster_id, "former": former });
+    let text = format!(
+        "{} now belongs to cluster `{cluster_id}`, and no longer to `{former}`. Do the same for the other nodes of \
              the copy, then start them: quorate node --config {}",
-            dir.display(),
-            args.config.display()
-        ),
-    };
-    let _ = output::say(&line);
+        dir.display(),
+        args.config.display()
+    );
+    let _ = print(args.json, &answer, &text);
     Ok(())
 }

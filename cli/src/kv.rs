@@ -11,7 +11,7 @@ use clap::Args;
 use quorate_client::{ErrorCode, Value};
 use serde_json::{Value as Json, json};
 
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure, Kind, print};
 use crate::node_url;
 use crate::remote::{Client, RequestError};
 use crate::{collection, output};
@@ -283,10 +283,7 @@ impl Target {
     }
 
     pub(crate) fn say(&self, answer: &Json, text: &str) -> Done {
-        let line = if self.json { &answer.to_string() } else { text };
-        output::say(line).map_err(|error| {
-            Failure::refused(format!("done, but the result cannot be printed: {error}"))
-        })
+        print(self.json, answer, text)
     }
 }
 

@@ -6,7 +6,7 @@ use quorate_tools::members::{Group, LIMIT, Member, content, lag, name, parse_and
 use serde_json::{Value as Json, json};
 
 use crate::discovery;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure, Kind, print};
 use crate::node_url;
 use crate::output;
 use crate::remote::{RequestError, ask};
@@ -140,12 +140,11 @@ pub(crate) fn run(args: Args) -> Done {
             if let (Action::Remove { number }, "leaving") = (&args.what, text(0).as_str()) {
                 members = await_removal(&others, &named(number))?;
             }
-            let line = match (args.json, before) {
-                (true, _) => json!({ "members": members, "already_so": before }).to_string(),
-                (false, true) => format!("nothing changed; the members are {members}. {done}"),
-                (false, false) => format!("the members are {members}. {done}"),
-            };
-            let _ = output::say(&line);
+            let text = format!(
+                "{}the members are {members}. {done}",
+                if before { "nothing changed; " } else { "" }
+            );
+            let _ = print(args.json, &json!({ "members": members, "already_so": before }), &text);
             Ok(())
         }
         (other, _) => Err(failed(RequestError::Malformed(other))),
@@ -194,11 +193,8 @@ fn failed(error: RequestError) -> Failure {
 
 fn list(args: &Args, answer: &Value) -> Done {
     let groups = parse_and_query(answer).map_err(failed)?;
-    let text = match args.json {
-        true => json!({ "groups": groups.iter().map(to_json).collect::<Vec<_>>() }).to_string(),
-        false => show(&groups),
-    };
-    let _ = output::say(text.trim_end());
+    let answer = json!({ "groups": groups.iter().map(to_json).collect::<Vec<_>>() });
+    let _ = print(args.json, &answer, show(&groups).trim_end());
     Ok(())
 }
 

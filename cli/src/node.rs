@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure, Kind, print};
 use crate::output::say;
 use crate::setup::{self, Place, PreparedNode};
 use crate::{formed_marker, killed, logs, node_url, tcp};
@@ -136,11 +136,8 @@ pub(crate) fn serve(node: PreparedNode, args: &Running) -> Done {
             return Err(if json { failure.in_json(true) } else { failure.silent() });
         }
     }
-    let line = match json {
-        true => json!({ "event": "stopped", "node": number }).to_string(),
-        false => format!("node {number} has stopped"),
-    };
-    let _ = say(&line);
+    let event = json!({ "event": "stopped", "node": number });
+    let _ = print(json, &event, &format!("node {number} has stopped"));
     Ok(())
 }
 
@@ -186,11 +183,8 @@ fn report_admission(ready: &Ready, token: Option<String>, json: bool) {
             }
             clock::pause(LOOK);
         }
-        let line = match json {
-            true => json!({ "event": "member", "node": node }).to_string(),
-            false => format!("node {node} is a member now"),
-        };
-        let _ = say(&line);
+        let event = json!({ "event": "member", "node": node });
+        let _ = print(json, &event, &format!("node {node} is a member now"));
     };
     // A failed spawn only loses the notice.
     let _ = std::thread::Builder::new().name("member".into()).spawn(look);

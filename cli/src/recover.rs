@@ -14,9 +14,9 @@ use serde_json::{Value as Json, json};
 
 use crate::backup::described;
 use crate::clock;
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::new_file::NewFile;
-use crate::output::{say, thousands};
+use crate::output::thousands;
 use crate::progress::Progress;
 
 /// The maximum number of shards listed in a message.
@@ -81,7 +81,7 @@ pub(crate) fn run(args: Args) -> Done {
         "were moving, and come from their former group. They lack writes only if the move had ended on nodes that are lost",
     ));
     let Some(target) = target else {
-        return print_result(&json!({ "groups": groups, "written": false }), &lines, json);
+        return print(json, &json!({ "groups": groups, "written": false }), &lines.join("\n"));
     };
     let mut progress = Progress::new("saved", 0, json);
     let (end, bytes) = target.write(|file| {
@@ -108,7 +108,7 @@ pub(crate) fn run(args: Args) -> Done {
     answer["warning"] = json!(WARNING);
     answer["shards_lost"] = json!(missing.iter().map(|shard| shard.0).collect::<Vec<_>>());
     answer["shards_old"] = json!(old.iter().map(|shard| shard.0).collect::<Vec<_>>());
-    print_result(&answer, &lines, json)
+    print(json, &answer, &lines.join("\n"))
 }
 
 /// Returns the part of the heading that all groups share.
@@ -147,13 +147,6 @@ fn of_one_cluster(survivors: &[Survivor]) -> Done {
         }
     }
     Ok(())
-}
-
-fn print_result(answer: &Json, lines: &[String], json: bool) -> Done {
-    let text = if json { answer.to_string() } else { lines.join("\n") };
-    say(&text).map_err(|error| {
-        Failure::refused(format!("done, but the result cannot be printed: {error}"))
-    })
 }
 
 fn standing(remains: &Remains) -> Json {

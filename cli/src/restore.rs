@@ -29,9 +29,9 @@ use crate::archive::{
     time,
 };
 use crate::backup::{described, groups_of};
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure, Kind, print, warn};
 use crate::node_url;
-use crate::output::{bytes as shown, say, thousands};
+use crate::output::{bytes as shown, thousands};
 use crate::progress::Progress;
 use crate::records::Backup;
 use crate::remote::{Client, RequestError};
@@ -130,9 +130,9 @@ pub(crate) fn run(args: Args) -> Done {
     let (mut decoder, heading) = input.decode(&file)?;
     let keys = checked.map_or(heading.groups.iter().map(|it| it.keys).sum(), |end| end.keys);
     let (taken_ms, has_calendar) = (heading.taken_ms, decoder.has_calendar());
-    let node_asked = node.clone();
+
     let mut sender = Sender {
-        node: node_asked,
+        node: node.clone(),
         client: None,
         patience,
         taken_ms,
@@ -155,10 +155,9 @@ pub(crate) fn run(args: Args) -> Done {
     sender.floor = sender.set_floor(there > 0)?;
     if sender.floor.is_none() {
         // Failing to print this line must not stop the restore.
-        let _ = writeln!(
-            std::io::stderr(),
-            "warning: the cluster is below feature level 5, so it may give out versions and fencing tokens of the lost \
-             store again"
+        warn(
+            "the cluster is below feature level 5, so it may give out versions and fencing tokens of the lost \
+             store again",
         );
     }
     for library in &heading.libraries {
@@ -203,36 +202,20 @@ pub(crate) fn run(args: Args) -> Done {
         );
         return Err(Failure::refused(text));
     }
-    let text = match json {
-        true => {
-            let mut answer = described(&heading, &decoder.read());
-            answer["file"] = json!(file.display().to_string());
-            answer["restored"] = json!(restored);
-            answer["users"] = users.iter().map(|name| shown(name)).collect();
-            answer["seconds"] = json!(took.as_secs_f64());
-            answer.to_string()
-        }
-        false => format!(
-            "{}: {} keys of {} restored in {:.1} s{}",
-            file.display(),
-            thousands(restored),
-            groups_of(&heading),
-            took.as_secs_f64(),
-            match users.is_empty() {
-                true => String::new(),
-                false => {
-                    let names = Vec::from_iter(users.iter().map(|name| shown(name).to_string()));
-                    format!(
-                        ". These users have their former passwords and rights: {}",
-                        names.join(", ")
-                    )
-                }
-            }
-        ),
-    };
-    say(&text).map_err(|error| {
-        Failure::refused(format!("done, but the result cannot be printed: {error}"))
-    })
+
+    let mut answer = described(&heading, &decoder.read());
+    answer["file"] = json!(file.display().to_string());
+    answer["restored"] = json!(restored);
+    answer["users"] = users.iter().map(|name| shown(name)).collect();
+    answer["seconds"] = json!(took.as_secs_f64());
+    let (file, keys, groups) = (file.display(), thousands(restored), groups_of(&heading));
+    let mut text =
+        format!("{file}: {keys} keys of {groups} restored in {:.1} s", took.as_secs_f64());
+    if !users.is_empty() {
+        let names = Vec::from_iter(users.iter().map(|name| shown(name).to_string())).join(", ");
+        text += &format!(". These users have their former passwords and rights: {names}");
+    }
+    print(json, &answer, &text)
 }
 
 /// Pairs that are sent together.
@@ -319,10 +302,7 @@ fn classify(answer: &Value) -> PairResult {
 
 impl Sender {
     fn client(&mut self) -> Result<&mut Client, RequestError> {
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => Client::connect(&self.node, LIMIT)?,
-        };
+        let client = self.client.take().map_or_else(|| Client::connect(&self.node, LIMIT), Ok)?;
         Ok(self.client.insert(client))
     }
 

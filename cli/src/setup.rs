@@ -17,7 +17,7 @@ use clap::Args as ClapArgs;
 use quorate_node::config::{ConfigError, Extras, NodeFile};
 use rand::{TryRngCore, rngs::OsRng};
 
-pub(crate) use self::home::write_file;
+pub(crate) use self::home::disk;
 use crate::exit::Failure;
 
 /// The names of the options in [`Place`].
@@ -78,7 +78,7 @@ pub(crate) struct PreparedNode {
     pub(crate) ports: Vec<TcpListener>,
 }
 
-fn random() -> Result<u64, Failure> {
+pub(crate) fn random() -> Result<u64, Failure> {
     let drawn = OsRng.try_next_u64();
     drawn.map_err(|error| Failure::refused(format!("no randomness from the system: {error}")))
 }

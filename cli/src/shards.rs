@@ -17,7 +17,7 @@ use quorate_tools::placement::LIMIT;
 use serde_json::json;
 
 use crate::discovery::{self, Endpoint};
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::node_url;
 use crate::remote::{self, RequestError};
 use crate::{clock, output, status};
@@ -189,11 +189,10 @@ pub(crate) fn run(args: Args) -> Done {
             let settled = if args.no_wait { None } else { watch(&args, number)? };
             let took_ms = begun.elapsed().as_millis() as u64;
             let line = json!({ "number": number, "settled": settled, "took_ms": took_ms });
-            let text = match settled {
-                Some(true) => format!("all shards reached their groups after {took_ms} ms"),
-                _ => return done(args.json, &line.to_string()),
-            };
-            let _ = output::say(if args.json { line.to_string() } else { text }.as_str());
+            if args.json || settled == Some(true) {
+                let text = format!("all shards reached their groups after {took_ms} ms");
+                let _ = print(args.json, &line, &text);
+            }
             Ok(())
         }
         configuration => show(&configuration, args.json),
@@ -232,13 +231,6 @@ fn await_paused(node: &str, is_paused: bool) -> Done {
     };
     while !is_shown()? && begun.elapsed() < LIMIT {
         clock::pause(LOOK);
-    }
-    Ok(())
-}
-
-fn done(json: bool, line: &str) -> Done {
-    if json {
-        let _ = output::say(line);
     }
     Ok(())
 }

@@ -1,7 +1,6 @@
 //! `quorate sim`: simulates whole clusters in virtual time, with injected faults.
 
 use std::{
-    collections::BTreeMap,
     fs,
     io::{self, IsTerminal, Write as _},
     path::{Path, PathBuf},
@@ -19,8 +18,8 @@ use rand::{TryRngCore, rngs::OsRng};
 use serde_json::json;
 
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
-use crate::output::{say, thousands};
+use crate::exit::{Done, Failure, Kind, print};
+use crate::output::thousands;
 
 /// The exit codes, for --help.
 pub(crate) const HELP: &str = "Exit codes: 0 no violation; 1 violation: the output says what to do next; \
@@ -99,7 +98,6 @@ fn minutes(text: &str) -> Result<Duration, Failure> {
 
 /// Runs `quorate sim`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
     // Fail before the run, so that its results cannot be lost.
     make_folder(&args.out)?;
     match (&args.replay, args.soak.is_some() || args.seeds.is_some()) {
@@ -142,19 +140,12 @@ fn one(args: &Args, schedule: &Schedule, name: &str) -> Done {
     };
     let took = clock::now().duration_since(begun);
     if let Some(path) = &args.trace {
-        let mut text = String::new();
-        for line in &lines {
-            text += &format!("{line}\n");
-        }
-        write(path, &text)?;
+        write(path, &String::from_iter(lines.iter().map(|line| format!("{line}\n"))))?;
     }
     match played {
         Ok(played) => {
-            let summary = match args.json {
-                true => story(&played, took).to_string(),
-                false => format!("{name}: {}", sentence(&played, took)),
-            };
-            let _ = say(&summary);
+            let text = format!("{name}: {}", sentence(&played, took));
+            let _ = print(args.json, &story(&played, took), &text);
             Ok(())
         }
         Err(failed) => Err(report(args, schedule, &failed, name)),
@@ -314,15 +305,9 @@ fn soak(args: &Args) -> Done {
         return Err(report(args, &schedule, &failed, &name));
     }
     let engines = engines.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
-    let summary = match args.json {
-        true => {
-            let mut story = sum.json(took, jobs);
-            story["verdict"] = json!("no violation");
-            story.to_string()
-        }
-        false => format!("{engines}: no violation; {}", sum.text(took, jobs)),
-    };
-    let _ = say(&summary);
+    let mut story = sum.json(took, jobs);
+    story["verdict"] = json!("no violation");
+    let _ = print(args.json, &story, &format!("{engines}: no violation; {}", sum.text(took, jobs)));
     Ok(())
 }
 
@@ -362,10 +347,7 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     let (played, lines) = play_traced(&short);
-    let violation = match played {
-        Err(failed) => failed.violation.to_string(),
-        Ok(_) => failed.violation.to_string(),
-    };
+    let violation = played.as_ref().err().unwrap_or(failed).violation.to_string();
     let stem = format!("sim-{}-{}-{rule}", schedule.engine, schedule.seed);
     let (file, drawing) =
         (args.out.join(format!("{stem}.json")), args.out.join(format!("{stem}.txt")));
@@ -389,33 +371,24 @@ fn report(args: &Args, schedule: &Schedule, failed: &Failed, name: &str) -> Fail
         ),
         Err(failure) => failure.text.clone(),
     };
-    if args.json {
-        let story = json!({
-            "verdict": "violation",
-            "rule": rule,
-            "violation": violation,
-            "engine": schedule.engine.to_string(),
-            "seed": schedule.seed,
-            "steps": short.steps.len(),
-            "schedule": file,
-            "transcript": drawing,
-        });
-        let _ = say(&story.to_string());
-    } else {
-        let _ = say(&text);
-    }
+    let story = json!({
+        "verdict": "violation",
+        "rule": rule,
+        "violation": violation,
+        "engine": schedule.engine.to_string(),
+        "seed": schedule.seed,
+        "steps": short.steps.len(),
+        "schedule": file,
+        "transcript": drawing,
+    });
+    let _ = print(args.json, &story, &text);
     Failure::refused("").silent()
 }
 
 /// Returns the command that reproduces the run.
 fn command(args: &Args, schedule: &Schedule) -> String {
-    let options: BTreeMap<&str, String> = BTreeMap::from([
-        ("--engine", schedule.engine.to_string()),
-        ("--seed", schedule.seed.to_string()),
-        ("--steps", args.steps.to_string()),
-    ]);
-    let mut words = vec!["quorate sim".to_string()];
-    words.extend(options.iter().map(|(name, value)| format!("{name} {value}")));
+    let (engine, seed, steps) = (schedule.engine, schedule.seed, args.steps);
+    let mut words = vec![format!("quorate sim --engine {engine} --seed {seed} --steps {steps}")];
     words.push(format!("--faults {}", args.faults));
     words.extend(args.servers.map(|servers| format!("--servers {servers}")));
     // Only a soak shards by default, so a single run needs the flag.

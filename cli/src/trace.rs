@@ -96,14 +96,10 @@ pub(crate) fn run(args: &Args) -> Done {
         }
     }
     if file.is_some() {
-        let _ = say(&match args.json {
-            true => json!({ "file": name, "events": events, "lost": lost }).to_string(),
-            false => format!(
-                "{name} has {} events; {} were left out",
-                thousands(events),
-                thousands(lost)
-            ),
-        });
+        let answer = json!({ "file": name, "events": events, "lost": lost });
+        let (events, lost) = (thousands(events), thousands(lost));
+        let text = format!("{name} has {events} events; {lost} were left out");
+        let _ = crate::exit::print(args.json, &answer, &text);
     }
     Ok(())
 }

@@ -52,23 +52,18 @@ pub(crate) fn run(args: &Args) -> Done {
     let file = pipe::open(path).map_err(|error| Failure::of_file(path, error))?;
     let (heading, end) = backup(&file, path, &mut progress)?;
     drop(progress);
-    let text = match json {
-        true => {
-            let mut answer = described(&heading, &end);
-            answer["file"] = json!(path.display().to_string());
-            answer["ok"] = json!(true);
-            answer.to_string()
-        }
-        false => format!(
-            "{}: a whole backup of cluster {} ({}), {} keys of {}",
-            path.display(),
-            heading.cluster_id,
-            heading.engine,
-            thousands(end.keys),
-            groups_of(&heading)
-        ),
-    };
-    say(&text).map_err(|error| {
+    let mut answer = described(&heading, &end);
+    answer["file"] = json!(path.display().to_string());
+    answer["ok"] = json!(true);
+    let text = format!(
+        "{}: a whole backup of cluster {} ({}), {} keys of {}",
+        path.display(),
+        heading.cluster_id,
+        heading.engine,
+        thousands(end.keys),
+        groups_of(&heading)
+    );
+    say(&if *json { answer.to_string() } else { text }).map_err(|error| {
         Failure::refused(format!("verification passed, but the result cannot be printed: {error}"))
     })
 }

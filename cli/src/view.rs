@@ -9,8 +9,8 @@ use quorate_runtime::TraceBatch;
 use quorate_sim::chaos::{Schedule, play_recorded};
 use serde_json::json;
 
-use crate::exit::{Done, Failure};
-use crate::output::{say, thousands};
+use crate::exit::{Done, Failure, print};
+use crate::output::thousands;
 
 /// The maximum size of a trace. A browser cannot hold a longer string.
 const BYTES_MAX: u64 = 256 << 20;
@@ -39,13 +39,9 @@ pub(crate) fn run(args: &Args) -> Done {
         |error| Failure::refused(format!("the page cannot be served: {error}; see --port"));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port)).map_err(refused)?;
     let url = format!("http://{}/", listener.local_addr().map_err(refused)?);
-    let _ = say(&match args.json {
-        true => json!({ "url": url, "events": events }).to_string(),
-        false => format!(
-            "Open {url} to step through {} events. Ctrl-C ends it.",
-            thousands(events as u64)
-        ),
-    });
+    let count = thousands(events as u64);
+    let text = format!("Open {url} to step through {count} events. Ctrl-C ends it.");
+    let _ = print(args.json, &json!({ "url": url, "events": events }), &text);
     quorate_dashboard::serve_replay(listener, trace.into()).map_err(refused)
 }
 

@@ -8,14 +8,15 @@
 //! Three unmounted disks look like three empty directories. Without the marker, `bootstrap = true`
 //! would turn them into a new cluster that accepts writes and has none of the old data.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_node::config::NodeConfig;
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+
+use crate::atomic_file::write_file;
 
 /// The marker's content, stored as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,13 +109,7 @@ pub fn remember(config_file: &Path, config: &NodeConfig) -> Option<String> {
         if fs::read(&file).is_ok_and(|found| found == text) {
             return Ok(());
         }
-        let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = parent.unwrap_or(Path::new("."));
-        let mut temp = NamedTempFile::new_in(parent)?;
-        temp.write_all(&text)?;
-        temp.as_file().sync_all()?;
-        temp.persist(&file)?;
-        File::open(parent)?.sync_all()
+        write_file(&file, &text, 0o600, None)
     };
     let error = written().err()?;
     Some(format!(

@@ -2,7 +2,7 @@
 
 use std::{
     env, fs,
-    io::{self, Write},
+    io::Write,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -13,7 +13,10 @@ use quorate_kvserver::backup::{End, Heading};
 use quorate_persistence::RealDisk;
 
 use super::time::{self, Time};
-use crate::{exit::Failure, progress::Progress};
+use crate::{
+    exit::{Failure, warn},
+    progress::Progress,
+};
 
 /// How often a request to S3 is tried. The pauses add up to about ten seconds.
 const ATTEMPTS: u32 = 9;
@@ -143,11 +146,10 @@ pub(crate) fn replay(
     drop(progress);
     let moment = moment.map_err(|error| failure(place, error))?;
     if when.at.is_none() && moment.end_ms() > moment.at_ms() + LAG_MS_MAX {
-        let _ = writeln!(
-            io::stderr(),
-            "warning: some groups have writes up to {}, after the newest moment of all; --salvage takes them too",
-            time::show(moment.end_ms())
-        );
+        let end = time::show(moment.end_ms());
+        warn(&format!(
+            "some groups have writes up to {end}, after the newest moment of all; --salvage takes them too"
+        ));
     }
     Ok(moment)
 }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use quorate_node::peer_directory;
 use quorate_persistence::{
     FileError, Identity as OfData, LayoutError, RealDisk, peek, read_pins, was_set_aside,
 };
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use quorate_tools::internal::write_file;
+
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::TempDir;
 
 use super::ports::{Ports, PreviousState, reached};
 use crate::clock;
@@ -141,7 +141,7 @@ impl Home {
         let identity = match found {
             Some(identity) => fits(&path, identity, &options)?,
             None => Identity {
-                cluster_id: cluster_id()?,
+                cluster_id: format!("local-{:016x}", crate::setup::random()?),
                 nodes: options.nodes.unwrap_or(3),
                 engine: options.engine.unwrap_or_default(),
                 formed: false,
@@ -490,24 +490,9 @@ fn shard_layout(options: &HomeOptions) -> Option<ShardLayout> {
         .then(|| ShardLayout { groups: groups.unwrap_or(1), shards: shards.unwrap_or(SHARDS) })
 }
 
-fn cluster_id() -> Result<String, Failure> {
-    let number = OsRng.try_next_u64();
-    let number = number
-        .map_err(|error| Failure::refused(format!("no randomness from the system: {error}")))?;
-    Ok(format!("local-{number:016x}"))
-}
-
 /// Writes a file atomically and durably.
 fn write(path: &Path, bytes: &[u8]) -> Done {
-    let parent = path.parent().unwrap_or(Path::new("."));
-    let written = || -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(parent)?;
-        file.write_all(bytes)?;
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        File::open(parent)?.sync_all()
-    };
-    written().map_err(|error| unusable(path, &error))
+    write_file(path, bytes, 0o600, None).map_err(|error| unusable(path, &error))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_client::{ErrorCode, Value};
 
+use crate::discovery::cluster_nodes;
 use crate::remote::Client;
 
 /// The reply timeout. It is longer than a leader election.
@@ -56,7 +57,7 @@ pub(crate) fn look(nodes: &[String], writes: bool) -> ClusterView {
     };
     let serving: Vec<&String> = of(Answer::Serves).collect();
     let source = serving.first().copied().or_else(|| of(Answer::Alone).next());
-    let missing = source.map_or(vec![], |node| missing_beside(node, nodes.len()));
+    let missing = source.map_or(vec![], |node| missing_in(&cluster_nodes(node), nodes.len()));
     if let (Some(first), Some(last), true) = (serving.first(), serving.last(), writes)
         && !stores(first, last)
     {
@@ -80,15 +81,6 @@ fn ask(node: &str) -> Answer {
     match client.ask(&[b"DBSIZE"]) {
         Ok(Value::Integer(_)) => Answer::Serves,
         _ => Answer::Alone,
-    }
-}
-
-/// Returns the members numbered above `nodes` that `node` cannot reach.
-fn missing_beside(node: &str, nodes: usize) -> Vec<String> {
-    let answer = Client::connect(node, LIMIT).and_then(|mut node| node.ask_cluster("NODES"));
-    match answer {
-        Ok(Value::Bytes(text)) => missing_in(&String::from_utf8_lossy(&text), nodes),
-        _ => vec![],
     }
 }
 

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     clock,
-    exit::{Done, Failure, Kind},
+    exit::{Done, Failure, Kind, print},
     output::{bytes as shown, say, thousands},
     progress::Progress,
     records::{Backup, Found, Part, each_record},
@@ -348,26 +348,16 @@ impl Mender<'_> {
             );
             return Err(Failure::refused(text));
         }
-        let text = match (self.json, is_dry) {
-            (false, false) => format!("keys of {file}: {}, in {seconds:.1} s", self.summary()),
-            (false, true) => format!(
-                "keys of {file}: {}. This was a dry run, so nothing was changed",
-                self.summary()
-            ),
-            (true, _) => {
-                let mut answer = json!({ "file": file, "dry_run": is_dry, "seconds": seconds });
-                Fate::ALL
-                    .into_iter()
-                    .for_each(|fate| answer[fate.name()] = json!(self.count(fate)));
-                if is_dry {
-                    answer["changes"] = Json::Array(self.changes);
-                }
-                answer.to_string()
-            }
-        };
-        say(&text).map_err(|error| {
-            Failure::refused(format!("done, but the result cannot be printed: {error}"))
-        })
+        let mut answer = json!({ "file": file, "dry_run": is_dry, "seconds": seconds });
+        Fate::ALL.into_iter().for_each(|fate| answer[fate.name()] = json!(self.count(fate)));
+        let mut text = format!("keys of {file}: {}", self.summary());
+        if is_dry {
+            answer["changes"] = Json::Array(self.changes);
+            text += ". This was a dry run, so nothing was changed";
+        } else {
+            text += &format!(", in {seconds:.1} s");
+        }
+        print(self.json, &answer, &text)
     }
 }
 

@@ -1,9 +1,6 @@
 //! Restores a backup's users and settings. What the new cluster has set for itself stays.
 
-use std::{
-    io::{self, Write},
-    time::Duration,
-};
+use std::time::Duration;
 
 use quorate_client::Value;
 use quorate_gateway::cmd::token;
@@ -14,14 +11,13 @@ use quorate_kvserver::{
 };
 
 use super::Sender;
-use crate::{clock, exit::Failure, output::bytes as shown};
+use crate::{
+    clock,
+    exit::{Failure, warn},
+    output::bytes as shown,
+};
 
 const POLL: Duration = Duration::from_millis(100);
-
-fn warn(text: &str) {
-    // The keys are restored, whether or not this can be printed.
-    let _ = writeln!(io::stderr(), "warning: {text}");
-}
 
 impl Sender {
     /// Sends a command. A refusal is only a warning, since a user who may restore keys may lack the right to it.

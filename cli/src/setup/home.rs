@@ -12,15 +12,15 @@
 //! ```
 //! The package's service has all these files in `/etc/quorate`, and its data elsewhere.
 
-use std::fs::{self, File, Permissions, TryLockError};
-use std::io::{self, Write};
+use std::fs::{self, File, TryLockError};
+use std::io;
 use std::net::TcpListener;
-use std::os::unix::fs::{PermissionsExt, fchown};
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_node::config::NodeFile;
-use tempfile::NamedTempFile;
+use quorate_tools::internal::write_file;
 
 use super::{Place, PreparedNode};
 use crate::clock;
@@ -54,7 +54,7 @@ pub(super) struct Home {
     pub(super) lock: Option<File>,
 }
 
-pub(super) fn disk(path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn disk(path: &Path, error: &io::Error) -> Failure {
     Failure::refused(format!("{} cannot be used: {error}", path.display()))
 }
 
@@ -154,27 +154,6 @@ impl Home {
     ) -> PreparedNode {
         PreparedNode { file, path: self.dir.join(CONFIG), note: Some(note), lock: self.lock, ports }
     }
-}
-
-/// Writes a file atomically and durably.
-pub(crate) fn write_file(
-    path: &Path,
-    bytes: &[u8],
-    mode: u32,
-    group: Option<u32>,
-) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    fs::create_dir_all(parent)?;
-    let mut file = NamedTempFile::new_in(parent)?;
-    if group.is_some() {
-        fchown(file.as_file(), None, group)?;
-    }
-    file.as_file().set_permissions(Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
-    file.as_file().sync_all()?;
-    file.persist(path)?;
-    File::open(parent)?.sync_all()
 }
 
 /// Who may read a file.

@@ -10,9 +10,9 @@ use std::time::Duration;
 use quorate_node::config::{NodeConfig, Peer};
 use quorate_node::peer_directory::load;
 use quorate_persistence::RealDisk;
+use quorate_tools::internal::write_file;
 use serde::{Deserialize, Serialize};
 
-use super::home::write_file;
 use crate::clock;
 
 const LOOK: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use super::home::{Home, absolute, disk};
 use super::init::Founded;
 use super::{Place, join};
 use crate::clock;
-use crate::exit::{Done, Failure, Kind};
+use crate::exit::{Done, Failure, Kind, print};
 use crate::output::say;
 
 /// How long the command waits for the node to become a member.
@@ -66,12 +66,8 @@ fn report(config: &NodeConfig, json: bool) -> Done {
         let text = format!("node {node} is set up, but is no member yet. It may still copy data; see `sudo quorate doctor`");
         Failure::new(Kind::Unknown, text)
     })?;
-    let line = json!({ "event": "member", "node": node }).to_string();
-    let _ = say(&if json {
-        line
-    } else {
-        format!("node {node} is a member now, and runs as the service quorate")
-    });
+    let text = format!("node {node} is a member now, and runs as the service quorate");
+    let _ = print(json, &json!({ "event": "member", "node": node }), &text);
     Ok(())
 }
 
