@@ -141,7 +141,7 @@ impl S3 {
                     let is_renewed = std::mem::replace(&mut credentials, next) != credentials;
                     (is_renewed || status >= 500 || [408, 429].contains(&status), why)
                 }
-                Err(error) if error.to_string().contains("UnknownIssuer") => {
+                Err(error) if has_unknown_issuer(&error) => {
                     (false, format!("{error}; name its CA in SSL_CERT_FILE, for the nodes too"))
                 }
                 Err(error) => (true, error.to_string()),
@@ -157,6 +157,16 @@ impl S3 {
             std::thread::sleep(FIRST_PAUSE * (1 << (attempt - 1).min(6)));
         }
     }
+}
+
+/// Whether a request has failed because no trusted CA has signed the server's certificate.
+fn has_unknown_issuer(error: &ureq::Error) -> bool {
+    let cause = match error {
+        ureq::Error::Rustls(cause) => Some(cause),
+        ureq::Error::Io(error) => error.get_ref().and_then(|cause| cause.downcast_ref()),
+        _ => None,
+    };
+    cause == Some(&rustls::CertificateError::UnknownIssuer.into())
 }
 
 pub(crate) fn agent(is_encrypted: bool) -> Agent {

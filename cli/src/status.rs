@@ -57,13 +57,19 @@ pub(crate) fn run(args: Args) -> Done {
         let found = debug_urls(&dir)?;
         debug.extend(found);
     }
+    let mut is_login_rejected = false;
     let row = |url: &String| {
         let answer = ask(url).map(Some).map_err(Failure::unreachable);
         let Some(node) = http::node_of(url) else {
             return Row { address: url.clone(), answer, serves: false };
         };
         // An older node, or a user with few rights, can only show that the node is up.
-        let answer = answer.or_else(|_| ping(node).map(|()| None).map_err(Failure::unreachable));
+        let answer = answer.or_else(|_| {
+            ping(node).map(|()| None).map_err(|error| {
+                is_login_rejected |= matches!(error, RequestError::Login(..));
+                Failure::unreachable(error)
+            })
+        });
         Row { address: node.into(), answer, serves: false }
     };
     let urls = discovery::urls(debug, &node);
@@ -81,9 +87,7 @@ pub(crate) fn run(args: Args) -> Done {
     };
     let _ = output::say(text.trim_end());
     if rows.iter().all(|row| row.answer.is_err()) {
-        let is_refused =
-            |row: &Row| row.answer.as_ref().is_err_and(|it| it.text.contains(" rejected "));
-        let text = match rows.iter().any(is_refused) {
+        let text = match is_login_rejected {
             true => "the nodes reject the password; see QUORATE_URL and QUORATE_PASSWORD",
             false => "no node answers; specify the nodes with --debug, --node or --dir",
         };

@@ -11,6 +11,18 @@ const KNOWN: &str = "Ag$lshzxeKEtmdnocaSTIV";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventClasses(u16);
 
+/// Why a value of the setting is invalid. Its text is the reason in the reply to `CONFIG SET`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EventClassError {
+    /// A letter is no class of Redis.
+    #[error("Invalid event class character. Use '{KNOWN}'.")]
+    Unknown,
+    /// Redis has this class, but Quorate does not.
+    #[error("Quorate has no events of the class '{0}'. Use 'A{LETTERS}'.")]
+    Unsupported(char),
+}
+
 impl EventClasses {
     /// The name of the setting.
     pub const SETTING: &str = "notify-keyspace-events";
@@ -18,17 +30,15 @@ impl EventClasses {
     /// Parses the setting's value.
     ///
     /// # Errors
-    /// The reason for the reply to `CONFIG SET`.
-    pub fn parse(text: &[u8]) -> Result<EventClasses, String> {
+    /// A letter is no class that Quorate has.
+    pub fn parse(text: &[u8]) -> Result<EventClasses, EventClassError> {
         if text.iter().any(|letter| !KNOWN.as_bytes().contains(letter)) {
-            return Err(format!("Invalid event class character. Use '{KNOWN}'."));
+            return Err(EventClassError::Unknown);
         }
         let bits = |letter: char| match LETTERS.find(letter) {
             Some(at) => Ok(1 << at),
             None if letter == 'A' => Ok((1 << ALL.len()) - 1),
-            None => {
-                Err(format!("Quorate has no events of the class '{letter}'. Use 'A{LETTERS}'."))
-            }
+            None => Err(EventClassError::Unsupported(letter)),
         };
         text.iter()
             .try_fold(0, |all, letter| Ok(all | bits(char::from(*letter))?))

@@ -83,7 +83,7 @@ pub mod internal {
     pub use crate::{
         attachment::{Attachment, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting},
         commands::waiters,
-        event_classes::EventClasses,
+        event_classes::{EventClassError, EventClasses},
         store::{
             PREFETCH_KEYS_MAX,
             changes::{Mark, Touched},

@@ -177,7 +177,8 @@ fn set(call: &mut Call<'_>) -> ParseResult {
         }
         if name == EVENTS {
             if call.node.shares_connections() {
-                EventClasses::parse(call.arg(at + 1)).map_err(|why| failed(&name, &why))?;
+                EventClasses::parse(call.arg(at + 1))
+                    .map_err(|why| failed(&name, &why.to_string()))?;
             } else if call.arg(at + 1).iter().any(|class| !b"Ag$lshzxeKEtmdn".contains(class)) {
                 let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
                 return Err(failed(&name, why));

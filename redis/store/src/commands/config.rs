@@ -82,7 +82,8 @@ fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
                 settings.hides_cluster = is(value, "no");
             }
             EventClasses::SETTING if writer.store.level() >= FeatureLevel::CONNECTIONS => {
-                let classes = EventClasses::parse(value).map_err(|why| failed(&name, &why))?;
+                let classes =
+                    EventClasses::parse(value).map_err(|why| failed(&name, &why.to_string()))?;
                 settings.event_classes = Some(classes);
             }
             TIMEOUT if writer.store.level() >= FeatureLevel::CONNECTIONS => {
