@@ -153,7 +153,7 @@ pub(crate) fn run(args: Args) -> Done {
             },
         )?;
     }
-    let mut spools = Spools { beside: &new_file, open: BTreeMap::new() };
+    let mut collections = OpenCollections { beside: &new_file, open: BTreeMap::new() };
     let server = server_for(server, &survey, unusual.as_deref())?;
     let libraries = if no_functions { &[][..] } else { &heading.libraries };
     libraries.iter().try_for_each(|text| check_library(text, server))?;
@@ -167,7 +167,7 @@ pub(crate) fn run(args: Args) -> Done {
             |found| {
                 match found {
                     Found::Key(record) => writer.push(&record),
-                    Found::Part(part) => spools.add(&part, &mut writer),
+                    Found::Part(part) => collections.add(&part, &mut writer),
                 }
                 .map_err(unwritten)
             },
@@ -191,12 +191,12 @@ pub(crate) fn run(args: Args) -> Done {
 }
 
 /// The elements of each group's large collection. They wait in a temporary file, since their number has to precede them.
-struct Spools<'a> {
+struct OpenCollections<'a> {
     beside: &'a NewFile,
     open: BTreeMap<u32, (File, usize)>,
 }
 
-impl Spools<'_> {
+impl OpenCollections<'_> {
     fn add(&mut self, part: &Part<'_>, writer: &mut Writer<impl Write>) -> io::Result<()> {
         let changed = || io::Error::other("the backup has changed meanwhile");
         let (kind, count, elements) = Object::elements_of(&part.pair).ok_or_else(changed)?;

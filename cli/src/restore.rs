@@ -215,7 +215,7 @@ pub(crate) fn run(args: Args) -> Done {
         let names = Vec::from_iter(users.iter().map(|name| shown(name).to_string())).join(", ");
         text += &format!(". These users have their former passwords and rights: {names}");
     }
-    // The keys are restored, whether or not this can be printed.
+
     print(json, &answer, &text)
 }
 
