@@ -2,15 +2,9 @@
 
 use std::{error::Error, sync::Arc};
 
-use actix_web::{HttpRequest, HttpResponse, http::StatusCode, web};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    access::own_page,
-    answer::{Answer, Refusal, bad, forbidden},
-    client_port, routes,
-    state::SharedState,
-};
+use crate::answer::{bad, forbidden};
 
 /// The content of a node's `ca.crt` and `ca.key`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,19 +30,3 @@ pub type ChangeAuthority = Arc<
         + Send
         + Sync,
 >;
-
-pub(crate) async fn change(request: HttpRequest, body: web::Payload, state: SharedState) -> Answer {
-    own_page(&request)?;
-    if !client_port::is_logged_in(&request) {
-        let text = "only the client port has this, because it needs a login";
-        return Err(forbidden(text));
-    }
-    let wanted = serde_json::from_slice(&routes::read_body(body).await?);
-    let wanted = wanted.map_err(|_| bad("use `quorate rotate-ca`"))?;
-    let refused = |text: String| Refusal::new(StatusCode::CONFLICT, text);
-    let change =
-        state.extras.authority.clone().ok_or_else(|| refused("this node has no [tls]".into()))?;
-    let files =
-        web::block(move || change(wanted)).await.map_err(|error| refused(error.to_string()))?;
-    Ok(HttpResponse::Ok().json(files.map_err(|error| refused(error.to_string()))?))
-}

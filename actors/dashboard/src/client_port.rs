@@ -2,11 +2,9 @@
 
 use std::{cell::RefCell, rc::Rc, sync::Mutex, time::Duration};
 
-use actix_http::HttpService;
-use actix_service::{Service, ServiceFactory, map_config};
 use actix_web::{
     HttpMessage, HttpRequest,
-    dev::{AppConfig, ServiceRequest},
+    dev::ServiceRequest,
     http::{Method, StatusCode},
 };
 use bytes::Bytes;
@@ -20,8 +18,6 @@ use crate::{
     access,
     answer::{Refusal, forbidden, unavailable},
     asker::Asker,
-    server::{CONNECTIONS_MAX, DISCONNECT_TIMEOUT, KEEP_ALIVE, REQUEST_TIMEOUT, app},
-    state::SharedState,
 };
 
 /// The gateway asks the store for the users, and learns within its deadline that there is no majority.
@@ -31,7 +27,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 
 /// The connections that a gateway passes on, and the way to ask it for the users.
 pub struct ClientPort {
-    connections: Mutex<Option<mpsc::Receiver<HttpStream>>>,
+    pub(crate) connections: Mutex<Option<mpsc::Receiver<HttpStream>>>,
     users: Asker<KnownUsers>,
 }
 
@@ -47,7 +43,7 @@ impl ClientPort {
     }
 
     /// Returns when a connection's user has been removed.
-    async fn removal(&self, login: &Login) {
+    pub(crate) async fn removal(&self, login: &Login) {
         loop {
             sleep(RECHECK).await;
             let name = login.0.borrow().clone();
@@ -62,42 +58,7 @@ impl ClientPort {
 
 /// Marks a request of the client port, and keeps the name of its connection's last user.
 #[derive(Clone, Default)]
-struct Login(Rc<RefCell<Option<Bytes>>>);
-
-/// Serves the connections, on the current thread.
-pub(crate) async fn serve(state: SharedState) {
-    let Some(port) = &state.extras.client_port else { return };
-    let Some(mut connections) = port.connections.lock().ok().and_then(|mut it| it.take()) else {
-        return;
-    };
-    // The service reads it when it is called with a connection.
-    let next = Rc::new(RefCell::new(Login::default()));
-    let current = next.clone();
-    let factory = HttpService::build()
-        .keep_alive(KEEP_ALIVE)
-        .client_request_timeout(REQUEST_TIMEOUT)
-        .client_disconnect_timeout(DISCONNECT_TIMEOUT)
-        .on_connect_ext(move |_: &HttpStream, data| _ = data.insert(current.borrow().clone()))
-        .h1(map_config(app(state.clone()), |()| AppConfig::default()));
-    let Ok(service) = factory.new_service(()).await else { return };
-    let open = Rc::new(());
-    while let Some(stream) = connections.recv().await {
-        if Rc::strong_count(&open) > CONNECTIONS_MAX {
-            continue;
-        }
-        let (peer, state, counted) = (stream.peer(), state.clone(), open.clone());
-        let served = service.call((stream, Some(peer)));
-        let login = next.take();
-        actix_web::rt::spawn(async move {
-            let Some(port) = &state.extras.client_port else { return };
-            tokio::select! {
-                _ = served => {}
-                () = port.removal(&login) => {}
-            }
-            drop(counted);
-        });
-    }
-}
+pub(crate) struct Login(Rc<RefCell<Option<Bytes>>>);
 
 /// What a request reveals or changes, named by the command that does the like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,14 +126,18 @@ pub(crate) fn is_logged_in(request: &HttpRequest) -> bool {
 }
 
 /// Enforces DASHBOARD-10.
-pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Result<(), Refusal> {
+pub(crate) async fn check(
+    request: &ServiceRequest,
+    port: Option<&ClientPort>,
+    names: &[String],
+) -> Result<(), Refusal> {
     // The router decodes the path, so the rights must follow that form.
     let path = request.match_info().as_str();
     if access::is_health(path) {
         return Ok(());
     }
 
-    let port = state.extras.client_port.as_ref().ok_or(unavailable("no client port"))?;
+    let port = port.ok_or(unavailable("no client port"))?;
     let known = port.users.ask().await.map_err(|why| unavailable(format!("the gateway {why}")))?;
     let given = request.headers().get("authorization").and_then(|value| value.to_str().ok());
     let (name, password) = given.and_then(access::basic).unwrap_or_default();
@@ -184,7 +149,7 @@ pub(crate) async fn check(request: &ServiceRequest, state: &SharedState) -> Resu
     })?;
     if user.is_open() {
         // No secret shows that the request is a person's own, and not that of a web page.
-        access::check_host(request, &state.sources.names)?;
+        access::check_host(request, names)?;
         if name == DEFAULT && known.is_protected && !access::is_local(request) {
             let text =
                 "this cluster has no password yet: run `quorate password` on a node's machine";

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::{
     access::{self, own_page},
-    answer::{Answer, Refusal, bad, json, streamed, unavailable},
+    answer::{Answer, Refusal, bad, forbidden, json, streamed, unavailable},
     asker::Asker,
     backup, client_port,
     endpoints::{get_resource, unknown_path, wrong_method},
@@ -51,7 +51,7 @@ pub(crate) fn configure(app: &mut web::ServiceConfig) {
         .service(get_resource("/debug/checkpoint", checkpointed).route(web::post().to(checkpoint)))
         .service(get_resource("/debug/backup", backup))
         .service(get_resource("/debug/archive", async |state: SharedState| json(state.archive())))
-        .service(web::resource("/debug/authority").route(web::post().to(crate::authority::change)))
+        .service(web::resource("/debug/authority").route(web::post().to(change_authority)))
         .service(get_resource("/debug/faults", faults).route(web::post().to(set_faults)))
         .service(get_resource("/debug/disk", disk).route(web::post().to(fill_disk)))
         .service(get_resource("/metrics", metrics))
@@ -78,7 +78,10 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
         return Err(Refusal::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into());
     }
     match request.app_data::<SharedState>() {
-        Some(state) if client_port::has(&request) => client_port::check(&request, state).await?,
+        Some(state) if client_port::has(&request) => {
+            let port = state.extras.client_port.as_ref();
+            client_port::check(&request, port, &state.sources.names).await?;
+        }
         Some(state) => {
             let Sources { names, token, .. } = &state.sources;
             access::check(&request, names, token.as_deref())?;
@@ -300,7 +303,7 @@ async fn set_faults(request: HttpRequest, body: web::Payload, state: SharedState
     Ok(json(faults))
 }
 
-pub(crate) async fn read_body(body: web::Payload) -> Result<web::Bytes, Refusal> {
+async fn read_body(body: web::Payload) -> Result<web::Bytes, Refusal> {
     let read = timeout(BODY_TIMEOUT, body.to_bytes_limited(BODY_BYTES_MAX)).await;
     let read = read.map_err(|_| {
         let text = format!("the body did not arrive within {BODY_TIMEOUT:?}; send it again");
@@ -384,4 +387,20 @@ async fn readyz(request: HttpRequest, state: SharedState) -> Answer {
         })
         .map_err(|why| unavailable(why.to_string()))?;
     Ok(json(json!({ "ready": true, "node": me, "leader": status.whole.leader })))
+}
+
+async fn change_authority(request: HttpRequest, body: web::Payload, state: SharedState) -> Answer {
+    own_page(&request)?;
+    if !client_port::is_logged_in(&request) {
+        let text = "only the client port has this, because it needs a login";
+        return Err(forbidden(text));
+    }
+    let wanted = serde_json::from_slice(&read_body(body).await?);
+    let wanted = wanted.map_err(|_| bad("use `quorate rotate-ca`"))?;
+    let refused = |text: String| Refusal::new(StatusCode::CONFLICT, text);
+    let change =
+        state.extras.authority.clone().ok_or_else(|| refused("this node has no [tls]".into()))?;
+    let files =
+        web::block(move || change(wanted)).await.map_err(|error| refused(error.to_string()))?;
+    Ok(HttpResponse::Ok().json(files.map_err(|error| refused(error.to_string()))?))
 }

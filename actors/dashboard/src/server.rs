@@ -1,6 +1,7 @@
 //! The sockets and their limits.
 
 use std::{
+    cell::RefCell,
     io,
     net::{SocketAddr, TcpListener},
     rc::Rc,
@@ -10,7 +11,7 @@ use std::{
 };
 
 use actix_http::{HttpService, error::DispatchError};
-use actix_service::{ServiceFactory, ServiceFactoryExt, fn_service, map_config};
+use actix_service::{Service, ServiceFactory, ServiceFactoryExt, fn_service, map_config};
 use actix_web::{
     App,
     body::MessageBody,
@@ -18,10 +19,12 @@ use actix_web::{
     middleware::{DefaultHeaders, from_fn},
     web,
 };
+use quorate_gateway::HttpStream;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::{
-    client_port, inspect, routes,
+    client_port::Login,
+    inspect, routes,
     sources::{Extras, Sources},
     state::{AppState, SharedState},
 };
@@ -37,7 +40,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const SILENT_PERIODS_MAX: u32 = 5;
 const SILENT_MAX: usize = CONNECTIONS_MAX / 4;
 /// How long a client may take to close its connection before the server drops it.
-pub(crate) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long requests in flight may take during a graceful shutdown.
 const SHUTDOWN_SECONDS: u64 = 1;
 
@@ -61,7 +64,7 @@ pub fn serve(listener: TcpListener, sources: Sources) -> io::Result<(Server, Ser
 }
 
 /// The routes, behind the checks of every request.
-pub(crate) fn app(
+fn app(
     state: SharedState,
 ) -> App<
     impl ServiceFactory<
@@ -85,7 +88,7 @@ fn serve_with(
     let address = listener.local_addr()?;
     let service = move || {
         inspect::start(&state);
-        actix_web::rt::spawn(client_port::serve(state.clone()));
+        actix_web::rt::spawn(serve_client_port(state.clone()));
         let http = HttpService::build()
             .keep_alive(KEEP_ALIVE)
             .client_request_timeout(REQUEST_TIMEOUT)
@@ -200,4 +203,39 @@ pub fn spawn_thread_with(
     let gone = |_| Err(io::Error::other("the thread of the debug endpoints exited during startup"));
     let server = receiver.recv().unwrap_or_else(gone)?;
     Ok(Handle { address, server, thread: Some(thread) })
+}
+
+/// Serves the client port's connections, on the current thread.
+async fn serve_client_port(state: SharedState) {
+    let Some(port) = &state.extras.client_port else { return };
+    let Some(mut connections) = port.connections.lock().ok().and_then(|mut it| it.take()) else {
+        return;
+    };
+    // The service reads it when it is called with a connection.
+    let next = Rc::new(RefCell::new(Login::default()));
+    let current = next.clone();
+    let factory = HttpService::build()
+        .keep_alive(KEEP_ALIVE)
+        .client_request_timeout(REQUEST_TIMEOUT)
+        .client_disconnect_timeout(DISCONNECT_TIMEOUT)
+        .on_connect_ext(move |_: &HttpStream, data| _ = data.insert(current.borrow().clone()))
+        .h1(map_config(app(state.clone()), |()| AppConfig::default()));
+    let Ok(service) = factory.new_service(()).await else { return };
+    let open = Rc::new(());
+    while let Some(stream) = connections.recv().await {
+        if Rc::strong_count(&open) > CONNECTIONS_MAX {
+            continue;
+        }
+        let (peer, state, counted) = (stream.peer(), state.clone(), open.clone());
+        let served = service.call((stream, Some(peer)));
+        let login = next.take();
+        actix_web::rt::spawn(async move {
+            let Some(port) = &state.extras.client_port else { return };
+            tokio::select! {
+                _ = served => {}
+                () = port.removal(&login) => {}
+            }
+            drop(counted);
+        });
+    }
 }
