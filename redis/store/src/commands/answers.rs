@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    arguments::{integer, is},
+    arguments::{integer, is, unsigned},
     context::Answer,
     errors, glob,
 };
@@ -202,8 +202,7 @@ pub(super) fn chosen(count: i64, len: usize, mut chance: u64) -> Vec<usize> {
 
 /// Parses a non-negative count.
 pub(super) fn how_many(args: &[Bytes], at: usize) -> Result<usize, Value> {
-    let number = integer(args, at).ok().and_then(|number| usize::try_from(number).ok());
-    number.ok_or_else(|| Value::error("ERR value is out of range, must be positive"))
+    unsigned(args, at).ok_or_else(|| Value::error("ERR value is out of range, must be positive"))
 }
 
 /// Parses `numkeys key...`. Returns the keys and the index of the next argument.
@@ -212,9 +211,7 @@ pub(super) fn counted<'a>(
     at: usize,
     none: &str,
 ) -> Result<(&'a [Bytes], usize), Value> {
-    let number = integer(args, at);
-    let count =
-        number.ok().and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
+    let count = unsigned(args, at).filter(|count| *count > 0);
     let count = count.ok_or_else(|| Value::error(none.to_string()))?;
     let keys = args.get(at + 1..(at + 1).saturating_add(count));
     keys.map(|keys| (keys, at + 1 + count)).ok_or_else(|| Value::error(errors::SYNTAX))

@@ -229,11 +229,7 @@ pub(super) fn zintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (keys, at) = counted(args, 1, none)?;
     let sets = keys.iter().map(|key| Either::read(reader.view(key)));
     let sets = sets.collect::<Result<Vec<_>, _>>()?;
-    let most = match &args[at..] {
-        [] => 0,
-        [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
-        _ => return Err(Value::error(errors::SYNTAX)),
-    };
+    let most = arguments::limit(args, at)?;
     let Some(least) = (0..sets.len()).min_by_key(|at| sets[*at].len()) else {
         return Ok(Value::Integer(0));
     };

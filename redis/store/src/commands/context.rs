@@ -55,30 +55,61 @@ fn typed<C: Typed>(value: Option<View<'_>>) -> Result<&C, Value> {
     collection.ok_or_else(|| Value::error(errors::WRONG_TYPE))
 }
 
+/// Defines the methods that readers and writers share.
+macro_rules! reading_methods {
+    () => {
+        pub(crate) fn entry(&self, key: &[u8]) -> Option<&Entry> {
+            self.store.entry(Address { database: self.database, key })
+        }
+
+        /// Returns a key's value.
+        pub(super) fn view(&self, key: &[u8]) -> Option<View<'_>> {
+            self.entry(key).map(|entry| self.loads.view(entry))
+        }
+
+        /// See [`string`].
+        pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Text>, Value> {
+            string(self.entry(key))
+        }
+
+        /// See [`typed`].
+        pub(super) fn typed<C: Typed>(&self, key: &[u8]) -> Result<&C, Value> {
+            typed(self.view(key))
+        }
+
+        /// Like `typed`, but returns `None` for an absent key.
+        pub(super) fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
+            self.view(key).map(|value| typed(Some(value))).transpose()
+        }
+
+        /// Whether the bug fixes of [`CORRECTIONS`] are active.
+        pub(super) fn is_corrected(&self) -> bool {
+            self.store.level() >= CORRECTIONS
+        }
+
+        /// Whether commands behave as in Redis 8.
+        pub(super) fn is_redis_8(&self) -> bool {
+            self.store.level() >= REDIS_8
+        }
+
+        /// Returns the float parser for the current feature level.
+        pub(super) fn float(&self) -> ReadFloat {
+            read_float(self.store.level())
+        }
+
+        pub(super) fn functions(&self) -> &FunctionLibraries {
+            self.store.functions()
+        }
+
+        /// Whether the command can access all hash slots.
+        pub(super) fn has_all_keys(&self) -> bool {
+            self.store.records_access() || self.store.served() == (0..=HASH_SLOT_COUNT - 1)
+        }
+    };
+}
+
 impl Reader<'_> {
-    pub(crate) fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        self.store.entry(Address { database: self.database, key })
-    }
-
-    /// Returns a key's value.
-    pub(super) fn view(&self, key: &[u8]) -> Option<View<'_>> {
-        self.entry(key).map(|entry| self.loads.view(entry))
-    }
-
-    /// See [`string`].
-    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Text>, Value> {
-        string(self.entry(key))
-    }
-
-    /// See [`typed`].
-    pub(super) fn typed<C: Typed>(&self, key: &[u8]) -> Result<&C, Value> {
-        typed(self.view(key))
-    }
-
-    /// Like `typed`, but returns `None` for an absent key.
-    pub(super) fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
-        self.view(key).map(|value| typed(Some(value))).transpose()
-    }
+    reading_methods!();
 
     /// Iterates over the database's entries from `place`, ordered by hash slot and key hash.
     pub(super) fn entries_from(&self, place: (u16, u32)) -> impl Iterator<Item = (u16, &Entry)> {
@@ -115,27 +146,8 @@ impl Reader<'_> {
         self.slots.last().map(|(_, last)| last + 1).filter(|slot| *slot < HASH_SLOT_COUNT)
     }
 
-    pub(super) fn functions(&self) -> &FunctionLibraries {
-        self.store.functions()
-    }
-
     pub(super) fn limit(&self) -> MemoryLimit {
         self.store.limit()
-    }
-
-    /// Whether the bug fixes of [`CORRECTIONS`] are active.
-    pub(super) fn is_corrected(&self) -> bool {
-        self.store.level() >= CORRECTIONS
-    }
-
-    /// Whether commands behave as in Redis 8.
-    pub(super) fn is_redis_8(&self) -> bool {
-        self.store.level() >= REDIS_8
-    }
-
-    /// Returns the float parser for the current feature level.
-    pub(super) fn float(&self) -> ReadFloat {
-        read_float(self.store.level())
     }
 
     /// Returns a key's local access frequency. Returns `None` if all replicas execute the command,
@@ -153,11 +165,6 @@ impl Reader<'_> {
     /// Returns a seed for random replies that clients cannot predict.
     pub(super) fn chance(&self) -> u64 {
         mix(self.unix_us)
-    }
-
-    /// Whether the command can access all hash slots.
-    pub(super) fn has_all_keys(&self) -> bool {
-        self.store.records_access() || self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
@@ -187,19 +194,7 @@ pub(crate) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    pub(crate) fn entry(&self, key: &[u8]) -> Option<&Entry> {
-        self.store.entry(Address { database: self.database, key })
-    }
-
-    /// Returns a key's value.
-    pub(super) fn view(&self, key: &[u8]) -> Option<View<'_>> {
-        self.entry(key).map(|entry| self.loads.view(entry))
-    }
-
-    /// See [`string`].
-    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<Text>, Value> {
-        string(self.entry(key))
-    }
+    reading_methods!();
 
     /// Like `string`, but treats other types as an empty string below [`CORRECTIONS`].
     pub(super) fn string_to_change(&self, key: &[u8]) -> Result<Option<Text>, Value> {
@@ -207,31 +202,6 @@ impl Writer<'_> {
             true => self.string(key),
             false => Ok(self.entry(key).map(Entry::taken_for_text)),
         }
-    }
-
-    /// Whether the bug fixes of [`CORRECTIONS`] are active.
-    pub(super) fn is_corrected(&self) -> bool {
-        self.store.level() >= CORRECTIONS
-    }
-
-    /// Whether commands behave as in Redis 8.
-    pub(super) fn is_redis_8(&self) -> bool {
-        self.store.level() >= REDIS_8
-    }
-
-    /// Returns the float parser for the current feature level.
-    pub(super) fn float(&self) -> ReadFloat {
-        read_float(self.store.level())
-    }
-
-    /// See [`typed`].
-    pub(super) fn typed<C: Typed>(&self, key: &[u8]) -> Result<&C, Value> {
-        typed(self.view(key))
-    }
-
-    /// Like `typed`, but returns `None` for an absent key.
-    pub(super) fn present<C: Typed>(&self, key: &[u8]) -> Result<Option<&C>, Value> {
-        self.view(key).map(|value| typed(Some(value))).transpose()
     }
 
     /// Modifies a key's collection, creating it if needed. Removes the key if the result is empty.
@@ -275,11 +245,6 @@ impl Writer<'_> {
             return Ok(Value::OK);
         }
         self.keep(key, Content::Collection(&triomphe::Arc::new(collection)), None)
-    }
-
-    /// Whether the command can access all hash slots.
-    pub(super) fn has_all_keys(&self) -> bool {
-        self.store.records_access() || self.store.served() == (0..=HASH_SLOT_COUNT - 1)
     }
 
     /// Fails if the key is too long.
@@ -331,10 +296,6 @@ impl Writer<'_> {
     /// Whether the command covers all hash slots.
     pub(super) fn is_about_all(&self) -> bool {
         self.slots.starts_with(ALL_SLOTS)
-    }
-
-    pub(super) fn functions(&self) -> &FunctionLibraries {
-        self.store.functions()
     }
 
     pub(super) fn functions_mut(&mut self) -> &mut FunctionLibraries {

@@ -201,13 +201,7 @@ pub(super) fn rpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 pub(super) fn read_lmpop(args: &[Bytes]) -> Result<(&[Bytes], End, usize), Value> {
     let (keys, at) = counted(args, 1, "ERR numkeys should be greater than 0")?;
     let end = End::read(args.get(at).map_or(&[], |word| word))?;
-    match &args[at + 1..] {
-        [] => Ok((keys, end, 1)),
-        [word, _] if is(word, "COUNT") => {
-            Ok((keys, end, arguments::positive(args, at + 2, "count")?))
-        }
-        _ => Err(Value::error(errors::SYNTAX)),
-    }
+    Ok((keys, end, arguments::pop_count(args, at + 1)?))
 }
 
 pub(super) fn lmpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -354,7 +348,7 @@ fn lpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             return Err(Value::error(errors::SYNTAX));
         }
         let number = |what: &str| {
-            let number = integer(args, at + 1).ok().and_then(|number| usize::try_from(number).ok());
+            let number = arguments::unsigned(args, at + 1);
             number.ok_or_else(|| Value::error(format!("ERR {what} can't be negative")))
         };
         match &args[at] {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     answers::{Scan, bulk, chosen, counted, how_many, many},
-    arguments::{self, integer, is},
+    arguments::{self, integer},
     command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
@@ -266,11 +266,7 @@ fn sintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         return Err(Value::error("ERR Number of keys can't be greater than number of args"));
     }
     let (keys, at) = counted(args, 1, NONE)?;
-    let most = match &args[at..] {
-        [] => 0,
-        [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
-        _ => return Err(Value::error(errors::SYNTAX)),
-    };
+    let most = arguments::limit(args, at)?;
     let most = if most == 0 { usize::MAX } else { most };
     Ok(Value::count(intersection(&sets(reader, keys)?).take(most).count() as u64))
 }

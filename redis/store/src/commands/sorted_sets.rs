@@ -397,13 +397,7 @@ pub(super) fn read_zmpop(args: &[Bytes]) -> Result<(&[Bytes], bool, usize), Valu
         Some(word) if is(word, "MIN") => false,
         _ => return Err(Value::error(errors::SYNTAX)),
     };
-    match &args[at + 1..] {
-        [] => Ok((keys, highest, 1)),
-        [word, _] if is(word, "COUNT") => {
-            Ok((keys, highest, arguments::positive(args, at + 2, "count")?))
-        }
-        _ => Err(Value::error(errors::SYNTAX)),
-    }
+    Ok((keys, highest, arguments::pop_count(args, at + 1)?))
 }
 
 pub(super) fn zmpop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
