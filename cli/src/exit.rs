@@ -81,7 +81,7 @@ pub(crate) fn print(json: bool, answer: &Json, text: &str) -> Done {
     })
 }
 
-/// Prints a warning to standard error.
+/// Prints a warning to standard error. The work goes on, whether or not it can be printed.
 pub(crate) fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "warning: {text}");
 }

@@ -1,10 +1,9 @@
-//! `POST /debug/authority`, by which `quorate rotate-ca` reads and replaces a node's CA. Only the client port has it.
+//! The bodies of `POST /debug/authority`, by which `quorate rotate-ca` reads and replaces a node's CA.
+//! Only the client port has it.
 
 use std::{error::Error, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-
-use crate::answer::{bad, forbidden};
 
 /// The content of a node's `ca.crt` and `ca.key`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -84,7 +84,8 @@ fn ask(node: &str) -> Answer {
     }
 }
 
-/// Finds those members in the output of CLUSTER NODES, which needs no majority.
+/// Finds the unreachable members numbered above `nodes` in the output of CLUSTER NODES, which needs
+/// no majority.
 fn missing_in(text: &str, nodes: usize) -> Vec<String> {
     let missing = text.lines().filter_map(|line| {
         let mut words = line.split(' ');

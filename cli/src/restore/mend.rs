@@ -357,7 +357,6 @@ impl Mender<'_> {
         } else {
             text += &format!(", in {seconds:.1} s");
         }
-        // The keys are restored, whether or not this can be printed.
         print(self.json, &answer, &text)
     }
 }
