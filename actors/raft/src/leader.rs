@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Leader state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Leader {
     /// Replication progress of every other member.
     progress: BTreeMap<NodeId, Progress>,
@@ -58,22 +58,10 @@ impl Leader {
     /// Becomes leader of the current term and appends a no-op.
     pub(crate) fn new(shared: &mut Shared, out: &mut Out<impl RaftCore>) -> Self {
         let mut leader = Leader {
-            progress: BTreeMap::new(),
-            own_match: LogIndex(0),
             first: shared.log.last().next(),
             announced: shared.commit,
-            round: 0,
-            beats: 0,
-            proposed: BTreeSet::new(),
-            inbox: vec![],
-            forwarders: VecDeque::new(),
-            last_forwarder: LastForwarder::default(),
-            reads: ReadBarriers::default(),
-            witnesses: vec![],
             clock: shared.clock.1,
-            linger_is_set: false,
-            transfer: None,
-            target: None,
+            ..Leader::default()
         };
         let uncommitted = shared.log.slice(shared.commit, shared.log.last());
         leader.proposed.extend(uncommitted.iter().filter_map(|entry| match &entry.payload {

@@ -14,8 +14,9 @@ use quorate_protocol::{NodeId, log::Index};
 use crate::messages::Part;
 
 /// The local file operation that a transfer is waiting for.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) enum FileOperation {
+    #[default]
     Nothing,
     Resuming {
         task: u64,
@@ -47,7 +48,7 @@ impl FileOperation {
 }
 
 /// A transfer to this node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Fetch {
     /// The minimum acceptable checkpoint index.
     pub(crate) min_index: Index,
@@ -79,23 +80,7 @@ pub(crate) struct Fetch {
 
 impl Fetch {
     pub(crate) fn new(min_index: Index, source: NodeId) -> Self {
-        Fetch {
-            min_index,
-            source,
-            sources: BTreeSet::new(),
-            file: None,
-            images: None,
-            before: 0,
-            all: 0,
-            end: 0,
-            unsynced: 0,
-            operation: FileOperation::Nothing,
-            pending_request: None,
-            request_at_last_tick: None,
-            next: None,
-            timeouts: 0,
-            gone: 0,
-        }
+        Fetch { min_index, source, ..Fetch::default() }
     }
 
     /// The offset of the first byte not yet received.

@@ -115,7 +115,7 @@ pub(crate) struct Family {
 }
 
 /// A key ready to be searched.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Plan<'a> {
     /// The operations in order of invocation; reads of unknown outcome are left out.
     pub(crate) source: Vec<&'a Operation>,
@@ -226,14 +226,8 @@ impl<'a> Plan<'a> {
             initial: State { version: if has_versions { initial.version } else { 0 }, ..initial },
             source,
             steps,
-            events: Vec::new(),
             classes: vec![Class::default()],
-            families: Vec::new(),
-            groups: Vec::new(),
-            tokens: 0,
-            is_opaque: false,
-            owners: BTreeMap::new(),
-            value_returns: Vec::new(),
+            ..Plan::default()
         };
         plan.order_events();
         plan.find_twins();

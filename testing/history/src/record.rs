@@ -106,9 +106,10 @@ fn unhex(hex: &str) -> Option<Vec<u8>> {
 }
 
 /// The kind of a line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Event {
+    #[default]
     Invoke,
     Ok,
     Fail,
@@ -134,7 +135,7 @@ enum CasError {
 }
 
 /// One line, with every possible field.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
     t: u64,
@@ -166,19 +167,7 @@ fn explicit_null<'de, D: Deserializer<'de>>(
 
 impl Line {
     fn new(t: u64, client: u64, op: u64, e: Event) -> Self {
-        Line {
-            t,
-            client,
-            op,
-            e,
-            f: None,
-            key: None,
-            value: None,
-            version: None,
-            length: None,
-            present: None,
-            err: None,
-        }
+        Line { t, client, op, e, ..Line::default() }
     }
 
     fn set_input(&mut self, key: &Blob, input: &Input) {

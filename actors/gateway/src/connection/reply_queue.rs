@@ -57,7 +57,7 @@ enum Answer {
 }
 
 /// A connection's requests in flight and its unread replies.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ReplyQueue {
     under_way: UnderWay,
     pub(super) long_replies: LongReplies,
@@ -87,22 +87,7 @@ pub(super) struct ReplyQueue {
 
 impl ReplyQueue {
     pub(super) fn new() -> ReplyQueue {
-        ReplyQueue {
-            under_way: UnderWay::default(),
-            long_replies: LongReplies::default(),
-            ordered_in_a_row: 0,
-            messages: BTreeMap::new(),
-            message_bytes: 0,
-            answers: VecDeque::new(),
-            first: Seq(0),
-            local_bytes: 0,
-            outcome_bytes: 0,
-            operation_bytes: 0,
-            output: BytesMut::new(),
-            output_bytes_max: OUTPUT_BYTES_MAX,
-            tally: Tally::default(),
-            ended: vec![],
-        }
+        ReplyQueue { output_bytes_max: OUTPUT_BYTES_MAX, ..ReplyQueue::default() }
     }
 
     pub(super) fn has_room(&self) -> bool {

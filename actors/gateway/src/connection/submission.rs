@@ -7,7 +7,7 @@ use quorate_shardmaster::Command;
 use crate::{GatewayCall, Manage};
 
 /// The ascending sequence number of a pending request within its connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Display)]
 #[display("q{_0}")]
 pub struct Seq(pub u64);
 

@@ -155,6 +155,7 @@ enum Center {
 }
 
 /// A parsed search.
+#[derive(Default)]
 struct Search<'a> {
     center: Option<Point>,
     area: Option<Area>,
@@ -241,18 +242,10 @@ impl<'a> Search<'a> {
             None => Ok(None),
         };
         let mut wanted = Search {
-            center: None,
-            area: None,
-            polygon: None,
             is_redis_8,
             unit: 1.0,
-            with_distance: false,
-            with_hash: false,
-            with_coordinates: false,
-            order: None,
-            count: None,
-            any: false,
             stored: stored.map(|key| (key, false)),
+            ..Search::default()
         };
         let (mut has_center, mut has_area, mut at) =
             (from != Center::Option, from != Center::Option, 0);
