@@ -99,40 +99,20 @@ impl Fenced {
 
 /// A replica group's number, from 1. Group 0 is the shardmaster's and owns no shards. In an actor's
 /// name, 0 marks a node-wide actor. As a shard's owner, it means unassigned.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
-)]
+#[derive(Display)]
 #[display("g{_0}")]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct GroupId(pub u32);
 
 /// A random id that is generated when a data directory is first used, and stored in it. A node that
 /// loses its disk returns with a new incarnation (docs/internals/decisions.md, members).
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
-)]
+#[derive(Display)]
 #[display("{_0:016x}")]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Incarnation(pub u64);
 
 /// A group member: one incarnation of a node. Promises and votes belong to a member, never to a

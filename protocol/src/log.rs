@@ -26,19 +26,10 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{Change, Configuration, NodeId};
 
 /// A log index. Indexes have no gaps, and the first command is at 1 or later.
+#[derive(Display)]
+#[display("{_0}")]
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Index(pub u64);
 

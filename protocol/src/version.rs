@@ -75,19 +75,10 @@ impl Protocol {
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
+#[derive(Display)]
+#[display("{_0}")]
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
 pub struct FeatureLevel(pub u32);

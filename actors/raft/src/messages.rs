@@ -9,21 +9,11 @@ use quorate_protocol::{
 use serde::{Deserialize, Serialize};
 
 /// A term: a time with at most one leader. 0 before the first election.
-#[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
-)]
+#[derive(Display)]
 #[display("t{_0}")]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Term(pub u64);
 
 impl Term {
@@ -35,19 +25,10 @@ impl Term {
 
 /// The paper's log index. It counts all entries from 1, including no-ops and configurations. The
 /// log interface's [`Index`] counts only commands.
+#[derive(Display)]
+#[display("{_0}")]
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    Hash,
-    Serialize,
-    Deserialize,
-    Display,
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct LogIndex(pub u64);
 
