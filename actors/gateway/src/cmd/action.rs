@@ -43,3 +43,13 @@ pub enum Action {
 
 /// A handler's result: an action, or an error reply.
 pub(crate) type ParseResult = Result<Action, Value>;
+
+/// Answers at once, without the store.
+pub(super) fn answer(value: Value) -> ParseResult {
+    Ok(Action::Answer(value))
+}
+
+/// A map whose keys are constant names.
+pub(super) fn map(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
+    Value::Map(pairs.into_iter().map(|(key, value)| (Value::bulk(key), value)).collect())
+}

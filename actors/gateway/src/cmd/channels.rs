@@ -76,12 +76,16 @@ const fn pubsub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseR
 }
 
 fn subscribe(call: &mut Call<'_>, kind: Kind) -> ParseResult {
-    let name = call.spec.name;
     let names = call.args.split_off(1);
+    set_subscriptions(call, kind, names, true)
+}
+
+/// Begins or ends the subscriptions to `names`, and confirms each.
+fn set_subscriptions(call: &mut Call<'_>, kind: Kind, names: Vec<Bytes>, on: bool) -> ParseResult {
     let answer = |subject: Bytes| {
-        call.session.subscriptions.set((kind, subject.clone()), true);
+        call.session.subscriptions.set((kind, subject.clone()), on);
         let count = call.session.subscriptions.count(kind);
-        Value::Push(vec![Value::bulk(name), Value::Bulk(subject), Value::Integer(count)])
+        Value::Push(vec![Value::bulk(call.spec.name), Value::Bulk(subject), Value::Integer(count)])
     };
     Ok(Action::Each(names.into_iter().map(answer).collect()))
 }
@@ -97,12 +101,7 @@ fn unsubscribe(call: &mut Call<'_>, kind: Kind) -> ParseResult {
         let answer = Value::Push(vec![Value::bulk(name), Value::Null, Value::Integer(count)]);
         return Ok(Action::Each(vec![answer]));
     }
-    let answer = |subject: Bytes| {
-        call.session.subscriptions.set((kind, subject.clone()), false);
-        let count = call.session.subscriptions.count(kind);
-        Value::Push(vec![Value::bulk(name), Value::Bulk(subject), Value::Integer(count)])
-    };
-    Ok(Action::Each(names.into_iter().map(answer).collect()))
+    set_subscriptions(call, kind, names, false)
 }
 
 /// The channels that a command names.

@@ -1,8 +1,9 @@
 //! CLIENT: reads and changes the state of a connection.
 
+use super::action::{ParseResult, answer};
 use super::connection::{BAD_NAME, is_plain};
 use super::spec::{Call, Spec};
-use super::{Action, GatewayCall, Pause, action::ParseResult, connections, error, tracking};
+use super::{Action, GatewayCall, Pause, connections, error, tracking};
 use crate::resp::Value;
 use crate::session::Replies;
 
@@ -76,10 +77,6 @@ const SUBCOMMANDS: &[Spec] = &[
 
 const fn sub(name: &'static str, arity: i32, run: fn(&mut Call<'_>) -> ParseResult) -> Spec {
     Spec::new(name, arity, "connection", run).flags("noscript loading stale")
-}
-
-fn answer(value: Value) -> ParseResult {
-    Ok(Action::Answer(value))
 }
 
 fn id(call: &mut Call<'_>) -> ParseResult {

@@ -9,8 +9,9 @@ use std::{collections::BTreeSet, fmt::Write, ops::RangeInclusive};
 use bytes::Bytes;
 use quorate_kvserver::{HASH_SLOT_COUNT, HashSlot, Op, RedisCall};
 
+use super::action::{ParseResult, map};
 use super::spec::{Call, Spec};
-use super::{Action, Shape, action::ParseResult, error};
+use super::{Action, Shape, error};
 use crate::node::{Member, NodeInfo};
 use crate::{Session, resp::Value};
 
@@ -235,12 +236,9 @@ fn slots(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn shards(call: &mut Call<'_>) -> ParseResult {
-    let map = |pairs: Vec<(&'static str, Value)>| {
-        Value::Map(pairs.into_iter().map(|(key, value)| (Value::bulk(key), value)).collect())
-    };
     let node = |member: &Member, role: &'static str| {
         let host = call.session.host_of(member).to_string();
-        map(vec![
+        map([
             ("id", Value::bulk(member.id.clone())),
             ("port", Value::Integer(member.port.into())),
             ("ip", Value::bulk(host.clone())),
@@ -264,7 +262,7 @@ fn shards(call: &mut Call<'_>) -> ParseResult {
             replicas.iter().map(|place| node(call.node.topology.member(*place), "replica"));
         let members =
             std::iter::once(node(call.node.topology.member(first), "master")).chain(replicas);
-        map(vec![
+        map([
             ("slots", Value::Array(ends.map(|slot| Value::Integer(slot.into())).collect())),
             ("nodes", Value::Array(members.collect())),
         ])

@@ -1,7 +1,8 @@
 //! COMMAND: the command table in machine-readable form.
 
+use super::action::{ParseResult, map};
 use super::spec::{Call, Spec};
-use super::{Action, action::ParseResult, error};
+use super::{Action, error};
 use bytes::Bytes;
 use quorate_kvserver::commands::Keys;
 use quorate_kvserver::commands::glob;
@@ -107,10 +108,6 @@ fn getkeysandflags(call: &mut Call<'_>) -> ParseResult {
 fn statuses<'a>(words: impl IntoIterator<Item = &'a str>) -> Value {
     let words = words.into_iter().filter(|word| !word.is_empty());
     Value::Set(words.map(|word| Value::Simple(word.to_owned().into())).collect())
-}
-
-fn map(pairs: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
-    Value::Map(pairs.into_iter().map(|(key, value)| (Value::bulk(key), value)).collect())
 }
 
 /// Describes a command in the ten-element format that clients expect.

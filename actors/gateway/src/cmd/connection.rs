@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use quorate_kvserver::{canonical_i64, users::DEFAULT};
 
+use super::action::{ParseResult, map};
 use super::spec::{Call, Spec};
-use super::{Action, action::ParseResult, error, users};
+use super::{Action, error, users};
 use crate::identity::AuthStatus;
 use crate::resp::{Protocol, Value};
 
@@ -173,6 +174,5 @@ fn hello(call: &mut Call<'_>) -> ParseResult {
     // A sentinel has no role.
     let pairs = pairs.into_iter().filter(|(key, _)| *key != "role" || !call.session.is_at_sentinel);
     let zone = call.node.topology.zone.clone().map(|zone| ("availability_zone", Value::bulk(zone)));
-    let pairs = pairs.chain(zone);
-    Ok(Action::Answer(Value::Map(pairs.map(|(key, value)| (Value::bulk(key), value)).collect())))
+    Ok(Action::Answer(map(pairs.chain(zone))))
 }

@@ -171,21 +171,17 @@ fn ticket(call: &Call<'_>) -> Result<Incarnation, Value> {
 
 /// Converts the outcome of a membership request to a reply.
 pub(crate) fn managed(managed: MembershipOutcome) -> Value {
+    let state =
+        |word: &'static str, members| Value::Array(vec![Value::bulk(word), Value::bulk(members)]);
     match managed {
         MembershipOutcome::Members(groups) => Value::Array(groups.iter().map(describe).collect()),
         MembershipOutcome::Checksum(None) => Value::NullArray,
         MembershipOutcome::Checksum(Some((index, crc))) => {
             Value::Array(vec![Value::count(index.0), Value::Integer(crc.into())])
         }
-        MembershipOutcome::Done(members) => {
-            Value::Array(vec![Value::bulk("done"), Value::bulk(members)])
-        }
-        MembershipOutcome::AlreadySo(members) => {
-            Value::Array(vec![Value::bulk("already"), Value::bulk(members)])
-        }
-        MembershipOutcome::Leaving(members) => {
-            Value::Array(vec![Value::bulk("leaving"), Value::bulk(members)])
-        }
+        MembershipOutcome::Done(members) => state("done", members),
+        MembershipOutcome::AlreadySo(members) => state("already", members),
+        MembershipOutcome::Leaving(members) => state("leaving", members),
         MembershipOutcome::Placement(json) => Value::bulk(json),
         MembershipOutcome::NoPlacement => Value::Null,
         MembershipOutcome::Joined(node, settings) => {

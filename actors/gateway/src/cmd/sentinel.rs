@@ -6,11 +6,8 @@
 //! Some clients verify that they are connected to a sentinel. They use a separate port, on which
 //! the node identifies as one.
 
-use super::{
-    Action,
-    action::ParseResult,
-    spec::{Call, Spec},
-};
+use super::action::{ParseResult, answer};
+use super::spec::{Call, Spec};
 use crate::{node::Member, resp::Value};
 
 /// Sentinel's default master name.
@@ -71,10 +68,6 @@ fn get_address(call: &mut Call<'_>) -> ParseResult {
     let master = call.node.topology.master();
     let (host, port) = (call.session.host_of(master).to_string(), master.port.to_string());
     answer(Value::Array([host, port].map(Value::bulk).into()))
-}
-
-fn answer(value: Value) -> ParseResult {
-    Ok(Action::Answer(value))
 }
 
 fn none(_: &mut Call<'_>) -> ParseResult {

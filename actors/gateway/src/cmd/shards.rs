@@ -10,8 +10,9 @@ use quorate_protocol::{
 };
 use quorate_shardmaster::{Command, Configuration, Reply, Setting, ShardId};
 
+use super::action::{ParseResult, map};
 use super::spec::{Call, Spec};
-use super::{Action, Manage, action::ParseResult, answers, error};
+use super::{Action, Manage, answers, error};
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::container("shards", "cluster", SUBCOMMANDS)
@@ -80,12 +81,15 @@ fn number<N: TryFrom<i64>>(call: &Call<'_>, at: usize, kind: &str) -> Result<N, 
     })
 }
 
+fn integer<N: TryFrom<i64>>(call: &Call<'_>, at: usize) -> Result<N, Value> {
+    N::try_from(call.integer(at)?).map_err(|_| error::fixed(error::NOT_AN_INTEGER))
+}
+
 fn group(call: &Call<'_>, at: usize) -> Result<GroupId, Value> {
     number(call, at, "group").map(GroupId)
 }
 
 fn join(call: &mut Call<'_>) -> ParseResult {
-    let call = &*call;
     administer(call, || {
         let known = call.node.topology.groups();
         let mut groups = BTreeMap::new();
@@ -105,7 +109,6 @@ fn join(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn leave(call: &mut Call<'_>) -> ParseResult {
-    let call = &*call;
     administer(call, || {
         let even_the_last = call.is(call.len() - 1, "EVENTHELAST");
         let end = call.len() - usize::from(even_the_last);
@@ -115,7 +118,6 @@ fn leave(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn move_shard(call: &mut Call<'_>) -> ParseResult {
-    let call = &*call;
     administer(call, || {
         let shard = ShardId(number(call, 2, "shard")?);
         Ok(Command::Move { shard, group: group(call, 3)? })
@@ -127,15 +129,11 @@ fn rebalance(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn set(call: &mut Call<'_>) -> ParseResult {
-    fn value<N: TryFrom<i64>>(call: &Call<'_>) -> Result<N, Value> {
-        N::try_from(call.integer(3)?).map_err(|_| error::fixed(error::NOT_AN_INTEGER))
-    }
-    let call = &*call;
     administer(call, || {
         Ok(Command::Set(match () {
-            () if call.is(2, "REPLICAS") => Setting::Replicas(value(call)?),
-            () if call.is(2, "GROUPS") => Setting::Groups(value(call)?),
-            () if call.is(2, "LOSTAFTER") => Setting::LostAfter(value(call)?),
+            () if call.is(2, "REPLICAS") => Setting::Replicas(integer(call, 3)?),
+            () if call.is(2, "GROUPS") => Setting::Groups(integer(call, 3)?),
+            () if call.is(2, "LOSTAFTER") => Setting::LostAfter(integer(call, 3)?),
             () => return Err(error::fixed("ERR the settings are REPLICAS, GROUPS and LOSTAFTER")),
         }))
     })
@@ -165,14 +163,10 @@ fn family(call: &mut Call<'_>) -> ParseResult {
 }
 
 fn query(call: &mut Call<'_>) -> ParseResult {
-    let call = &*call;
     administer(call, || {
         let number = match call.len() {
             2 => None,
-            3 => match u64::try_from(call.integer(2)?) {
-                Ok(number) => Some(number),
-                Err(_) => return Err(error::fixed(error::NOT_AN_INTEGER)),
-            },
+            3 => Some(integer(call, 2)?),
             _ => return Err(error::wrong_arity(call.spec.name)),
         };
         Ok(Command::Query { number })
@@ -210,11 +204,10 @@ fn describe(configuration: &Configuration) -> Value {
         first = end + 1;
         Value::Array(vec![Value::count(start), Value::count(end), group(run[0])])
     });
-    let pairs = [
+    map([
         ("number", Value::count(configuration.number)),
         ("shards", Value::count(configuration.shards().into())),
         ("groups", Value::Array(groups.collect())),
         ("owners", Value::Array(owners.collect())),
-    ];
-    Value::Map(pairs.map(|(key, value)| (Value::bulk(key), value)).into())
+    ])
 }

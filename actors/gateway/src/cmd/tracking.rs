@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Action, GatewayCall, Tracking, TrackingMode, action::ParseResult, error, spec::Call};
+use super::action::{ParseResult, map};
+use super::{Action, GatewayCall, Tracking, TrackingMode, error, spec::Call};
 use crate::resp::Value;
 
 /// The options of CLIENT TRACKING, before they are checked against each other.
@@ -175,10 +176,9 @@ pub(super) fn trackinginfo(call: &mut Call<'_>) -> ParseResult {
         }
     };
     let redirect = call.session.tracking.as_ref().map(|tracking| tracking.redirect.unwrap_or(0));
-    let pairs = [
+    Ok(Action::Answer(map([
         ("flags", Value::Set(flags.into_iter().map(Value::bulk).collect())),
         ("redirect", redirect.map_or(Value::Integer(-1), Value::count)),
         ("prefixes", Value::Array(prefixes.into_iter().map(Value::Bulk).collect())),
-    ];
-    Ok(Action::Answer(Value::Map(pairs.map(|(key, value)| (Value::bulk(key), value)).into())))
+    ])))
 }
