@@ -3,7 +3,6 @@
 //! Time is not to scale. Invocations and returns appear in order, spaced so that every label fits.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use crate::operation::{Operation, ValueDisplay};
 use crate::window::Window;
@@ -185,7 +184,10 @@ pub(crate) fn svg(window: &Window) -> String {
     add_text(&mut svg, "title", BORDER, BORDER + 18, &title);
     for (row, name) in names.iter().enumerate() {
         let (left, middle) = (BORDER + margin * COLUMN, top(row) + ROW / 2);
-        line(&mut svg, left, width - BORDER, middle);
+        let right = width - BORDER;
+        svg += &format!(
+            "<line class=\"lane\" x1=\"{left}\" x2=\"{right}\" y1=\"{middle}\" y2=\"{middle}\"/>\n"
+        );
         add_text(&mut svg, "client", BORDER, middle + 5, name);
     }
     for bar in &layout.bars {
@@ -197,12 +199,9 @@ pub(crate) fn svg(window: &Window) -> String {
             None => "unknown",
         };
         let (y, bar_height, bar_width) = (top(bar.row) + 4, ROW - 8, right - left);
-        push(
-            &mut svg,
-            format_args!(
-                "<rect class=\"{class}\" x=\"{left}\" y=\"{y}\" width=\"{bar_width}\" \
+        svg += &format!(
+            "<rect class=\"{class}\" x=\"{left}\" y=\"{y}\" width=\"{bar_width}\" \
                  height=\"{bar_height}\" rx=\"5\"/>\n"
-            ),
         );
         add_text(&mut svg, "label", left + COLUMN, top(bar.row) + ROW / 2 + 5, &bar.label);
     }
@@ -211,19 +210,8 @@ pub(crate) fn svg(window: &Window) -> String {
     svg
 }
 
-fn push(svg: &mut String, part: std::fmt::Arguments<'_>) {
-    svg.write_fmt(part).expect("a String takes whatever is written to it");
-}
-
-fn line(svg: &mut String, left: usize, right: usize, y: usize) {
-    push(
-        svg,
-        format_args!("<line class=\"lane\" x1=\"{left}\" x2=\"{right}\" y1=\"{y}\" y2=\"{y}\"/>\n"),
-    );
-}
-
 /// Adds a line of text, escaped for XML.
 fn add_text(svg: &mut String, class: &str, x: usize, y: usize, text: &str) {
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    push(svg, format_args!("<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>\n"));
+    *svg += &format!("<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{text}</text>\n");
 }

@@ -258,8 +258,7 @@ impl<'p, 'a> Search<'p, 'a> {
                 }
             };
             let Some(op) = next else {
-                let memo = frame_memo(self.frames.pop());
-                self.memo.insert(memo);
+                self.memo.insert(self.frames.pop().map_or(1, |frame| frame.memo));
                 if self.memo.len() > meter.configurations {
                     return Some(SearchResult::OutOfMemory);
                 }
@@ -689,10 +688,6 @@ fn first_without_effect(reads: &[u32], cursor: &mut u32, has_effect: &[bool]) ->
         *cursor += 1;
     }
     reads[*cursor as usize]
-}
-
-fn frame_memo(frame: Option<Frame>) -> u128 {
-    frame.map_or(1, |frame| frame.memo)
 }
 
 /// Doubly linked lists over the operations. Elements can be removed, and restored in reverse order,
