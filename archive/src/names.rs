@@ -77,7 +77,7 @@ impl SegmentName {
 /// The name of a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[non_exhaustive]
-#[display("{}-{stamp_ms:013}-{id:010}-{}", sortable(index), u8::from(is_first))]
+#[display("{}-{stamp_ms:013}-{id:010}-{}", sortable(self.index), u8::from(self.is_first))]
 pub struct BaseName {
     /// The last entry in it. The base of index 0 is a group that has no shards yet.
     pub index: Index,

@@ -23,8 +23,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> Done {
     let Args { debug_url, actor, json } = args;
     let path = format!("/debug/actors/{}/crash", escape(&actor));
-    let answer =
-        http::request("POST", &debug_url, &path).map_err(|error| Failure::unreachable(error))?;
+    let answer = http::request("POST", &debug_url, &path).map_err(Failure::unreachable)?;
     match answer.status {
         200..300 => {
             let answer = json!({ "actor": actor, "crashed": true });

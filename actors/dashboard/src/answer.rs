@@ -7,7 +7,9 @@ use std::{
 };
 
 use actix_web::{
+    HttpResponse, ResponseError,
     body::{BodySize, MessageBody},
+    http::{StatusCode, header},
     web::Bytes,
 };
 use derive_more::Display;

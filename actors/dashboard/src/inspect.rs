@@ -15,7 +15,6 @@ mod faults;
 mod health;
 pub(crate) mod inspector;
 mod local;
-
 mod queries;
 mod relay;
 mod relayed;

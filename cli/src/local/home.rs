@@ -23,7 +23,6 @@ use quorate_persistence::{
     FileError, Identity as OfData, LayoutError, RealDisk, peek, read_pins, was_set_aside,
 };
 use quorate_tools::internal::write_file;
-
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tempfile::TempDir;

@@ -15,7 +15,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::net::TcpListener;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -6,9 +6,10 @@
 //! memoized configurations could reject a correct history, but is far less likely than a memory
 //! fault.
 
-use derive_more::Display;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+
+use derive_more::Display;
 
 use crate::fingerprint::Print;
 use crate::operation::{Blob, History, Input, Operation, Output, ValueDisplay};
