@@ -1,10 +1,11 @@
 //! `quorate crash`: makes an actor panic, so that it restarts from durable state.
 
 use clap::Args as ClapArgs;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
-use crate::exit::{Done, Failure};
-use crate::{http, output};
+use crate::exit::{Done, Failure, print};
+use crate::http;
 
 /// `quorate crash`.
 #[derive(Debug, ClapArgs)]
@@ -15,41 +16,32 @@ pub(crate) struct Args {
     actor: String,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate crash`.
 pub(crate) fn run(args: Args) -> Done {
     let Args { debug_url, actor, json } = args;
     let path = format!("/debug/actors/{}/crash", escape(&actor));
-    let answer = http::request("POST", &debug_url, &path)
-        .map_err(|error| Failure::unreachable(error).in_json(json))?;
+    let answer = http::request("POST", &debug_url, &path).map_err(Failure::unreachable)?;
     match answer.status {
         200..300 => {
-            let line = json!({ "actor": actor, "crashed": true }).to_string();
-            let text = format!("{actor} was asked to crash");
-            let _ = output::say(if json { &line } else { &text });
+            let answer = json!({ "actor": actor, "crashed": true });
+            let _ = print(json, &answer, &format!("{actor} was asked to crash"));
             Ok(())
         }
         status => {
             let body = answer.body.trim();
-            Err(Failure::refused(format!("the node has refused: {status} {body}")).in_json(json))
+            Err(Failure::refused(format!("the node has refused: {status} {body}")))
         }
     }
 }
 
 /// Percent-encodes a name for a URL path.
 fn escape(name: &str) -> String {
-    let mut text = String::new();
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' | b'/' => {
-                text.push(char::from(byte));
-            }
-            _ => text += &format!("%{byte:02X}"),
-        }
-    }
-    text
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tokio::runtime::Runtime;
 use self::cluster::{Cluster, Node};
 use self::witnesses::Witnesses;
 use crate::clock;
-use crate::exit::{Done, Failure};
+use crate::exit::{Done, Failure, print};
 use crate::inspect::{self, time};
 use crate::output::{say, thousands};
 
@@ -34,14 +34,14 @@ pub(crate) struct Args {
     engine: Option<Engine>,
     /// Print each sentence as one line of JSON, without pauses
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 type Outcome<T = ()> = Result<T, Failure>;
 
 /// Runs `quorate demo`.
 pub(crate) fn run(args: &Args) -> Done {
-    play(args).map_err(|why| Failure::refused(why).in_json(args.json))
+    play(args).map_err(Failure::refused)
 }
 
 fn play(args: &Args) -> Outcome {
@@ -101,11 +101,8 @@ impl Demo {
     }
 
     fn say(&self, text: &str) {
-        let _ = say(&if self.json {
-            json!({ "chapter": self.chapter, "text": text }).to_string()
-        } else {
-            format!("  {text}")
-        });
+        let line = json!({ "chapter": self.chapter, "text": text });
+        let _ = print(self.json, &line, &format!("  {text}"));
     }
 
     fn node(&self, number: u32) -> Node {

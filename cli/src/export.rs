@@ -42,7 +42,7 @@ pub(crate) struct Args {
     no_functions: bool,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -106,11 +106,6 @@ fn check_library(text: &Bytes, server: Server) -> Done {
 
 /// Runs `quorate export`.
 pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    export(args).map_err(|failure| failure.in_json(json))
-}
-
-fn export(args: Args) -> Done {
     let Args { out, from, nodes, server, no_functions, json } = args;
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);
@@ -158,7 +153,7 @@ fn export(args: Args) -> Done {
             },
         )?;
     }
-    let mut spools = Spools { beside: &new_file, open: BTreeMap::new() };
+    let mut collections = OpenCollections { beside: &new_file, open: BTreeMap::new() };
     let server = server_for(server, &survey, unusual.as_deref())?;
     let libraries = if no_functions { &[][..] } else { &heading.libraries };
     libraries.iter().try_for_each(|text| check_library(text, server))?;
@@ -172,7 +167,7 @@ fn export(args: Args) -> Done {
             |found| {
                 match found {
                     Found::Key(record) => writer.push(&record),
-                    Found::Part(part) => spools.add(&part, &mut writer),
+                    Found::Part(part) => collections.add(&part, &mut writer),
                 }
                 .map_err(unwritten)
             },
@@ -196,12 +191,12 @@ fn export(args: Args) -> Done {
 }
 
 /// The elements of each group's large collection. They wait in a temporary file, since their number has to precede them.
-struct Spools<'a> {
+struct OpenCollections<'a> {
     beside: &'a NewFile,
     open: BTreeMap<u32, (File, usize)>,
 }
 
-impl Spools<'_> {
+impl OpenCollections<'_> {
     fn add(&mut self, part: &Part<'_>, writer: &mut Writer<impl Write>) -> io::Result<()> {
         let changed = || io::Error::other("the backup has changed meanwhile");
         let (kind, count, elements) = Object::elements_of(&part.pair).ok_or_else(changed)?;

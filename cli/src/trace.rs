@@ -46,15 +46,11 @@ pub(crate) struct Args {
     rate: usize,
     /// Print each batch of events as one line of JSON; with --out, the summary
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
 }
 
 /// Runs `quorate trace`.
 pub(crate) fn run(args: &Args) -> Done {
-    follow(args).map_err(|failure| failure.in_json(args.json))
-}
-
-fn follow(args: &Args) -> Done {
     let number = |number: Option<u32>| number.map(|number| number.to_string());
     let filters = [
         ("node", number(args.on)),
@@ -100,14 +96,10 @@ fn follow(args: &Args) -> Done {
         }
     }
     if file.is_some() {
-        let _ = say(&match args.json {
-            true => json!({ "file": name, "events": events, "lost": lost }).to_string(),
-            false => format!(
-                "{name} has {} events; {} were left out",
-                thousands(events),
-                thousands(lost)
-            ),
-        });
+        let answer = json!({ "file": name, "events": events, "lost": lost });
+        let (events, lost) = (thousands(events), thousands(lost));
+        let text = format!("{name} has {events} events; {lost} were left out");
+        let _ = crate::exit::print(args.json, &answer, &text);
     }
     Ok(())
 }

@@ -34,18 +34,13 @@ pub(crate) struct Args {
     path: PathBuf,
     /// Print the result as JSON
     #[arg(long)]
-    json: bool,
+    pub(crate) json: bool,
     #[command(flatten)]
     access: Access,
 }
 
 /// Runs `quorate verify`.
-pub(crate) fn run(args: Args) -> Done {
-    let json = args.json;
-    verify(&args).map_err(|failure| failure.in_json(json))
-}
-
-fn verify(args: &Args) -> Done {
+pub(crate) fn run(args: &Args) -> Done {
     let Args { path, json, access } = args;
     if is_archive(path) {
         return report::verify(path, access, *json);
@@ -57,23 +52,18 @@ fn verify(args: &Args) -> Done {
     let file = pipe::open(path).map_err(|error| Failure::of_file(path, error))?;
     let (heading, end) = backup(&file, path, &mut progress)?;
     drop(progress);
-    let text = match json {
-        true => {
-            let mut answer = described(&heading, &end);
-            answer["file"] = json!(path.display().to_string());
-            answer["ok"] = json!(true);
-            answer.to_string()
-        }
-        false => format!(
-            "{}: a whole backup of cluster {} ({}), {} keys of {}",
-            path.display(),
-            heading.cluster_id,
-            heading.engine,
-            thousands(end.keys),
-            groups_of(&heading)
-        ),
-    };
-    say(&text).map_err(|error| {
+    let mut answer = described(&heading, &end);
+    answer["file"] = json!(path.display().to_string());
+    answer["ok"] = json!(true);
+    let text = format!(
+        "{}: a whole backup of cluster {} ({}), {} keys of {}",
+        path.display(),
+        heading.cluster_id,
+        heading.engine,
+        thousands(end.keys),
+        groups_of(&heading)
+    );
+    say(&if *json { answer.to_string() } else { text }).map_err(|error| {
         Failure::refused(format!("verification passed, but the result cannot be printed: {error}"))
     })
 }

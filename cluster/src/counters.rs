@@ -2,46 +2,60 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicU16, AtomicU64, Ordering::Relaxed},
     },
 };
 
+use derive_more::Display;
 use quorate_protocol::{Name, NodeId, Protocol};
+use quorate_runtime::internal::lock;
 use serde::Serialize;
 
 use crate::faults::Loss;
 
 /// The reason why an envelope was dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
 pub enum DropReason {
     /// The link's queue is full.
+    #[display("full")]
     Full,
     /// The link is down and its backlog is full.
+    #[display("unlinked")]
     Unlinked,
     /// The envelope exceeds the maximum frame size.
+    #[display("too_long")]
     TooLong,
     /// The destination node is not a peer.
+    #[display("unknown_node")]
     UnknownNode,
     /// The destination actor does not exist on this node.
+    #[display("unknown_actor")]
     UnknownActor,
     /// The message could not be decoded.
+    #[display("unreadable")]
     Unreadable,
     /// The sender's name does not belong to the sending node.
+    #[display("foreign_sender")]
     ForeignSender,
     /// Fault: the link is cut.
+    #[display("cut")]
     Cut,
     /// Fault: the receiver is deaf.
+    #[display("deaf")]
     Deaf,
     /// Fault: the envelope was dropped at random.
+    #[display("chance")]
     Random,
     /// Fault: a reply was dropped at random.
+    #[display("reply_lost")]
     ReplyLost,
     /// Fault: too many envelopes are being delayed.
+    #[display("delayed")]
     Delayed,
     /// The other node runs an older version, which has no such message.
+    #[display("too_new")]
     TooNew,
 }
 
@@ -62,26 +76,6 @@ impl DropReason {
         DropReason::Delayed,
         DropReason::TooNew,
     ];
-}
-
-impl fmt::Display for DropReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            DropReason::Full => "full",
-            DropReason::Unlinked => "unlinked",
-            DropReason::TooLong => "too_long",
-            DropReason::UnknownNode => "unknown_node",
-            DropReason::UnknownActor => "unknown_actor",
-            DropReason::Unreadable => "unreadable",
-            DropReason::ForeignSender => "foreign_sender",
-            DropReason::Cut => "cut",
-            DropReason::Deaf => "deaf",
-            DropReason::Random => "chance",
-            DropReason::ReplyLost => "reply_lost",
-            DropReason::Delayed => "delayed",
-            DropReason::TooNew => "too_new",
-        })
-    }
 }
 
 impl From<Loss> for DropReason {
@@ -174,7 +168,7 @@ impl PeerCounters {
     /// Returns the send counter for a message kind. This takes a lock, so the link caches the
     /// result.
     pub(crate) fn sent_of(&self, kind: &'static str) -> Arc<Tally> {
-        let mut sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut sent = lock(&self.sent);
         sent.entry(kind).or_default().clone()
     }
 
@@ -213,12 +207,12 @@ impl PeerCounters {
     }
 
     pub(crate) fn set_linked(&self, is_linked: Option<bool>) {
-        *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner) = is_linked;
+        *lock(&self.is_linked) = is_linked;
     }
 
     /// Returns whether the peer is connected in both directions, or `None` if no link is wanted.
     pub fn is_linked(&self) -> Option<bool> {
-        *self.is_linked.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.is_linked)
     }
 
     pub(crate) fn set_protocol(&self, protocol: Option<Protocol>) {
@@ -263,7 +257,7 @@ impl PeerCounters {
 
     /// Returns the total number of envelopes sent.
     pub fn envelopes_sent(&self) -> u64 {
-        let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let sent = lock(&self.sent);
         sent.values().map(|tally| tally.envelopes()).sum()
     }
 
@@ -273,7 +267,7 @@ impl PeerCounters {
     }
 
     fn view(&self, node: NodeId) -> PeerView {
-        let sent = self.sent.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let sent = lock(&self.sent);
         let received = self.received.iter().filter(|(_, tally)| tally.envelopes() > 0);
         let lost = DropReason::ALL.into_iter().map(|why| (why.to_string(), self.dropped(why)));
         PeerView {

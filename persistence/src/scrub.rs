@@ -5,14 +5,14 @@
 //! checked whenever the journal is opened.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use derive_more::Display;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 use quorate_runtime::Sender;
 
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, list_or_empty};
 use crate::files::{Cursor, FileError};
 use crate::images;
 use crate::journal::{self, JournalError};
@@ -22,7 +22,8 @@ use crate::layout::{DataDir, Numbered};
 pub const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 /// A report of a damaged file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
+#[display("{} is damaged at offset {offset}: {what}", path.display())]
 pub struct Damage {
     /// The file.
     pub path: PathBuf,
@@ -30,13 +31,6 @@ pub struct Damage {
     pub offset: u64,
     /// A description of the damage.
     pub what: String,
-}
-
-impl fmt::Display for Damage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Damage { path, offset, what } = self;
-        write!(f, "{} is damaged at offset {offset}: {what}", path.display())
-    }
 }
 
 /// What to scrub, how fast, and where to report damage.
@@ -151,10 +145,7 @@ impl Scrub {
     }
 
     fn list(&mut self, disk: &dyn Disk) -> Result<(), DiskError> {
-        let names = |dir: &Path| match disk.list(dir) {
-            Err(error) if error.is_not_found() => Ok(Vec::new()),
-            names => names,
-        };
+        let names = |dir: &Path| list_or_empty(disk, dir);
         let closed_segments = |journal: &Path| -> Result<Vec<Target>, DiskError> {
             let firsts = names(journal)?;
             let firsts: Vec<u64> =

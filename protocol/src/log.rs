@@ -19,14 +19,15 @@
 //! An engine never inspects a command. After a crash or a leader change, it may choose one proposal
 //! in two slots. The rsm detects the duplicate by its id.
 
-use std::fmt;
-
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{Change, Configuration, NodeId};
 
 /// A log index. Indexes have no gaps, and the first command is at 1 or later.
+#[derive(Display)]
+#[display("{_0}")]
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -39,15 +40,10 @@ impl Index {
     }
 }
 
-impl fmt::Display for Index {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
-    }
-}
-
 /// The end of a log prefix, with the metadata that an engine needs to resume there. Every snapshot
 /// includes one. Only engines read fields other than `index`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{index}@{log_index}t{term}")]
 pub struct Position {
     /// The last index of the prefix; 0 for none.
     pub index: Index,
@@ -61,15 +57,12 @@ pub struct Position {
     pub configuration: Configuration,
 }
 
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}t{}", self.index, self.log_index, self.term)
-    }
-}
-
 /// Identifies a proposal or a read barrier. It is never reused, because an rsm picks a random
 /// epoch when it starts proposing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display("{node}.{:04x}.{seq}", self.life & 0xffff)]
 pub struct ProposalId {
     /// The originating node.
     pub node: NodeId,
@@ -77,12 +70,6 @@ pub struct ProposalId {
     pub life: u64,
     /// The sequence number within that epoch, from 1.
     pub seq: u64,
-}
-
-impl fmt::Display for ProposalId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{:04x}.{}", self.node, self.life & 0xffff, self.seq)
-    }
 }
 
 /// A command and its identity.
@@ -112,7 +99,8 @@ impl Proposal {
 /// The consensus state of one survivor among three voters. The node that replaces the lost voter
 /// relays it to the other survivor. Every majority needs both survivors, so a survivor that holds
 /// the other's state may continue alone. Only engines read `known`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{by} without {lost}")]
 pub struct Testimony {
     /// The author.
     pub by: NodeId,
@@ -143,48 +131,51 @@ pub struct UnreadableTestimony {
     error: crate::Unreadable,
 }
 
-impl fmt::Display for Testimony {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} without {}", self.by, self.lost)
-    }
-}
-
 /// A request from an rsm to its engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Request {
     /// Gets a proposal chosen. The rsm retries until it appears in a `Chosen`. A restarted engine
     /// loses its proposals and reports that.
+    #[display("Propose {}", _0.id)]
     Propose(Proposal),
     /// Gets a proposal chosen if this node leads. It is assigned one index, and is never forwarded
     /// or retried. The reply is [`Event::Offered`], followed by [`Event::Dropped`] if it loses that
     /// index.
+    #[display("Offer {}", _0.id)]
     Offer(Proposal),
     /// Log time has reached this value. A leader advances its clock from there and timestamps new
     /// entries. Needs feature level 1.
+    #[display("KeepTime {ms}")]
     KeepTime {
         /// A time that is in the log, in milliseconds.
         ms: u64,
     },
     /// Requests the index at which local reads received before this request are linearizable.
+    #[display("ReadBarrier {id}")]
     ReadBarrier {
         /// Echoed in the reply. A reply to a later id of the same epoch also covers this one.
         id: ProposalId,
     },
     /// Changes the members. Retry until [`Event::Configured`] shows the change: an engine may
     /// ignore it if it does not lead, or if another change is in progress.
+    #[display("Reconfigure {_0}")]
     Reconfigure(Change),
     /// This voter should lead. Send it to the engines of the voter and of the leader; one of them acts.
+    #[display("PreferLeader {_0}")]
     PreferLeader(NodeId),
     /// One voter has lost its disk, and the third is unreachable. The engine fences the lost voter
     /// and reports its own state in [`Event::Testified`]. It does not reply unless there are
     /// exactly three voters.
+    #[display("Testify lost={lost}")]
     Testify {
         /// The lost voter.
         lost: NodeId,
     },
     /// Delivers the testimony of a voter that this node cannot reach.
+    #[display("TakeTestimony {_0}")]
     TakeTestimony(Testimony),
     /// Requests the chosen entries, in order, starting at `from`.
+    #[display("Subscribe from={from}")]
     Subscribe {
         /// The first index to deliver.
         from: Index,
@@ -192,6 +183,7 @@ pub enum Request {
     /// The state through `saved` is durable on this node, and entries before `below` are no longer
     /// needed. If the log ends before `saved`, the state came from a snapshot and the log resumes
     /// there.
+    #[display("Forget saved={saved} below={below}")]
     Forget {
         /// Where the durable state ends.
         saved: Position,

@@ -38,6 +38,7 @@ mod driver;
 mod durable_actor;
 mod gate;
 mod ledger;
+mod lock;
 mod mailbox;
 mod plain_actor;
 mod registry;
@@ -72,6 +73,7 @@ pub mod internal {
         busy_nodes::BusyNodes,
         disk_ledger::{DiskAccount, DiskLedger, DiskNeeds},
         ledger::{Charge, Kind, Ledger},
+        lock::lock,
     };
 
     /// Locks the ledger of a node's memory.

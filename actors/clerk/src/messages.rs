@@ -1,8 +1,10 @@
 //! The messages that a clerk receives and sends. Plain data.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
+use derive_more::{Display, From};
 use quorate_kvserver::{Holdings, Message as ToServer, Op, Reply, Served};
+use quorate_protocol::internal::{abridged, spaced};
 use quorate_protocol::{
     GroupId, NodeId,
     families::{Families, FamilyReport},
@@ -13,10 +15,11 @@ use serde::{Deserialize, Serialize};
 
 /// A message to a clerk. `U` is the address of a user, and `A` that of an administrator. The core
 /// only stores and compares addresses.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, From, Display)]
 pub enum Inbound<U, A> {
     /// From a user: execute these operations.
     #[serde(skip)]
+    #[display("Submit{}", abridged(ops.iter().map(|(_, op)| op.kind())))]
     Submit {
         /// Each with a token that comes back with its outcome.
         ops: Vec<(u64, Op)>,
@@ -25,6 +28,7 @@ pub enum Inbound<U, A> {
     },
     /// From a user: execute each of these shardmaster commands once.
     #[serde(skip)]
+    #[display("Administer {}", calls.len())]
     Administer {
         /// Each with a token that comes back with its outcome.
         calls: Vec<(u64, Command)>,
@@ -32,8 +36,11 @@ pub enum Inbound<U, A> {
         reply: A,
     },
     /// From a kvserver.
+    #[from]
+    #[display("Served{}", abridged(_0.answers.iter().map(|(serial, _)| serial)))]
     Served(Served),
     /// From a shardmaster.
+    #[from]
     Notice(Notice),
     /// From the node: its shardmaster has restarted and lost its waiters.
     #[serde(skip)]
@@ -44,9 +51,11 @@ pub enum Inbound<U, A> {
     /// From the node: the nodes of an unsharded store's group, of a group that has left, or of the
     /// shardmaster as group 0.
     #[serde(skip)]
+    #[display("Nodes {_0}{}", spaced(_1))]
     Nodes(GroupId, Vec<NodeId>),
     /// From a user: a long-polling read. A replica holds it for a while, until it finds data.
     #[serde(skip)]
+    #[display("Wait {}", op.kind())]
     Wait {
         /// The token that is returned with the outcome.
         token: u64,
@@ -57,10 +66,12 @@ pub enum Inbound<U, A> {
     },
     /// From the node: whether another node can be reached.
     #[serde(skip)]
+    #[display("Peer {_0} up={_1}")]
     Peer(NodeId, bool),
     /// From a user that serves many clients: execute these operations. Order is kept only within a
     /// stream, so an operation that waits for its key does not delay other streams.
     #[serde(skip)]
+    #[display("Submit{}", abridged(ops.iter().map(|(.., op)| op.kind())))]
     SubmitInStreams {
         /// Each with its token and its stream.
         ops: Vec<(u64, Stream, Op)>,
@@ -76,12 +87,6 @@ pub type Stream = u64;
 /// A flag in a [`Stream`], which is no part of its identity. It lets the clerk run the operation in one transaction with
 /// its neighbours. Set it only when all groups have feature level 5.
 pub const MAY_BUNDLE: Stream = 1 << 63;
-
-impl<U, A> From<Notice> for Inbound<U, A> {
-    fn from(notice: Notice) -> Self {
-        Inbound::Notice(notice)
-    }
-}
 
 /// Outcomes, each with the token of its operation.
 pub type Outcomes = Vec<(u64, Outcome)>;
@@ -107,54 +112,6 @@ pub enum Outbound<U, A> {
     Configuration(Arc<Configuration>),
 }
 
-impl<U, A> From<Served> for Inbound<U, A> {
-    fn from(served: Served) -> Self {
-        Inbound::Served(served)
-    }
-}
-
-impl<U, A> fmt::Display for Inbound<U, A> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Inbound::Submit { ops, .. } => write_submit(f, ops.iter().map(|(_, op)| op)),
-            Inbound::SubmitInStreams { ops, .. } => write_submit(f, ops.iter().map(|(.., op)| op)),
-            Inbound::Administer { calls, .. } => write!(f, "Administer {}", calls.len()),
-            Inbound::Served(Served { answers, .. }) => {
-                write!(f, "Served")?;
-                for (serial, _) in answers.iter().take(4) {
-                    write!(f, " {serial}")?;
-                }
-                match answers.len() {
-                    0..=4 => Ok(()),
-                    n => write!(f, " and {} more", n - 4),
-                }
-            }
-            Inbound::Notice(notice) => write!(f, "{notice}"),
-            Inbound::MasterStarted => f.write_str("MasterStarted"),
-            Inbound::Wait { op, .. } => write!(f, "Wait {}", op.kind()),
-            Inbound::Peer(node, up) => write!(f, "Peer {node} up={up}"),
-            Inbound::Stop => f.write_str("Stop"),
-            Inbound::Nodes(group, nodes) => {
-                write!(f, "Nodes {group}")?;
-                nodes.iter().try_for_each(|node| write!(f, " {node}"))
-            }
-        }
-    }
-}
-
-fn write_submit<'a>(
-    f: &mut fmt::Formatter<'_>,
-    ops: impl ExactSizeIterator<Item = &'a Op>,
-) -> fmt::Result {
-    let count = ops.len();
-    f.write_str("Submit")?;
-    ops.take(4).try_for_each(|op| write!(f, " {}", op.kind()))?;
-    match count {
-        0..=4 => Ok(()),
-        n => write!(f, " and {} more", n - 4),
-    }
-}
-
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<R = Reply> {
@@ -173,41 +130,34 @@ pub enum Outcome<R = Reply> {
 }
 
 /// Why an operation was certainly not executed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Refusal {
     /// Too many operations are under way at this node.
+    #[display("too many operations under way")]
     Busy,
     /// No majority could be reached.
+    #[display("no majority of replicas could be reached")]
     NoQuorum,
     /// The node is stopping, or has not recovered yet.
+    #[display("the node is not ready")]
     NotReady,
     /// The shard is on its way between two groups.
+    #[display("the shard is on its way to another group")]
     Moving,
     /// The disks of a majority of the key's nodes are full.
+    #[display("the disks of a majority of nodes are full, so they take reads only")]
     DiskFull,
     /// A key or a value is longer than the bounds allow.
+    #[display("a key or value is too long")]
     TooLong,
     /// The clerk has no session, so the operation could execute twice.
+    #[display(
+        "a client without a session may only read, and put at a version; use one with a session"
+    )]
     NeedsSession,
     /// Other operations held its keys for too long, or a group with one of them did not answer.
+    #[display("a key is held by other commands, or its group does not answer")]
     KeysUnavailable,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Refusal::Busy => "too many operations under way",
-            Refusal::NoQuorum => "no majority of replicas could be reached",
-            Refusal::NotReady => "the node is not ready",
-            Refusal::Moving => "the shard is on its way to another group",
-            Refusal::DiskFull => "the disks of a majority of nodes are full, so they take reads only",
-            Refusal::KeysUnavailable => "a key is held by other commands, or its group does not answer",
-            Refusal::TooLong => "a key or value is too long",
-            Refusal::NeedsSession => {
-                "a client without a session may only read, and put at a version; use one with a session"
-            }
-        })
-    }
 }
 
 impl<U, A> Inbound<U, A> {

@@ -1,17 +1,25 @@
 //! JSON responses and error responses.
 
-use std::fmt;
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
 use actix_web::{
     HttpResponse, ResponseError,
+    body::{BodySize, MessageBody},
     http::{StatusCode, header},
+    web::Bytes,
 };
+use derive_more::Display;
 use serde::Serialize;
 
 pub(crate) type Answer = Result<HttpResponse, Refusal>;
 
 /// An error response: what went wrong, and what to do next.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{text}")]
 pub(crate) struct Refusal {
     status: StatusCode,
     text: String,
@@ -30,10 +38,16 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
+pub(crate) fn bad(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::BAD_REQUEST, text)
+}
+
+pub(crate) fn forbidden(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::FORBIDDEN, text)
+}
+
+pub(crate) fn unavailable(text: impl Into<String>) -> Refusal {
+    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
 }
 
 impl ResponseError for Refusal {
@@ -62,4 +76,25 @@ impl ResponseError for Refusal {
 /// A 200 response with a JSON body.
 pub(crate) fn json(body: impl Serialize) -> HttpResponse {
     HttpResponse::Ok().json(body)
+}
+
+type Polled = Poll<Option<io::Result<Bytes>>>;
+
+/// A body of unknown length, which asks `poll` for each part. An error aborts the connection.
+pub(crate) fn streamed(poll: impl FnMut(&mut Context<'_>) -> Polled + Unpin) -> impl MessageBody {
+    Streamed(poll)
+}
+
+struct Streamed<F>(F);
+
+impl<F: FnMut(&mut Context<'_>) -> Polled + Unpin> MessageBody for Streamed<F> {
+    type Error = io::Error;
+
+    fn size(&self) -> BodySize {
+        BodySize::Stream
+    }
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        (self.get_mut().0)(cx)
+    }
 }

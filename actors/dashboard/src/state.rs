@@ -8,11 +8,12 @@ use std::{
 use actix_web::{HttpRequest, http::StatusCode, web};
 use quorate_cluster::Faults;
 use quorate_protocol::{Name, Role};
+use quorate_runtime::internal::lock;
 use serde_json::json;
 
 use crate::{
     access::own_page,
-    answer::Refusal,
+    answer::{Refusal, forbidden, unavailable},
     asker::{Asker, NoAnswer},
     backup::Backups,
     inspect::inspector::Inspector,
@@ -67,7 +68,7 @@ impl AppState {
     }
 
     pub(crate) fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        lock(&self.faults)
     }
 
     pub(crate) fn archive(&self) -> quorate_archive::Status {
@@ -122,7 +123,7 @@ impl AppState {
             }
             text += &format!(", see /debug/actors/{}/mailbox", view.name);
         }
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text)
+        unavailable(text)
     }
 
     pub(crate) fn no_actor(&self, text: &str) -> Refusal {
@@ -143,12 +144,11 @@ impl AppState {
 
     /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.
     pub(crate) fn faults_allowed(&self, request: &HttpRequest) -> Result<(), Refusal> {
-        let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
         if !self.sources.faults_allowed {
-            return forbidden(
+            return Err(forbidden(
                 "faults are not allowed on this node; to crash actors and cut links on purpose, \
                  write `allow_fault_injection = true` into its configuration and start it again",
-            );
+            ));
         }
         own_page(request)
     }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::{
     answers::{Scan, bulk, chosen, counted, how_many, many},
-    arguments::{self, integer, is},
-    command::{Run, StoreCommand},
+    arguments::{self, integer},
+    command::{ReadFn, Run, StoreCommand, WriteFn},
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
@@ -90,19 +90,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("destination key...", "Stores the members found in any of the sets"),
 ];
 
-const fn write(
-    name: &'static str,
-    arity: i32,
-    run: fn(&mut Writer<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
     StoreCommand::new(name, arity, "set", Run::Write(run)).flags("write denyoom")
 }
 
-const fn read(
-    name: &'static str,
-    arity: i32,
-    run: fn(&Reader<'_>, &[Bytes]) -> Answer,
-) -> StoreCommand {
+const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "set", Run::Read(run)).flags("readonly")
 }
 
@@ -274,11 +266,7 @@ fn sintercard(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         return Err(Value::error("ERR Number of keys can't be greater than number of args"));
     }
     let (keys, at) = counted(args, 1, NONE)?;
-    let most = match &args[at..] {
-        [] => 0,
-        [word, _] if is(word, "LIMIT") => arguments::limit(args, at + 1)?,
-        _ => return Err(Value::error(errors::SYNTAX)),
-    };
+    let most = arguments::limit(args, at)?;
     let most = if most == 0 { usize::MAX } else { most };
     Ok(Value::count(intersection(&sets(reader, keys)?).take(most).count() as u64))
 }

@@ -7,9 +7,10 @@
 mod categories;
 mod selector;
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -45,43 +46,34 @@ pub struct KeyUse<'a> {
 }
 
 /// Why an ACL rule is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Problem {
     /// The command or category is unknown.
+    #[display("Unknown command or category name in ACL")]
     NoCommand,
     /// The rule is malformed.
+    #[display("Syntax error")]
     Syntax,
     /// A key pattern follows `allkeys`.
+    #[display(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
+        effect. Try 'resetkeys' to start with an empty list of patterns"
+    )]
     AfterAllKeys,
     /// A channel pattern follows `allchannels`.
+    #[display(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any \
+        effect. Try 'resetchannels' to start with an empty list of channels"
+    )]
     AfterAllChannels,
     /// A password that the user does not have.
+    #[display("The password you are trying to remove from the user does not exist")]
     NoPassword,
     /// The password digest is malformed.
+    #[display(
+        "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+    )]
     NoSum,
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Problem::NoCommand => "Unknown command or category name in ACL",
-            Problem::Syntax => "Syntax error",
-            Problem::AfterAllKeys => {
-                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
-                 effect. Try 'resetkeys' to start with an empty list of patterns"
-            }
-            Problem::AfterAllChannels => {
-                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any \
-                 effect. Try 'resetchannels' to start with an empty list of channels"
-            }
-            Problem::NoPassword => {
-                "The password you are trying to remove from the user does not exist"
-            }
-            Problem::NoSum => {
-                "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
-            }
-        })
-    }
 }
 
 /// Returns a password's SHA-256 digest in hexadecimal.
@@ -329,27 +321,17 @@ impl Default for Users {
 }
 
 /// Why a change to a user failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum UserError {
     /// The name contains a space or a null character.
+    #[display("Usernames can't contain spaces or null characters")]
     Name,
     /// A rule, and what is wrong with it.
+    #[display("Error in ACL SETUSER modifier '{}': {_1}", String::from_utf8_lossy(_0))]
     Rule(Bytes, Problem),
     /// The users would exceed the size limit.
+    #[display("the users exceed {USERS_BYTES_MAX} bytes together")]
     TooLong,
-}
-
-impl fmt::Display for UserError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            UserError::Name => f.write_str("Usernames can't contain spaces or null characters"),
-            UserError::Rule(rule, problem) => {
-                let rule = String::from_utf8_lossy(rule);
-                write!(f, "Error in ACL SETUSER modifier '{rule}': {problem}")
-            }
-            UserError::TooLong => write!(f, "the users exceed {USERS_BYTES_MAX} bytes together"),
-        }
-    }
 }
 
 /// Why a line of `ACL LIST` is invalid.
