@@ -8,12 +8,13 @@ mod file;
 
 use std::{
     collections::BTreeSet,
-    fmt, io,
+    io,
     net::SocketAddr,
     path::{Path, PathBuf},
     str::FromStr,
 };
 
+use derive_more::Display;
 use quorate_protocol::{FeatureLevel, NodeId};
 use quorate_shardmaster::SHARDS_MAX;
 use serde::{Deserialize, Serialize};
@@ -33,28 +34,21 @@ const CLIENTS_MAX: usize = 1_000_000;
 const DEADLINE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// The consensus protocol that replicates the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
     /// Multi-Paxos.
     #[default]
+    #[display("paxos")]
     Paxos,
     /// Raft.
+    #[display("raft")]
     Raft,
 }
 
 impl Engine {
     /// All engines.
     pub const ALL: [Engine; 2] = [Engine::Paxos, Engine::Raft];
-}
-
-impl fmt::Display for Engine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Engine::Paxos => "paxos",
-            Engine::Raft => "raft",
-        })
-    }
 }
 
 impl FromStr for Engine {

@@ -17,6 +17,7 @@ use std::{
 };
 
 use actix_rt::{System, spawn};
+use derive_more::From;
 use quorate_dashboard::Kill;
 use quorate_protocol::GroupId;
 use quorate_runtime::Sender;
@@ -43,18 +44,13 @@ use crate::{
 pub const EXIT_FATAL: i32 = 70;
 
 /// Why a node stopped without a stop request.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, From)]
 pub enum ExitReason {
     /// The node could not start or continue. The text says what to do next.
+    #[from]
     Failed(String),
     /// The node was removed or replaced. A restart would fail in the same way.
     Removed(String),
-}
-
-impl From<String> for ExitReason {
-    fn from(text: String) -> Self {
-        ExitReason::Failed(text)
-    }
 }
 
 impl From<NodeError> for ExitReason {

@@ -4,7 +4,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -114,9 +113,12 @@ pub struct BatchResult<R> {
 }
 
 /// Why a replica cannot continue. It must stop, or it would differ from the others.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
     /// This version cannot decode an entry as a batch.
+    #[error(
+        "the command at index {index} cannot be read ({cause}); was it proposed by another version of quorate?"
+    )]
     Unreadable {
         /// The entry.
         index: Index,
@@ -124,6 +126,10 @@ pub enum ApplyError {
         cause: String,
     },
     /// The group has a feature level that this version lacks.
+    #[error(
+        "the group is at feature level {level}, and this version of quorate supports levels up to {level_max}: \
+        start the node with a newer version"
+    )]
     LevelTooHigh {
         /// The group's level.
         level: FeatureLevel,
@@ -131,24 +137,6 @@ pub enum ApplyError {
         level_max: FeatureLevel,
     },
 }
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ApplyError::Unreadable { index, cause } => write!(
-                f,
-                "the command at index {index} cannot be read ({cause}); was it proposed by another version of quorate?"
-            ),
-            ApplyError::LevelTooHigh { level, level_max } => write!(
-                f,
-                "the group is at feature level {level}, and this version of quorate supports levels up to {level_max}: \
-                 start the node with a newer version"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for ApplyError {}
 
 /// RSM-8: whether a replica may take part in a group of this level.
 pub(crate) fn check_level(level: FeatureLevel, level_max: FeatureLevel) -> Result<(), ApplyError> {

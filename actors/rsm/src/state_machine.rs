@@ -52,12 +52,6 @@ pub trait StateMachine: Sized + Send + Unpin + 'static {
         0
     }
 
-    /// Whether a local read hands data to another group. It is refused while the disk has to free space first.
-    #[doc(hidden)]
-    fn moves_data(_command: &Self::Command) -> bool {
-        false
-    }
-
     /// Whether a command is accepted when the disks are full, as those must be that lead to free space.
     fn frees_room(_command: &Self::Command) -> bool {
         false
@@ -348,10 +342,6 @@ impl<M: StateMachine> Policy<M> for Adapter {
 
     fn reply_weigher(command: &M::Command) -> Option<fn(&M::Reply) -> usize> {
         M::reply_weigher(command)
-    }
-
-    fn moves_data(command: &M::Command) -> bool {
-        M::moves_data(command)
     }
 
     fn frees_room(command: &M::Command) -> bool {

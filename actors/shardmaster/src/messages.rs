@@ -1,7 +1,8 @@
 //! The shardmaster's commands and replies. Plain data.
 
-use std::{collections::BTreeMap, fmt, ops::RangeInclusive, sync::Arc};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
+use derive_more::Display;
 use quorate_protocol::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +16,20 @@ const HASH_SLOTS: u32 = 16_384;
 
 /// A shard's number, from 0.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    Display,
 )]
+#[display("s{_0}")]
 pub struct ShardId(pub u16);
 
 impl ShardId {
@@ -30,12 +43,6 @@ impl ShardId {
     pub fn slots(self, shards: u16) -> RangeInclusive<u16> {
         let first = |shard: u32| (shard * HASH_SLOTS).div_ceil(u32::from(shards.max(1)));
         first(self.0.into()) as u16..=(first(u32::from(self.0) + 1).saturating_sub(1)) as u16
-    }
-}
-
-impl fmt::Display for ShardId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "s{}", self.0)
     }
 }
 

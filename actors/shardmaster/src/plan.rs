@@ -1,10 +1,8 @@
 //! The plan of a sharded store: which groups exist, and on which nodes. Plain data.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use derive_more::Display;
 use quorate_protocol::{Configuration as Members, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -96,26 +94,19 @@ pub struct ReplicaMove {
 }
 
 /// The stages of a group's lifecycle.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Stage {
     /// Its replicas are starting. It has never owned a shard.
     #[default]
+    #[display("forming")]
     Forming,
     /// It may own shards.
+    #[display("serving")]
     Serving,
     /// It gives its shards away, and is then deleted.
+    #[display("dissolving")]
     Dissolving,
-}
-
-impl fmt::Display for Stage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Stage::Forming => "forming",
-            Stage::Serving => "serving",
-            Stage::Dissolving => "dissolving",
-        })
-    }
 }
 
 /// An operator's change of the plan.

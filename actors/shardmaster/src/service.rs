@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
+use derive_more::{Display, From};
 use quorate_protocol::{Name, Protocol};
 use quorate_rsm::{Answers, Outcome, Request, StateChanged};
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::messages::{Command, Configuration, Reply};
 
 /// A message to the shardmaster's actor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, From)]
 pub enum Message {
     /// From a migrator or a clerk: requests a configuration above this number, once one exists. The
     /// reply is [`Notice::Told`]. Configurations are immutable, so a late reply is still valid. A
@@ -27,6 +28,7 @@ pub enum Message {
     },
     /// From the rsm: a new configuration was applied.
     #[serde(skip)]
+    #[from]
     Stirred(StateChanged),
     /// From the rsm: a linearizable read completed, so the local state is current.
     #[serde(skip)]
@@ -64,18 +66,14 @@ impl quorate_runtime::WireMessage for Message {
     }
 }
 
-impl From<StateChanged> for Message {
-    fn from(notice: StateChanged) -> Self {
-        Message::Stirred(notice)
-    }
-}
-
 /// The shardmaster's answers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Notice {
     /// The reply to Await.
+    #[display("Told {}", _0.number)]
     Told(Arc<Configuration>),
     /// The reply to Call.
+    #[display("Called {}", answers.len())]
     Called {
         /// The client that the serials belong to.
         client_id: u64,
@@ -94,15 +92,6 @@ impl fmt::Display for Message {
             Message::HasRead => f.write_str("HasRead"),
             Message::Peeked(answers) => write!(f, "Peeked {}", answers.len()),
             Message::Answered { to, answers, .. } => write!(f, "Answered {to} {}", answers.len()),
-        }
-    }
-}
-
-impl fmt::Display for Notice {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Notice::Told(configuration) => write!(f, "Told {}", configuration.number),
-            Notice::Called { answers, .. } => write!(f, "Called {}", answers.len()),
         }
     }
 }

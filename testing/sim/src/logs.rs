@@ -12,7 +12,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use quorate_protocol::{
     log::{Chosen, Event, Index, Position, Proposal, ProposalId, Request},
 };
 use quorate_raft::Status;
+use quorate_runtime::internal::lock;
 use quorate_runtime::{CrashMode, Node, Sender, Transport};
 use tokio::{
     sync::{Notify, oneshot},
@@ -116,10 +117,6 @@ pub struct Logs {
     apps: Arc<Mutex<Apps>>,
     fetch: Arc<Notify>,
     offers: Rc<RefCell<u64>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
 fn command_of(bytes: &[u8]) -> Command {

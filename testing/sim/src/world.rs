@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
     pin::Pin,
     rc::Rc,
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use quorate_node::config::Engine;
 use quorate_persistence::{Head, SimDisk, read_atomic};
 use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
 use quorate_rsm::{Message as ToRsm, Status};
+pub(crate) use quorate_runtime::internal::lock;
 use quorate_runtime::{Fatal, Gate, Limits, Node, Observer, Rng, Sender};
 use tokio::{
     sync::{Notify, oneshot},
@@ -81,10 +82,6 @@ pub struct World {
 
 /// The checkpoint directory of group 1 on every disk.
 pub const CHECKPOINTS: &str = "/data/groups/g1/checkpoint";
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-}
 
 /// Runs a test in a world of its own: one thread, virtual time from 0.
 ///

@@ -34,10 +34,6 @@ impl StateMachine for Machine {
         KvMachine::reply_weigher(command)
     }
 
-    fn moves_data(command: &Command) -> bool {
-        KvMachine::moves_data(command)
-    }
-
     fn frees_room(command: &Command) -> bool {
         KvMachine::frees_room(command)
     }

@@ -1,7 +1,8 @@
 //! Runs of a sharded store: groups join and leave, shards move, and the assignment must converge.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
+use derive_more::Display;
 use quorate_kvserver::{Command as ToMachine, Reply as OfMachine, View};
 use quorate_protocol::{GroupId, Name, NodeId, Role};
 use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Status, Submit};
@@ -32,16 +33,20 @@ pub struct ShardLayout {
 }
 
 /// A request to the shardmaster. It may refuse impossible requests, which is not a failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
     /// A group starts serving shards.
+    #[display("join g{_0}")]
     Join(u32),
     /// A group stops serving shards.
+    #[display("leave g{_0}")]
     Leave(u32),
     /// A shard moves to a group.
+    #[display("move s{_0} to g{_1}")]
     Move(u16, u32),
     /// The shards are rebalanced.
+    #[display("rebalance")]
     Rebalance,
 }
 
@@ -60,17 +65,6 @@ impl Change {
                 Command::Move { shard: ShardId(*shard), group: GroupId(*group) }
             }
             Change::Rebalance => Command::Rebalance,
-        }
-    }
-}
-
-impl fmt::Display for Change {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Change::Join(group) => write!(f, "join g{group}"),
-            Change::Leave(group) => write!(f, "leave g{group}"),
-            Change::Move(shard, group) => write!(f, "move s{shard} to g{group}"),
-            Change::Rebalance => f.write_str("rebalance"),
         }
     }
 }

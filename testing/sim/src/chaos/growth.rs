@@ -3,10 +3,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     time::Duration,
 };
 
+use derive_more::Display;
 use quorate_placement::{Placer, Progress};
 use quorate_protocol::{
     Address, Change, Configuration, FeatureLevel, GroupId, NodeId, log::Request,
@@ -28,37 +28,30 @@ use crate::{
 const SETTLE_MAX: Duration = Duration::from_secs(180);
 
 /// An operator's change to a growing store. It may have no effect, which is not a failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Resize {
     /// A server joins the cluster. One that was removed gets a new disk.
+    #[display("add {_0}")]
     Add(NodeId),
     /// A server is removed, unless fewer than three would remain.
+    #[display("remove {_0}")]
     Remove(NodeId),
     /// Sets the number of groups; 0 derives it from the number of servers.
+    #[display("set {_0} groups")]
     Groups(u16),
     /// Sets the replicas of each group.
+    #[display("set {_0} replicas")]
     Replicas(u8),
     /// Sets the number of seconds after which an unresponsive server counts as lost.
+    #[display("give up a server after {_0} s")]
     LostAfter(u32),
     /// Stops starting new moves.
+    #[display("pause")]
     Pause,
     /// Starts moves again.
+    #[display("resume")]
     Resume,
-}
-
-impl fmt::Display for Resize {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Resize::Add(node) => write!(f, "add {node}"),
-            Resize::Remove(node) => write!(f, "remove {node}"),
-            Resize::Groups(count) => write!(f, "set {count} groups"),
-            Resize::Replicas(count) => write!(f, "set {count} replicas"),
-            Resize::LostAfter(seconds) => write!(f, "give up a server after {seconds} s"),
-            Resize::Pause => f.write_str("pause"),
-            Resize::Resume => f.write_str("resume"),
-        }
-    }
 }
 
 impl Resize {

@@ -1,11 +1,11 @@
 //! A broken rule, and how it is reported.
 
-use std::fmt;
-
+use derive_more::Display;
 use quorate_protocol::log::ProposalId;
 
 /// A rule that was broken.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Display)]
+#[display("{rule}: {text}")]
 pub struct Violation {
     /// The rule's short name, which is stable across runs.
     pub rule: String,
@@ -19,12 +19,6 @@ pub struct Violation {
 impl Violation {
     pub(crate) fn new(rule: &str, text: impl Into<String>) -> Self {
         Violation { rule: rule.into(), text: text.into(), unjudged: None }
-    }
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.rule, self.text)
     }
 }
 
