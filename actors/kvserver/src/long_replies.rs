@@ -23,8 +23,7 @@ pub(crate) fn returns_values(call: &RedisCall) -> bool {
         || match call.command().map_or("", |it| it.name) {
             "set" => call.args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get")),
             "sort" | "xreadgroup" => true,
-            _ if call.is_script() => true,
-            name => ["claim", "get", "lmove", "pop", "radius"].iter().any(|it| name.contains(it)),
+            _ => call.command().is_some_and(|it| it.hands_out_values) || call.is_script(),
         }
 }
 

@@ -116,7 +116,12 @@ impl Value {
 
     /// Returns the size of the contents, plus a fixed overhead per value.
     pub fn weight(&self) -> usize {
-        let items = |items: &[Value]| items.iter().map(Value::weight).sum::<usize>();
+        // Most items are strings, which need no call.
+        let of = |item: &Value| match item {
+            Value::Bulk(bytes) => Value::HEAD_BYTES + bytes.len(),
+            item => item.weight(),
+        };
+        let items = |items: &[Value]| items.iter().map(of).sum::<usize>();
         Value::HEAD_BYTES
             + match self {
                 Value::Simple(bytes)
@@ -126,7 +131,7 @@ impl Value {
                 | Value::Verbatim(bytes) => bytes.len(),
                 Value::Array(values) | Value::Set(values) | Value::Push(values) => items(values),
                 Value::Map(pairs) | Value::Pairs(pairs) | Value::Named(pairs) => {
-                    pairs.iter().map(|(key, value)| key.weight() + value.weight()).sum()
+                    pairs.iter().map(|(key, value)| of(key) + of(value)).sum()
                 }
                 Value::Telling(answer, publications) => {
                     let of = |one: &Publication| 8 + one.channel.len() + one.message.len();

@@ -142,7 +142,8 @@ impl Spec {
 
     /// The subcommand of this name.
     pub(super) fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
-        self.subcommands.iter().find(|sub| name.eq_ignore_ascii_case(sub.short_name().as_bytes()))
+        let start = self.name.len() + 1;
+        self.subcommands.iter().find(|sub| name.eq_ignore_ascii_case(&sub.name.as_bytes()[start..]))
     }
 }
 

@@ -153,47 +153,13 @@ fn bitcount(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let Some((first, last)) = range else { return Ok(Value::Integer(0)) };
     let mut all = 0;
     entry.visit((first / 8) as usize..(last / 8) as usize + 1, |part| {
-        all += ones(part);
+        all += simd_popcnt::popcnt(part);
         true
     });
     let [(before, _), (behind, _)] = [first, last].map(|at| byte_of(Some(&entry), at));
     let outside = (u16::from(before) >> (8 - first % 8)).count_ones()
         + (behind & 0x7f >> (last % 8)).count_ones();
     Ok(Value::count(all - u64::from(outside)))
-}
-
-/// Counts the bits that are set. It adds up eight vectors at a time, and counts only their carries (Harley and Seal).
-fn ones(bytes: &[u8]) -> u64 {
-    type Vector = [u64; 4];
-    let count =
-        |vector: Vector| vector.iter().map(|word| u64::from(word.count_ones())).sum::<u64>();
-    let add = |sum: &mut Vector, one: Vector, other: Vector| -> Vector {
-        let carries = std::array::from_fn(|at| sum[at] & one[at] | (sum[at] ^ one[at]) & other[at]);
-        *sum = std::array::from_fn(|at| sum[at] ^ one[at] ^ other[at]);
-        carries
-    };
-    let (blocks, rest) = bytes.as_chunks::<512>();
-    let ([mut ones, mut twos, mut fours, mut eights], mut sixteens) = ([Vector::default(); 4], 0);
-    for block in blocks {
-        let words = block.as_chunks().0;
-        let vector =
-            |at: usize| std::array::from_fn(|lane| u64::from_ne_bytes(words[4 * at + lane]));
-        let mut four = |at: usize| {
-            let carries = [at, at + 2].map(|at| add(&mut ones, vector(at), vector(at + 1)));
-            add(&mut twos, carries[0], carries[1])
-        };
-        let carries = [0, 8].map(|at| add(&mut fours, four(at), four(at + 4)));
-        sixteens += count(add(&mut eights, carries[0], carries[1]));
-    }
-    let (words, rest) = rest.as_chunks();
-    let few = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
-    let few: u32 = few.chain(rest.iter().map(|byte| byte.count_ones())).sum();
-    16 * sixteens
-        + 8 * count(eights)
-        + 4 * count(fours)
-        + 2 * count(twos)
-        + count(ones)
-        + u64::from(few)
 }
 
 fn bitpos(reader: &Reader<'_>, args: &[Bytes]) -> Answer {

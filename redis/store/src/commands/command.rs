@@ -56,7 +56,26 @@ pub struct StoreCommand {
     pub level: FeatureLevel,
     /// Whether the command handles each key independently, so that its keys may span shards.
     pub is_by_key: bool,
+    /// Whether its name says that it returns stored values.
+    #[doc(hidden)]
+    pub hands_out_values: bool,
     pub(super) run: Run,
+}
+
+/// Whether a name contains one of the words.
+const fn has_any(name: &str, mut words: &[&str]) -> bool {
+    while let [word, further @ ..] = words {
+        let (word, name, mut start, mut same) = (word.as_bytes(), name.as_bytes(), 0, 0);
+        while same < word.len() && start + same < name.len() {
+            (start, same) =
+                if name[start + same] == word[same] { (start, same + 1) } else { (start + 1, 0) };
+        }
+        if same == word.len() {
+            return true;
+        }
+        words = further;
+    }
+    false
 }
 
 impl StoreCommand {
@@ -86,6 +105,7 @@ impl StoreCommand {
             subcommands: &[],
             level,
             is_by_key,
+            hands_out_values: has_any(name, &["claim", "get", "lmove", "pop", "radius"]),
             run,
         }
     }
@@ -132,8 +152,8 @@ impl StoreCommand {
     /// The subcommand that a request names, or the command itself.
     pub fn part(&'static self, args: &[Bytes]) -> &'static StoreCommand {
         let is_named = |sub: &&StoreCommand| {
-            let name = sub.name.rsplit('|').next().unwrap_or_default();
-            args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
+            let name = &sub.name.as_bytes()[self.name.len() + 1..];
+            args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(name))
         };
         self.subcommands.iter().find(is_named).unwrap_or(self)
     }

@@ -1,6 +1,7 @@
 //! Commands that remove stream entries with regard to the groups, and XNACK.
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::many,
@@ -127,7 +128,14 @@ fn remove(writer: &mut Writer<'_>, key: &[u8], group: Option<&Bytes>, args: &[By
     let Some(stream) = stream.filter(has_group) else {
         return many(writer.store, texts.iter().map(|_| Value::Integer(ABSENT)), Value::Array);
     };
-    let (ids, groups, before) = (ids(texts)?, Groups::of(stream), stream.len());
+    let ids = ids(texts)?;
+    // Older versions record even this as a change of the key.
+    if writer.store.level() >= FeatureLevel::CONNECTIONS
+        && group.is_some_and(|group| ids.iter().all(|id| stream.pending(group, *id).is_none()))
+    {
+        return many(writer.store, ids.iter().map(|_| Value::Integer(ABSENT)), Value::Array);
+    }
+    let (groups, before) = (Groups::of(stream), stream.len());
     let remove = |stream: &mut Stream, id: Id| {
         if group.is_some_and(|group| !stream.reindexing(group, &[id], |it| it.settle(group, id))) {
             return ABSENT;

@@ -135,8 +135,11 @@ impl FunctionLibraries {
 
     /// Removes a library. Returns whether it existed.
     pub(crate) fn remove(&mut self, library: &str) -> bool {
-        self.functions.retain(|_, function| function.library != library);
-        self.texts.remove(library).is_some()
+        let was_known = self.texts.remove(library).is_some();
+        if was_known {
+            self.functions.retain(|_, function| function.library != library);
+        }
+        was_known
     }
 
     pub(crate) fn clear(&mut self) {

@@ -50,11 +50,14 @@ impl Gateway {
                     let (caller, call) = ((id, seq), call);
                     return self.blocked.unblock_later(UnblockRequest { client, caller, call });
                 }
-                let answer = match with_error {
-                    true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
-                    false => commands::NOTHING,
-                };
-                return self.blocked.leave(client, answer, Some((id, seq)));
+                if self.blocked.has(client) {
+                    let answer = match with_error {
+                        true => Value::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+                        false => commands::NOTHING,
+                    };
+                    return self.blocked.leave(client, answer, Some((id, seq)));
+                }
+                Value::Integer(0)
             }
             GatewayCall::ResetCounters => {
                 self.config.counts.reset(&self.info);

@@ -106,21 +106,24 @@ impl Stream {
     /// Remembers a message, and forgets those that have become too old or too many.
     pub(crate) fn remember(&mut self, message: &Message, now: u64) {
         let Message { producer, name, id } = message;
-        let former = self.notes(&by_message(producer, name)).next();
-        if let Some((_, id)) = former {
+        let former = self.notes(&by_message(producer, name)).next().map(|(_, id)| id);
+        let is_stored = former == Some(*id);
+        if let Some(id) = former.filter(|_| !is_stored) {
             self.forget(&Message { id, ..message.clone() });
         }
         let (horizon, settings) = (self.horizon(now), self.idempotence());
+        let is_other = |other: &Message| other != message;
         let old = self.notes(&Name::of(Topic::ByAge)).take_while(|(_, id)| *id < horizon);
-        let old: Vec<Message> =
-            old.take(EXPIRED_PER_MESSAGE).filter_map(Message::of_age_note).collect();
-        old.iter().for_each(|message| self.forget(message));
+        let old = old.filter_map(Message::of_age_note).filter(is_other).take(EXPIRED_PER_MESSAGE);
+        Vec::from_iter(old).iter().for_each(|message| self.forget(message));
         let own = self.note_places(&by_producer(producer));
-        if own.len() as u64 >= settings.messages_max {
-            let oldest = self.notes_at(own).next().and_then(Message::of_producer_note);
+        if own.len() as u64 >= settings.messages_max + u64::from(is_stored) {
+            let oldest = self.notes_at(own).filter_map(Message::of_producer_note).find(is_other);
             oldest.iter().for_each(|message| self.forget(message));
         }
-        message.names().iter().for_each(|name| self.add_note(name, *id));
+        if !is_stored {
+            message.names().iter().for_each(|name| self.add_note(name, *id));
+        }
         self.set_idempotence(Idempotence { added: settings.added.saturating_add(1), ..settings });
     }
 
