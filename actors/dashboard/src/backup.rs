@@ -12,7 +12,6 @@
 
 use std::{
     io,
-    pin::Pin,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -238,24 +237,20 @@ mod tests {
         Body { shared: shared.clone(), _permit: Permit(Arc::new(AtomicUsize::new(1))) }
     }
 
-    async fn next(body: &mut Body) -> Option<Result<Bytes, io::Error>> {
-        std::future::poll_fn(|context| Pin::new(&mut *body).poll_next(context)).await
-    }
-
     #[tokio::test(start_paused = true)]
     async fn stalled_backup_is_released_and_its_stream_ends_with_an_error() {
         let shared = shared();
-        let mut body = body(&shared);
-        assert!(next(&mut body).await.is_some_and(|block| block.is_ok()));
+        let body = body(&shared);
+        assert!(body.next_block().is_some_and(|block| block.is_ok()));
         let watching = tokio::spawn(watch(Arc::downgrade(&shared)));
         // Occasional reads keep the backup alive.
         for _ in 0..2 {
             tokio::time::sleep(BACKUP_STALL * 9 / 10).await;
-            assert!(next(&mut body).await.is_some_and(|block| block.is_ok()));
+            assert!(body.next_block().is_some_and(|block| block.is_ok()));
         }
         tokio::time::sleep(BACKUP_STALL * 21 / 10).await;
         assert!(shared.stream().is_none(), "it is kept for nobody");
-        assert!(next(&mut body).await.is_some_and(|block| block.is_err()));
+        assert!(body.next_block().is_some_and(|block| block.is_err()));
         watching.await.unwrap();
     }
 
