@@ -20,15 +20,16 @@ build
 make_work
 for system in $systems; do start "$system"; done
 
-# strike SYSTEM: sets victim, the node's number, and sends it the signal.
+# strike SYSTEM: sets victim, the node's number, and victim_pid, and sends it the signal.
 strike() {
   if is_engine "$1"; then
     victim=$(quorate_leader "$1") || die "no node leads"
-    kill -s "$how" "${quorate_pids[$1,$victim]}"
+    victim_pid=${quorate_pids[$1,$victim]}
   else
     victim=$(etcd_leader) || die "no etcd member leads"
-    kill -s "$how" "${etcd_pids[$victim]}"
+    victim_pid=${etcd_pids[$victim]}
   fi
+  kill -s "$how" "$victim_pid"
 }
 
 # bury PID: until the process is gone; it may not be our own child.
@@ -41,11 +42,9 @@ bury() {
 # revive SYSTEM: starts the victim again.
 revive() {
   if is_engine "$1"; then
-    bury "${quorate_pids[$1,$victim]}"
     start_quorate_node "$1" "$victim"
     wait_for 30 "node $victim" $quorate status --debug "${quorate_debugs[$1,$victim]}"
   else
-    bury "${etcd_pids[$victim]}"
     start_etcd_member "$victim"
     wait_for 30 "member $victim" etcd_is_healthy "$victim"
   fi
@@ -53,11 +52,15 @@ revive() {
 
 for ((run = 1; run <= runs; run++)); do
   for system in $systems; do
-    load "$system" --clients "$clients" --warmup 1 --seconds 6 \
-      >"$work/run.json" &
+    # The load must outlast the pause.
+    if is_engine "$system"; then seconds=3; else seconds=7; fi
+    load "$system" --clients "$clients" --warmup 0.5 --seconds "$seconds" >"$work/run.json" &
     loader=$!
-    sleep 3
+    sleep 1
     strike "$system"
+    # The clients of a frozen node would wait for their replies long after the load has ended.
+    sleep "$seconds"
+    bury "$victim_pid"
     wait "$loader" || true
     pause=$(field longest_write_pause_ms <"$work/run.json")
     echo "$pause" >>"$work/$system.pauses"

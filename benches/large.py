@@ -19,6 +19,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -76,7 +77,9 @@ def resident(binary: str, command: bytes, count: int) -> tuple[float, int]:
 def memory(args: argparse.Namespace) -> None:
     """Compares the memory of small collections."""
     for name, command in COLLECTIONS.items():
-        (own, own_said), (peer, peer_said) = (resident(binary, command, args.count) for binary in (args.quorate, args.redis))
+        with ThreadPoolExecutor() as pool:
+            runs = [pool.submit(resident, binary, command, args.count) for binary in (args.quorate, args.redis)]
+        (own, own_said), (peer, peer_said) = (run.result() for run in runs)
         print(f"{name}: {own:.0f} bytes, Redis {peer:.0f}: {own / peer:.2f}. MEMORY USAGE says {own_said}, Redis {peer_said}", flush=True)
 
 
