@@ -1,17 +1,10 @@
-#!/usr/bin/env python3
-"""Compares the throughput of pipelines on random keys between builds of Quorate.
+"""What the Python scripts of this folder share: starting and growing a store, and sending pipelines."""
 
-Each binary gets a store of its own. The stores take turns, and the table shows medians. A case is CLIENTS:LENGTH:WRITES,
-where WRITES of a pipeline's LENGTH commands are SET and the others GET.
-"""
-
-import argparse
 import contextlib
 import json
 import random
 import selectors
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -110,37 +103,3 @@ def measure(nodes: list[str], clients: int, pipelines: list[bytes], reply_bytes:
                     selector.unregister(connection)
                     connection.close()
     return done / (time.perf_counter() - begin)
-
-
-def main() -> None:
-    """Prints the commands per second of each binary, and their ratios to the first."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binaries", nargs="+")
-    parser.add_argument("--cases", default="64:16:0,64:16:2,64:16:8,64:16:16")
-    parser.add_argument("--engine", default="raft")
-    parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=2)
-    args = parser.parse_args()
-    with contextlib.ExitStack() as stack:
-        stores = [start(stack, binary, args.engine, args.nodes, args.keys) for binary in args.binaries]
-        print("| case |", " | ".join(args.binaries), "|\n|---|" + "--:|" * len(stores))
-        for case in args.cases.split(","):
-            clients, length, writes = map(int, case.split(":"))
-            pipelines = [pipeline(length, writes, args.keys) for _ in range(100_000 // length)]
-            reply_bytes = writes * len(SET_REPLY) + (length - writes) * len(GET_REPLY)
-            rounds = [
-                [length * measure(nodes, clients, pipelines, reply_bytes, args.seconds) for nodes in stores]
-                for _ in range(args.rounds)
-            ]
-            cells = []
-            for at in range(len(stores)):
-                rate, ratios = statistics.median(one[at] for one in rounds), [one[at] / one[0] for one in rounds]
-                spread = f", {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-                cells.append(f"{rate:,.0f}{spread if at else ''}")
-            print(f"| {case} |", " | ".join(cells), "|", flush=True)
-
-
-if __name__ == "__main__":
-    main()
