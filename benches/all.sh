@@ -44,7 +44,7 @@ measure() {
     case $1 in
     costs) run costs python3 benches/costs.py "$binary" redis-server ;;
     memory | history | bitmap) run "$1" python3 benches/large.py "$1" "$binary" ;;
-    waiters) run waiters python3 benches/waiters.py "$binary" ;;
+    waiters) run waiters python3 benches/waiters.py "$binary" --rounds 2 ;;
     throughput) run throughput env CLIENTS='1 16 64 64x16' ROUNDS=3 SECONDS_EACH=1 WARMUP=0.2 benches/compare.sh ;;
     failover)
         run killed env RUNS=3 HOW=KILL benches/failover.sh
