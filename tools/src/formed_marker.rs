@@ -152,7 +152,7 @@ mod tests {
             assert!(text.contains("Is its disk mounted?"), "{text}");
         }
         assert!(check(&file, &NodeConfig { bootstrap: false, ..config.clone() }).is_ok());
-        let nowhere = home.path().join("none/node.toml");
+        let nowhere = path(&file).join("node.toml");
         assert!(
             remember(&nowhere, &config)
                 .unwrap()
