@@ -112,6 +112,7 @@ start_etcd_member() {
 # Three members with etcd's own defaults, each on its own data directory.
 start_etcd() {
   local i host=http://127.0.0.1
+  [ -x "$etcd_load" ] || die "$etcd_load is missing: run once without SKIP_BUILD"
   mkdir -p "$work/etcd"
   case $(uname -m) in x86_64) ;; *) ETCD_UNSUPPORTED_ARCH=$(dpkg --print-architecture) ;; esac
   [ -z "${ETCD_UNSUPPORTED_ARCH:-}" ] || export ETCD_UNSUPPORTED_ARCH
