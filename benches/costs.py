@@ -8,6 +8,7 @@ Those are in database 0, and the cases in database 1. The cost is the CPU of the
 import argparse
 import contextlib
 import hashlib
+import itertools
 import re
 import shlex
 import socket
@@ -32,6 +33,8 @@ END = b"$10\r\nend-of-run\r\n"
 TIMES, MORE_US = 5, 5
 # Its cost may grow this many times as much as Redis'. That is the logarithm of 10,000 to the base 10.
 GROWTH = 4
+# Other work on the machine only adds to a cost, so the least one counts. All cases get the first passes, and the shown ones all.
+FIRST_PASSES, PASSES = 2, 8
 
 
 @dataclass
@@ -238,9 +241,12 @@ def main() -> None:
         servers = [Server(stack, args.quorate), Server(stack, args.redis)]
         check_complete(servers[0], lines)
         # A checkpoint may last for both runs of a case, so all are measured again later. Redis rewrites no file here either.
-        for shape in 2 * args.shapes.split(","):
+        chosen = cases
+        for number, shape in itertools.product(range(PASSES), args.shapes.split(",")):
+            if number == FIRST_PASSES and chosen is cases:
+                chosen = sorted(cases, key=Case.badness, reverse=True)[: args.shown]
             (size, others), is_whole = SHAPES[shape], False
-            for case in cases:
+            for case in chosen:
                 print(f"\r\x1b[K{shape}: {case.line[:60]}" * sys.stderr.isatty(), end="", file=sys.stderr)
                 costs = []
                 for server in servers:

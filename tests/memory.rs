@@ -346,7 +346,9 @@ fn small_collections_take_little_memory_and_say_how_much() {
     let _alone = alone();
     for line in [
         "hset k# name ann age 42 city Berlin plan free visits #",
+        "hsetex k# ex 1000 fields 3 name ann age 42 visits #",
         "sadd k# red green blue t#",
+        "sadd k# 1700000000000000000 1700000000987654321 1700012345678901234 1712345678901234567 #",
         "zadd k# 1 ann 2.5 bob # eve",
         "rpush k# home cart help p#",
     ] {

@@ -19,9 +19,10 @@
 //!
 //! # Invariants
 //! STORE-1. No stored key is longer than [`KEY_BYTES_MAX`], no item or flat string longer than [`VALUE_BYTES_MAX`], and
-//!     no rope longer than [`STRING_BYTES_MAX`]. Held by `oversized_write_changes_nothing`.
+//!     no rope longer than [`STRING_BYTES_MAX`]. Held by `oversized_write_changes_nothing` and
+//!     `edits_grow_a_string_to_512_mib_and_no_further`.
 //! STORE-2. A snapshot never changes, whatever is applied after it was taken. Held by
-//!     `snapshot_is_unaffected_by_later_writes`.
+//!     `snapshot_preserves_collections_despite_later_writes`.
 //! STORE-3. Stored data never keeps the buffer that it arrived in alive. Held by
 //!     `stored_values_do_not_retain_their_batch_buffer`.
 //! STORE-4. Collection items are accessed only at valid indexes. Held by `items::child_at`.
@@ -32,7 +33,8 @@
 //! STORE-7. No result depends on which values are cold, and neither do the bytes of a snapshot. Held by
 //!     `cold_values_give_the_replies_and_snapshots_of_values_in_memory`.
 //! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed
-//!     since. Held by `cold_values_give_the_replies_and_snapshots_of_values_in_memory`.
+//!     since. Held by `cold_values_give_the_replies_and_snapshots_of_values_in_memory` and
+//!     `value_stays_in_memory_until_its_file_is_durable`.
 
 mod attachment;
 mod call;

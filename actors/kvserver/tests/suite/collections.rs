@@ -177,3 +177,61 @@ fn string_commands_do_not_overwrite_lists_from_feature_level_2() {
         assert!(is_refused && length == Value::Integer(2), "{command}: {answer:?}, {length:?}");
     }
 }
+
+#[test]
+fn merged_dense_hyperloglogs_equal_one_with_all_their_elements() {
+    let mut machine = machine();
+    for (key, elements) in [("a", 0..30_000), ("b", 20_000..90_000), ("c", 500_000..505_000)] {
+        let elements = Vec::from_iter(elements.map(|element| element.to_string()));
+        for key in [key, "all"] {
+            ask(&mut machine, &[vec!["pfadd".to_owned(), key.into()], elements.clone()].concat());
+        }
+    }
+    ask(&mut machine, &["pfmerge", "merged", "a", "absent", "b", "c"]);
+    assert!(ask(&mut machine, &["get", "merged"]) == ask(&mut machine, &["get", "all"]));
+}
+
+#[test]
+fn members_that_differ_only_late_or_by_zeros_keep_their_order() {
+    let (mut machine, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(1));
+    let mut model = std::collections::BTreeSet::new();
+    for _ in 0..3000 {
+        let mut member = vec![0; rng.random_range(0..24)];
+        member.extend((0..rng.random_range(0..6)).map(|_| [0, 1, 255][rng.random_range(0..3)]));
+        let added = ask(&mut machine, &[&b"zadd"[..], b"z", b"0", &member]);
+        assert_eq!(added, Value::Integer(model.insert(member).into()));
+    }
+    let all = Value::Array(model.into_iter().map(Value::bulk).collect());
+    assert!(ask(&mut machine, &["zrange", "z", "0", "-1"]) == all);
+}
+
+#[test]
+fn bit_operations_agree_with_plain_bytes_below_and_above_the_size_of_a_flat_string() {
+    let (mut machine, mut rng) = (machine(), ChaCha8Rng::seed_from_u64(1));
+    for longest in [100_000, 1_500_000] {
+        let sources = [longest / 2, longest, 30].map(|len| {
+            let bytes = Vec::from_iter((0..len).map(|_| rng.random::<u8>()));
+            ask(&mut machine, &["del", &len.to_string()]);
+            for part in bytes.chunks(500_000) {
+                ask(&mut machine, &[&b"append"[..], len.to_string().as_bytes(), part]);
+            }
+            bytes
+        });
+        let [a, b, c] = sources.each_ref().map(|bytes| bytes.len().to_string());
+        for name in ["and", "or", "xor", "diff", "one"] {
+            let expected = (0..longest).map(|at| {
+                let [a, b, c] = sources.each_ref().map(|it| it.get(at).copied().unwrap_or(0));
+                match name {
+                    "and" => a & b & c,
+                    "or" => a | b | c,
+                    "xor" => a ^ b ^ c,
+                    "diff" => a & !b & !c,
+                    _ => (a ^ b ^ c) & !(a & b & c),
+                }
+            });
+            ask(&mut machine, &["bitop", name, "result", &a, &b, &c]);
+            let found = ask(&mut machine, &["get", "result"]);
+            assert!(found == Value::bulk(Vec::from_iter(expected)), "{name} of {longest}");
+        }
+    }
+}

@@ -33,4 +33,5 @@ mod shards;
 mod shared_state;
 mod snapshot;
 mod splits;
+mod stream_references;
 mod watch;

@@ -1,11 +1,11 @@
 //! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
-use std::{iter::zip, ops::Range};
+use std::{hint::black_box, iter::repeat_n, iter::zip, ops::Range};
 
 use bytes::Bytes;
 use quorate_protocol::FeatureLevel;
 
-use super::string_edits::{Edited, gather};
+use super::string_edits::{Edited, Made, gather};
 use super::{
     arguments::{integer, is},
     command::{Run, StoreCommand},
@@ -221,6 +221,9 @@ type Combine = fn(&mut [u8], &mut [u8], &[u8]);
 
 /// Makes a [`Combine`] from a function on the bytes at one index.
 macro_rules! bytewise {
+    (|$first:ident, $byte:ident| $change:expr) => {
+        |first, _, bytes| zip(first, bytes).for_each(|($first, $byte)| $change)
+    };
     (|$first:ident, $second:ident, $byte:ident| $change:expr) => {
         |first, second, bytes| {
             for (($first, $second), $byte) in first.iter_mut().zip(second).zip(bytes) {
@@ -242,9 +245,9 @@ fn operation(writer: &Writer<'_>, args: &[Bytes]) -> Result<Operation, Value> {
         finish: Some(finish),
     };
     Ok(match &*name {
-        "AND" => fold(bytewise!(|all, _unused, byte| *all &= byte)),
-        "OR" => fold(bytewise!(|any, _unused, byte| *any |= byte)),
-        "XOR" => fold(bytewise!(|odd, _unused, byte| *odd ^= byte)),
+        "AND" => fold(bytewise!(|all, byte| *all &= byte)),
+        "OR" => fold(bytewise!(|any, byte| *any |= byte)),
+        "XOR" => fold(bytewise!(|odd, byte| *odd ^= byte)),
         "NOT" if args.len() == 4 => {
             with_others(|first, _, _| first.iter_mut().for_each(|it| *it = !*it))
         }
@@ -256,17 +259,19 @@ fn operation(writer: &Writer<'_>, args: &[Bytes]) -> Result<Operation, Value> {
             let error = format!("ERR BITOP {name} must be called with at least two source keys.");
             return Err(Value::error(error));
         }
-        "DIFF" => fold(bytewise!(|first, _unused, byte| *first &= !byte)),
+        "DIFF" => fold(bytewise!(|first, byte| *first &= !byte)),
         "DIFF1" => with_others(|first, others, _| {
             zip(first, others).for_each(|(it, others)| *it = !*it & *others)
         }),
         "ANDOR" => with_others(|first, others, _| {
             zip(first, others).for_each(|(it, others)| *it &= *others)
         }),
-        "ONE" => fold(bytewise!(|once, several, byte| {
-            *several |= *once & byte;
-            *once = (*once | byte) & !*several;
-        })),
+        "ONE" => Operation {
+            add: bytewise!(
+                |any, several, byte| (*several, *any) = (*several | *any & byte, *any | byte)
+            ),
+            finish: Some(|any, several, _| zip(any, several).for_each(|(it, no)| *it &= !*no)),
+        },
         _ => return Err(Value::error(errors::SYNTAX)),
     })
 }
@@ -280,32 +285,36 @@ fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         writer.remove(&args[2]);
         return Ok(Value::Integer(0));
     }
-    let (made, ()) = writer.make_string(len, |result| {
-        for start in (0..len).step_by(WINDOW_BYTES) {
-            let window = start..len.min(start + WINDOW_BYTES);
-            let mut sources = args[3..].iter().map(|key| source(key).ok().flatten());
-            let mut first =
-                sources.next().flatten().map_or(vec![], |text| text.copy(window.clone()));
-            first.resize(window.len(), 0);
-            let mut second = vec![0; window.len()];
-            for text in sources {
-                let mut done = 0;
-                text.iter().for_each(|text| {
-                    text.visit(window.clone(), |part| {
-                        add(&mut first[done..], &mut second[done..], part);
-                        done += part.len();
-                        true
-                    });
+    let window = |start: usize| {
+        let range = start..len.min(start + WINDOW_BYTES);
+        let mut sources = args[3..].iter().map(|key| source(key).ok().flatten());
+        let mut first = sources.next().flatten().map_or(vec![], |text| text.copy(range.clone()));
+        first.resize(range.len(), 0);
+        // Asked for zeros, the allocator takes new pages, which costs ten times the work on them.
+        let mut second = Vec::from_iter(repeat_n(black_box(0), finish.map_or(0, |_| range.len())));
+        for text in sources {
+            let mut done = 0;
+            text.iter().for_each(|text| {
+                text.visit(range.clone(), |part| {
+                    add(&mut first[done..], second.get_mut(done..).unwrap_or_default(), part);
+                    done += part.len();
+                    true
                 });
-                // Zeros change only the result of AND.
-                if is(&args[1], "AND") {
-                    first[done..].fill(0);
-                }
+            });
+            // Zeros change only the result of AND.
+            if is(&args[1], "AND") {
+                first[done..].fill(0);
             }
-            finish.iter().for_each(|finish| finish(&mut first, &mut second, &[]));
-            result.write(start, &first);
         }
-    });
+        finish.iter().for_each(|finish| finish(&mut first, &mut second, &[]));
+        first
+    };
+    let starts = (0..len).step_by(WINDOW_BYTES);
+    // A flat string is quicker to make and to read. Its first edit turns it into a rope.
+    let made = match len <= WINDOW_BYTES {
+        true => Made::Flat(window(0)),
+        false => writer.make_string(len, |all| starts.for_each(|at| all.write(at, &window(at)))).0,
+    };
     writer.keep_string(&args[2], made, None)?;
     Ok(Value::count(len as u64))
 }

@@ -38,7 +38,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         timeout(&args[1])?;
         lists::lmpop(w, &rest)
     })
-    .uses(&["RW access delete"])
     .keys(3, Keys::COUNTED, 1)
     .flags("write blocking movablekeys")
     .since("7.0.0")
@@ -47,11 +46,9 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "Like LMPOP, but waits while all lists are empty",
     ),
     wait("blpop", -3, "list", |w, args| pop(w, args, lists::lpop))
-        .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .says("key... timeout", "Like LPOP, but waits while all lists are empty"),
     wait("brpop", -3, "list", |w, args| pop(w, args, lists::rpop))
-        .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .says("key... timeout", "Like RPOP, but waits while all lists are empty"),
     wait("brpoplpush", 4, "list", |w, args| {
@@ -69,7 +66,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         timeout(&args[1])?;
         sorted_sets::zmpop(w, &rest)
     })
-    .uses(&["RW access delete"])
     .keys(3, Keys::COUNTED, 1)
     .flags("write blocking movablekeys")
     .since("7.0.0")
@@ -78,13 +74,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "Like ZMPOP, but waits while all sets are empty",
     ),
     wait("bzpopmax", -3, "sorted-set", |w, args| pop(w, args, sorted_sets::zpopmax))
-        .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .flags("write blocking fast")
         .since("5.0.0")
         .says("key... timeout", "Like ZPOPMAX, but waits while all sets are empty"),
     wait("bzpopmin", -3, "sorted-set", |w, args| pop(w, args, sorted_sets::zpopmin))
-        .uses(&["RW access delete"])
         .keys(1, -2, 1)
         .flags("write blocking fast")
         .since("5.0.0")
@@ -101,7 +95,8 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 ];
 
 const fn wait(name: &'static str, arity: i32, group: &'static str, run: WriteFn) -> StoreCommand {
-    StoreCommand::new(name, arity, group, Run::Write(run)).flags("write blocking").since("2.0.0")
+    let command = StoreCommand::new(name, arity, group, Run::Write(run));
+    command.uses(&["RW access delete"]).flags("write blocking").since("2.0.0")
 }
 
 /// Parses a timeout in seconds and returns microseconds; 0 means no timeout.

@@ -112,7 +112,10 @@ impl<'a> Combine<'a> {
         let none = format!("ERR at least 1 input key is needed for '{command}' command");
         let (keys, mut at) = counted(args, first, &none)?;
         let sets = keys.iter().map(|key| Either::read(find(key)));
-        let sets = sets.collect::<Result<Vec<_>, _>>()?;
+        let mut sets = sets.collect::<Result<Vec<_>, _>>()?;
+        if of == SetOperation::Difference && keys[1..].contains(&keys[0]) {
+            sets.clear();
+        }
         let weights = vec![1.0; keys.len()];
         let mut wanted =
             Combine { sets, weights, together: sum, counts: false, with_scores: false };

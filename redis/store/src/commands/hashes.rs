@@ -32,11 +32,9 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .says("key", "Returns all fields of a hash with their values"),
     write("hincrby", 4, hincrby)
         .uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key field increment", "Adds to the integer in a field"),
     write("hincrbyfloat", 4, hincrbyfloat)
         .uses(&["RW access update"])
-        .flags("write denyoom fast")
         .since("2.6.0")
         .says("key field increment", "Adds to the decimal number in a field"),
     read("hkeys", 2, |r, args| {
@@ -58,7 +56,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .flags("readonly fast")
     .says("key field...", "Returns the values of several fields"),
     write("hmset", -4, |w, args| hset(w, args, "hmset").map(|_| Value::OK))
-        .flags("write denyoom fast")
         .says("key field value [field value...]", "Sets hash fields (an older name of HSET)"),
     read("hrandfield", -2, hrandfield)
         .since("6.2.0")
@@ -68,11 +65,9 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         "Returns the fields of a hash with their values, in batches",
     ),
     write("hset", -4, |w, args| hset(w, args, "hset"))
-        .flags("write denyoom fast")
         .says("key field value [field value...]", "Sets hash fields"),
     write("hsetnx", 4, hsetnx)
         .uses(&["RW insert"])
-        .flags("write denyoom fast")
         .says("key field value", "Sets a hash field if it is absent"),
     read("hstrlen", 3, |r, args| {
         let value = r.typed::<Hash>(&args[1])?.fields().get(&args[2]);
@@ -93,7 +88,9 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 ];
 
 const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
-    StoreCommand::new(name, arity, "hash", Run::Write(run)).since("2.0.0")
+    StoreCommand::new(name, arity, "hash", Run::Write(run))
+        .flags("write denyoom fast")
+        .since("2.0.0")
 }
 
 const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {

@@ -415,8 +415,35 @@ fn pfcount(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 }
 
 fn pfmerge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
-    let all = Registers::of(args[1..].iter().map(|key| writer.entry(key)))?;
-    keep(writer, &args[1], &all.value())
+    let entries = || args[1..].iter().map(|key| writer.entry(key));
+    let value = match dense_union(entries()) {
+        Some(value) => value,
+        None => Registers::of(entries())?.value(),
+    };
+    keep(writer, &args[1], &value)
+}
+
+/// Merges values without unpacking them, if all are dense.
+fn dense_union<'a>(entries: impl Iterator<Item = Option<&'a Entry>>) -> Option<Vec<u8>> {
+    /// The highest bit of each of eight registers.
+    const HIGH: u64 = 0x8208_2082_0820;
+    let word = |[a, b, c, d, e, f]: [u8; 6]| u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let mut union: Option<Vec<u8>> = None;
+    for entry in entries.flatten() {
+        let text = string(Some(entry)).ok()??;
+        let Ok(Encoded::Dense(packed)) = Encoded::of(&text) else { return None };
+        let Some(value) = &mut union else {
+            union = Some(value_of(DENSE, packed));
+            continue;
+        };
+        for (bytes, more) in zip(value[HEAD_BYTES..].as_chunks_mut().0, packed.as_chunks().0) {
+            let (own, other) = (word(*bytes), word(*more));
+            let stays = (own & !other | !(own ^ other) & ((own | HIGH) - (other & !HIGH))) & HIGH;
+            let higher = other ^ (own ^ other) & ((stays << 1) - (stays >> 5));
+            bytes.copy_from_slice(&higher.to_le_bytes()[..6]);
+        }
+    }
+    union
 }
 
 /// Like [`unpack`], for all registers. It takes two passes, so that the compiler gives the second to vector instructions.

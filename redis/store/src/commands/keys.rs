@@ -38,7 +38,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .says("source destination [DB destination-db] [REPLACE]", "Copies a value to another key"),
     read("dbsize", 1, |r, _| Ok(Value::count(r.len())))
         .keys(0, 0, 0)
-        .flags("readonly fast")
         .says("", "Counts the keys of the database"),
     write("del", -2, del)
         .uses(&["RM delete"])
@@ -49,7 +48,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RO"])
         .keys(1, -1, 1)
         .by_key()
-        .flags("readonly fast")
         .says("key...", "Counts how many of the given keys exist"),
     write("flushall", -1, |w, args| flush(w, args, true))
         .keys(0, 0, 0)
@@ -126,14 +124,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .uses(&["RO"])
         .keys(1, -1, 1)
         .by_key()
-        .flags("readonly fast")
         .since("3.2.1")
         .says("key...", "Counts how many of the given keys exist"),
     read("type", 2, |r, args| {
         Ok(Value::simple(r.entry(&args[1]).map_or("none", |entry| entry.kind().name())))
     })
     .uses(&["RO"])
-    .flags("readonly fast")
     .says("key", "Returns the type of a key's value"),
     write("unlink", -2, del)
         .uses(&["RM delete"])
@@ -149,7 +145,7 @@ const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
 }
 
 const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
-    StoreCommand::new(name, arity, "generic", Run::Read(run))
+    StoreCommand::new(name, arity, "generic", Run::Read(run)).flags("readonly fast")
 }
 
 fn del(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {

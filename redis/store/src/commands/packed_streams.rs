@@ -185,7 +185,7 @@ pub(super) fn put_stream(bytes: &mut Vec<u8>, stream: &Stream, layout: StreamLay
     put_length(bytes, stream.len());
     [head.last, stream.first(), head.removed].into_iter().for_each(|id| put_id(bytes, id));
     put_length(bytes, head.added as usize);
-    put_length(bytes, stream.groups().count());
+    put_length(bytes, stream.groups().len());
     stream.groups().for_each(|(name, group)| put_group(bytes, stream, (&name, group), layout.kind));
     if layout.kind >= PRODUCERS {
         put_producers(bytes, stream);

@@ -235,7 +235,8 @@ fn intersection<'a>(sets: &'a [&'a Set]) -> Members<'a> {
 }
 
 fn difference<'a>(sets: &'a [&'a Set]) -> Members<'a> {
-    Box::new(sets.iter().take(1).flat_map(|first| without(first, sets[1..].to_vec())))
+    let first = sets.first().filter(|it| !sets[1..].iter().any(|other| std::ptr::eq(**it, *other)));
+    Box::new(first.into_iter().flat_map(|first| without(first, sets[1..].to_vec())))
 }
 
 fn without<'a>(set: &'a Set, others: Vec<&'a Set>) -> impl Iterator<Item = Item<'a>> {

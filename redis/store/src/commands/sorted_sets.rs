@@ -35,40 +35,26 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     .flags("readonly fast")
     .since("2.0.0")
     .says("key min max", "Counts the members in a score range"),
-    read("zdiff", -3, |r, args| combined(r, args, SetOperation::Difference))
-        .keys(2, Keys::COUNTED, 1)
-        .flags("readonly movablekeys")
+    combining("zdiff", |r, args| combined(r, args, SetOperation::Difference))
         .since("6.2.0")
         .says("numkeys key... [WITHSCORES]", "Returns the members found only in the first set"),
-    write("zdiffstore", -4, |w, args| store(w, args, SetOperation::Difference))
-        .uses(&["OW update", "RO access"])
-        .keys(3, Keys::COUNTED, 1)
-        .also(1)
-        .flags("write denyoom movablekeys")
+    storing("zdiffstore", |w, args| store(w, args, SetOperation::Difference))
         .since("6.2.0")
         .says("destination numkeys key...", "Stores the members found only in the first set"),
     write("zincrby", 4, zincrby)
         .uses(&["RW access update"])
         .flags("write denyoom fast")
         .says("key increment member", "Adds to the score of a member"),
-    read("zinter", -3, |r, args| combined(r, args, SetOperation::Intersection))
-        .keys(2, Keys::COUNTED, 1)
-        .flags("readonly movablekeys")
+    combining("zinter", |r, args| combined(r, args, SetOperation::Intersection))
         .since("6.2.0")
         .says(
             "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
             "Returns the members common to all sets",
         ),
-    read("zintercard", -3, zintercard)
-        .keys(2, Keys::COUNTED, 1)
-        .flags("readonly movablekeys")
+    combining("zintercard", zintercard)
         .since("7.0.0")
         .says("numkeys key... [LIMIT limit]", "Counts the members common to all sets"),
-    write("zinterstore", -4, |w, args| store(w, args, SetOperation::Intersection))
-        .uses(&["OW update", "RO access"])
-        .keys(3, Keys::COUNTED, 1)
-        .also(1)
-        .flags("write denyoom movablekeys")
+    storing("zinterstore", |w, args| store(w, args, SetOperation::Intersection))
         .since("2.0.0")
         .says(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
@@ -183,24 +169,14 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     read("zscore", 3, |r, args| Ok(score(r.typed::<SortedSet>(&args[1])?.score(&args[2]))))
         .flags("readonly fast")
         .says("key member", "Returns the score of a member"),
-    read("zunion", -3, |r, args| combined(r, args, SetOperation::Union))
-        .keys(2, Keys::COUNTED, 1)
-        .flags("readonly movablekeys")
-        .since("6.2.0")
-        .says(
-            "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
-            "Returns the members found in any of the sets",
-        ),
-    write("zunionstore", -4, |w, args| store(w, args, SetOperation::Union))
-        .uses(&["OW update", "RO access"])
-        .keys(3, Keys::COUNTED, 1)
-        .also(1)
-        .flags("write denyoom movablekeys")
-        .since("2.0.0")
-        .says(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
-            "Stores the members found in any of the sets",
-        ),
+    combining("zunion", |r, args| combined(r, args, SetOperation::Union)).since("6.2.0").says(
+        "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
+        "Returns the members found in any of the sets",
+    ),
+    storing("zunionstore", |w, args| store(w, args, SetOperation::Union)).since("2.0.0").says(
+        "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
+        "Stores the members found in any of the sets",
+    ),
 ];
 
 const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
@@ -211,6 +187,15 @@ const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
 
 const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
     StoreCommand::new(name, arity, "sorted-set", Run::Read(run)).flags("readonly").since("1.2.0")
+}
+
+const fn combining(name: &'static str, run: ReadFn) -> StoreCommand {
+    read(name, -3, run).keys(2, Keys::COUNTED, 1).flags("readonly movablekeys")
+}
+
+const fn storing(name: &'static str, run: WriteFn) -> StoreCommand {
+    let command = write(name, -4, run).uses(&["OW update", "RO access"]);
+    command.keys(3, Keys::COUNTED, 1).also(1).flags("write denyoom movablekeys")
 }
 
 fn score(score: Option<f64>) -> Value {

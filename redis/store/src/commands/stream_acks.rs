@@ -69,31 +69,6 @@ impl References {
     }
 }
 
-/// A stream's groups, for as long as none is added or moved.
-pub(super) struct Groups {
-    names: Vec<Vec<u8>>,
-    /// The last id that all have read.
-    pub(super) read_through: Id,
-}
-
-impl Groups {
-    pub(super) fn of(stream: &Stream) -> Groups {
-        let read_through = stream.groups().map(|(_, group)| group.last).min().unwrap_or(Id::MAX);
-        Groups { names: stream.groups().map(|(name, _)| name).collect(), read_through }
-    }
-
-    /// Whether a group has yet to read or to acknowledge an entry.
-    pub(super) fn need(&self, stream: &Stream, id: Id) -> bool {
-        id > self.read_through || self.names.iter().any(|name| stream.pending(name, id).is_some())
-    }
-
-    pub(super) fn settle(&self, stream: &mut Stream, id: Id) {
-        for name in &self.names {
-            stream.reindexing(name, &[id], |stream| stream.settle(name, id));
-        }
-    }
-}
-
 /// Parses `numids id...`.
 fn counted<'a>(args: &'a [Bytes], [invalid, few]: [&'static str; 2]) -> Result<&'a [Bytes], Value> {
     let count = integer(args, 0).ok().and_then(|count| usize::try_from(count).ok());
@@ -135,14 +110,17 @@ fn remove(writer: &mut Writer<'_>, key: &[u8], group: Option<&Bytes>, args: &[By
     {
         return many(writer.store, ids.iter().map(|_| Value::Integer(ABSENT)), Value::Array);
     }
-    let (groups, before) = (Groups::of(stream), stream.len());
+    let before = stream.len();
+    let is_needed = |stream: &Stream, id: Id| {
+        id > stream.read_through() || stream.all_pending(id).next().is_some_and(|it| it.0 == id)
+    };
     let remove = |stream: &mut Stream, id: Id| {
         if group.is_some_and(|group| !stream.reindexing(group, &[id], |it| it.settle(group, id))) {
             return ABSENT;
         }
         match references {
-            References::Respect if groups.need(stream, id) => return NEEDED,
-            References::Delete => groups.settle(stream, id),
+            References::Respect if is_needed(stream, id) => return NEEDED,
+            References::Delete => stream.settle_all(id, |_, other| (other == id).then_some(true)),
             _ => {}
         }
         if stream.remove(id) || group.is_some() { REMOVED } else { ABSENT }

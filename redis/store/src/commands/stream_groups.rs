@@ -221,7 +221,7 @@ fn change_pending<T>(
     change: impl FnOnce(&mut Stream) -> T,
 ) -> Result<T, Value> {
     let indexes_early = writer.store.level() >= FeatureLevel::LOW_COSTS;
-    match writer.is_redis_8() {
+    match writer.is_redis_8() && !ids.is_empty() {
         true => writer.change_unwatched(key, |stream| {
             let answer = stream.reindexing(group, ids, change);
             if indexes_early {
@@ -257,9 +257,10 @@ impl<'a> Visit<'a> {
         change: impl FnOnce(&mut Stream),
     ) -> Result<(), Value> {
         let is_new = change_pending(writer, key, (self.group, ids), |stream| {
-            let was_known = stream.consumer(self.group, self.consumer).is_some();
+            let is_known = |stream: &Stream| stream.consumer(self.group, self.consumer).is_some();
+            let was_known = is_known(stream);
             change(stream);
-            !was_known && stream.consumer(self.group, self.consumer).is_some()
+            !was_known && is_known(stream)
         })?;
         if is_new {
             writer.note(key, "xgroup-createconsumer");
@@ -275,11 +276,6 @@ impl<'a> Visit<'a> {
         stream.set_consumer(group, consumer, Consumer { seen: now, active });
     }
 
-    /// Makes an entry pending for the consumer.
-    fn give(self, stream: &mut Stream, id: Id, given: u64, times: u64) {
-        stream.give(self.group, id, &Pending { consumer: self.consumer.to_vec(), given, times });
-    }
-
     /// Counts a further delivery.
     fn once_more(self, times: u64) -> u64 {
         let most = if self.is_redis_8 { i64::MAX.unsigned_abs() } else { u64::MAX };
@@ -290,8 +286,10 @@ impl<'a> Visit<'a> {
 /// The entries delivered to a consumer from one stream.
 #[derive(Default)]
 struct Delivery {
-    /// Pending entries: the consumer's own, or claimed ones.
+    /// Pending entries that still exist: the consumer's own, or claimed ones.
     again: Vec<Id>,
+    /// The consumer's own pending entries that were deleted.
+    gone: Vec<Id>,
     /// Entries delivered for the first time.
     new: Vec<Id>,
     /// Whether the consumer has asked for its own pending entries.
@@ -341,7 +339,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             Err(_) if !found.is_empty() => break,
             Err(error) => return Err(error),
         };
-        let ids = [&given.again[..], &given.new].concat();
+        let ids = [&given.again[..], &given.gone, &given.new].concat();
         if visit.is_redis_8 || given.is_history || !ids.is_empty() {
             visit.change(writer, key, &ids, |stream| take(stream, visit, &given, wanted.no_ack))?;
         }
@@ -389,7 +387,8 @@ fn fresh(
         });
         streams::add(store, found, key, old.chain(entries.map(|entry| described(entry, [0, 0]))))?;
     }
-    Ok(Delivery { again: claimed.iter().map(|(id, ..)| *id).collect(), new, is_history: false })
+    let again = claimed.iter().map(|(id, ..)| *id).collect();
+    Ok(Delivery { again, gone: vec![], new, is_history: false })
 }
 
 /// Selects the consumer's own pending entries after `last`.
@@ -403,30 +402,33 @@ fn history(
 ) -> Result<Delivery, Value> {
     let from = last.next();
     let owned = stream.owned(visit.group, visit.consumer, from.unwrap_or(Id::MAX));
-    let again: Vec<Id> = owned.filter(|_| from.is_some()).take(count).collect();
-    let entries = again.iter().map(|id| match stream.entry(*id) {
-        Some(packed) => shown((*id, packed)),
-        None => Value::Array(vec![shown_id(*id), Value::NullArray]),
+    let (mut again, mut gone) = (vec![], vec![]);
+    let entries = owned.filter(|_| from.is_some()).take(count).map(|id| match stream.entry(id) {
+        Some(packed) => {
+            again.push(id);
+            shown((id, packed))
+        }
+        None => {
+            gone.push(id);
+            Value::Array(vec![shown_id(id), Value::NullArray])
+        }
     });
     streams::add(store, found, key, entries)?;
-    Ok(Delivery { again, new: vec![], is_history: true })
+    Ok(Delivery { again, gone, new: vec![], is_history: true })
 }
 
 /// Records a delivery to a consumer.
 fn take(stream: &mut Stream, visit: Visit<'_>, given: &Delivery, no_ack: bool) {
     visit.note(stream, !given.new.is_empty() || !given.is_history && !given.again.is_empty());
     for id in &given.again {
-        if let Some(pending) = stream.pending(visit.group, *id).filter(|_| stream.has(*id)) {
-            visit.give(stream, *id, visit.now, visit.once_more(pending.times));
-        }
+        let next = |times: Option<u64>| Some((visit.now, visit.once_more(times?)));
+        stream.give_after(visit.group, *id, visit.consumer, next);
     }
-    let Some(mut group) = stream.group(visit.group).filter(|_| !given.new.is_empty()) else {
-        return;
-    };
+    let Some(mut group) = given.new.first().and_then(|_| stream.group(visit.group)) else { return };
     for id in &given.new {
         group = advanced(stream, group, *id, visit.is_redis_8);
         if !no_ack {
-            visit.give(stream, *id, visit.now, 1);
+            stream.give_after(visit.group, *id, visit.consumer, |_| Some((visit.now, 1)));
         }
     }
     stream.set_group(visit.group, group);
@@ -546,8 +548,8 @@ fn take_over(stream: &mut Stream, visit: Visit<'_>, ids: &[Id], given: impl Fn(u
         visit.note(stream, !ids.is_empty());
     }
     for id in ids {
-        let (given, times) = given(stream.pending(visit.group, *id).map_or(1, |it| it.times));
-        visit.give(stream, *id, given, times);
+        stream
+            .give_after(visit.group, *id, visit.consumer, |times| Some(given(times.unwrap_or(1))));
     }
 }
 

@@ -183,7 +183,7 @@ fn whole(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
             let first = all.next();
             let last = all.next_back().or(first);
             info_fields.extend([
-                ("groups", Value::count(stream.groups().count() as u64)),
+                ("groups", Value::count(stream.groups().len() as u64)),
                 ("first-entry", first.map_or(Value::Null, shown)),
                 ("last-entry", last.map_or(Value::Null, shown)),
             ]);

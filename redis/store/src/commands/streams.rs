@@ -1,7 +1,5 @@
 //! Streams: appending and reading entries. `stream_groups` has the consumer groups.
 
-use std::fmt::Write as _;
-
 use bytes::Bytes;
 
 use super::{
@@ -11,7 +9,7 @@ use super::{
     context::{Answer, Reader, Writer},
     errors,
     key_positions::Keys,
-    stream_acks::{Groups, References},
+    stream_acks::References,
     stream_groups::claimable,
     stream_producers::{check_names, message_name},
 };
@@ -119,16 +117,14 @@ pub(super) fn interval_end(text: &[u8]) -> Result<Id, Value> {
 }
 
 pub(super) fn shown_id(id: Id) -> Value {
-    // Two numbers of up to 20 digits.
-    let mut text = String::with_capacity(41);
-    // Writing to a `String` cannot fail.
-    let _ = write!(text, "{id}");
-    Value::bulk(text)
+    let [mut ms, mut number] = [itoa::Buffer::new(); 2];
+    Value::bulk([ms.format(id.ms()), "-", number.format(id.number())].concat())
 }
 
 /// Converts an entry to a reply.
 pub(super) fn shown((id, packed): (Id, &[u8])) -> Value {
-    let parts = fields(packed).map(|part| Value::Bulk(Bytes::copy_from_slice(part)));
+    let all = Bytes::copy_from_slice(packed);
+    let parts = fields(&all).map(|part| Value::Bulk(all.slice_ref(part)));
     Value::Array(vec![shown_id(id), Value::Array(parts.collect())])
 }
 
@@ -236,37 +232,42 @@ impl<'a> Options<'a> {
         count.min(self.most.unwrap_or(usize::MAX))
     }
 
-    /// Returns the entries to trim, if the groups matter.
-    fn ids(&self, stream: &Stream, groups: &Groups) -> Vec<Id> {
-        let respects = self.references == Some(References::Respect);
-        let is_in_reach = |id: &Id| {
-            let is_kept = matches!(self.trim, Some(Trim::Before(first)) if *id >= first);
-            !(is_kept || respects && *id > groups.read_through)
-        };
-        let ids = stream.ids().take_while(is_in_reach);
-        ids.filter(|id| !(respects && groups.need(stream, *id))).take(self.count(stream)).collect()
+    /// Returns the places of the entries that ACKED may trim.
+    fn acknowledged<'s>(&self, stream: &'s Stream) -> impl Iterator<Item = usize> + use<'s> {
+        let end = if let Some(Trim::Before(first)) = self.trim { Some(first) } else { None };
+        let (last, mut pending) =
+            (stream.read_through(), stream.all_pending(stream.first()).peekable());
+        let ids = stream.ids().take_while(move |id| *id <= last && end.is_none_or(|end| *id < end));
+        let free = ids.enumerate().filter_map(move |(place, id)| {
+            while pending.next_if(|it| it.0 < id).is_some() {}
+            pending.peek().is_none_or(|it| it.0 > id).then_some(place)
+        });
+        free.take(self.count(stream))
     }
 
     fn finds_any(&self, stream: &Stream) -> bool {
-        self.count(stream) > 0
-            && (self.references != Some(References::Respect)
-                || !self.ids(stream, &Groups::of(stream)).is_empty())
+        let respects = self.references == Some(References::Respect);
+        self.count(stream) > 0 && (!respects || self.acknowledged(stream).next().is_some())
     }
 
     /// Returns the number of removed entries.
     fn apply(&self, stream: &mut Stream) -> usize {
         let count = self.count(stream);
-        if count == 0 || self.references.unwrap_or_default() == References::Keep {
-            stream.trim(count);
-            return count;
+        match self.references.unwrap_or_default() {
+            _ if count == 0 => return 0,
+            References::Keep => {}
+            References::Delete => stream.settle_all(stream.first(), |stream, id| {
+                (stream.count_before(id) < count).then(|| stream.has(id))
+            }),
+            References::Respect => {
+                let places = Vec::from_iter(self.acknowledged(stream));
+                let runs = places.chunk_by(|one, next| one + 1 == *next);
+                runs.rev().for_each(|run| stream.trim(run[0]..run[0] + run.len()));
+                return places.len();
+            }
         }
-        let groups = Groups::of(stream);
-        let ids = self.ids(stream, &groups);
-        for id in &ids {
-            groups.settle(stream, *id);
-            stream.discard(*id);
-        }
-        ids.len()
+        stream.trim(0..count);
+        count
     }
 }
 

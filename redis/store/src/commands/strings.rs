@@ -20,20 +20,17 @@ use crate::{
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("append", 3, append).uses(&["RW insert"])
-        .flags("write denyoom fast")
         .since("2.0.0")
         .says("key value", "Appends to a value, creating it if absent"),
     write("decr", 2, |w, args| add(w, args, -1)).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key", "Subtracts 1 from an integer"),
     write("decrby", 3, decrby).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key decrement", "Subtracts from an integer"),
     write("delifeq", 3, delifeq).uses(&["RM access delete"])
         .flags("write fast")
         .since("9.0.0")
         .says("key value", "Removes a key if it holds this value"),
-    read("get", 2, get).flags("readonly fast").says("key", "Returns the value of a key"),
+    read("get", 2, get).says("key", "Returns the value of a key"),
     write("getdel", 2, getdel).uses(&["RW access delete"])
         .flags("write fast")
         .since("6.2.0")
@@ -47,16 +44,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.4.0")
         .says("key start end", "Returns a part of a value"),
     write("getset", 3, getset).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key value", "Stores a value and returns the previous one"),
     write("incr", 2, |w, args| add(w, args, 1)).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key", "Adds 1 to an integer"),
     write("incrby", 3, |w, args| add(w, args, integer(args, 2)?)).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .says("key increment", "Adds to an integer"),
     write("incrbyfloat", 3, incrbyfloat).uses(&["RW access update"])
-        .flags("write denyoom fast")
         .since("2.6.0")
         .says("key increment", "Adds to a decimal number"),
     read("lcs", -3, super::lcs::lcs).keys(1, 2, 1).flags("readonly").since("7.0.0").says(
@@ -65,7 +58,6 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
     ),
     read("mget", -2, mget)
         .keys(1, -1, 1).by_key()
-        .flags("readonly fast")
         .says("key...", "Returns the values of several keys"),
     write("mset", -3, |w, args| put_many(w, args, "mset").map(|()| Value::OK)).uses(&["OW update"])
         .keys(1, -1, 2).by_key()
@@ -101,14 +93,12 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("2.0.0")
         .says("key seconds value", "Stores a value with a time to live in seconds"),
     write("setnx", 3, setnx).uses(&["OW insert"])
-        .flags("write denyoom fast")
         .says("key value", "Stores a value when the key is absent"),
     write("setrange", 4, setrange)
         .flags("write denyoom")
         .since("2.2.0")
         .says("key offset value", "Overwrites part of a value"),
     read("strlen", 2, strlen).uses(&["RO"])
-        .flags("readonly fast")
         .since("2.2.0")
         .says("key", "Returns the length of a value"),
     read("substr", 4, getrange)
@@ -117,11 +107,11 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 ];
 
 const fn write(name: &'static str, arity: i32, run: WriteFn) -> StoreCommand {
-    StoreCommand::new(name, arity, "string", Run::Write(run))
+    StoreCommand::new(name, arity, "string", Run::Write(run)).flags("write denyoom fast")
 }
 
 const fn read(name: &'static str, arity: i32, run: ReadFn) -> StoreCommand {
-    StoreCommand::new(name, arity, "string", Run::Read(run))
+    StoreCommand::new(name, arity, "string", Run::Read(run)).flags("readonly fast")
 }
 
 /// Fails if a part of a string is too long for a reply.

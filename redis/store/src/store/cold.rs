@@ -94,10 +94,15 @@ fn fits_one_block(collection: &Collection) -> bool {
 }
 
 /// Whether a collection is small, and its items alone give the same collection again.
-pub(super) fn is_one_block(collection: &Collection) -> bool {
+fn is_one_block(collection: &Collection) -> bool {
     // A set that has shrunk keeps its index, which shows in its encoding.
     fits_one_block(collection)
         && !matches!(collection, Collection::SortedSet(set) if set.is_small() == set.needs_index())
+}
+
+/// Whether an entry's value may leave memory in one block.
+pub(super) fn has_one_block(entry: &Entry) -> bool {
+    entry.resident().map_or_else(|| entry.fields_due() == super::Earliest::NEVER, is_one_block)
 }
 
 /// Whether a collection leaves memory in pages.
@@ -123,8 +128,7 @@ impl ColdFile {
 
     /// Whether an entry's value is worth dropping once this file has it.
     pub(crate) fn takes(&self, entry: &Entry) -> bool {
-        entry.value_bytes() >= self.image.block_bytes_min().max(1).into()
-            && entry.resident().is_none_or(is_one_block)
+        entry.value_bytes() >= self.image.block_bytes_min().max(1).into() && has_one_block(entry)
     }
 
     /// Like `stub`, and tells the file that a restart can skip the value.

@@ -23,7 +23,7 @@ const ON_DEADLINES: [&str; 5] = ["expire", "expireat", "persist", "pexpire", "pe
 /// Returns the number of items of a collection that may have an edit list.
 fn items(entry: &Entry) -> Option<usize> {
     // Fields expire without a command, and at other moments in the two groups.
-    let is_lasting = entry.resident().is_none_or(|collection| collection.due() == Earliest::NEVER);
+    let is_lasting = entry.fields_due() == Earliest::NEVER;
     (entry.is_collection() && is_lasting && entry.weight() >= COLLECTION_BYTES_MIN)
         .then(|| entry.item_count())
 }

@@ -479,8 +479,13 @@ impl Entry {
 
     /// Returns the earliest deadline of the key and its hash fields.
     pub(crate) fn due(&self) -> Earliest {
-        let field = self.resident().map_or(Earliest::NEVER, Collection::due);
-        Earliest::of(self.deadline()).min(field)
+        Earliest::of(self.deadline()).min(self.fields_due())
+    }
+
+    /// Returns the earliest deadline of its hash fields.
+    pub(super) fn fields_due(&self) -> Earliest {
+        let due = self.resident().map(Collection::due).or_else(|| self.packed().map(Packed::due));
+        due.unwrap_or(Earliest::NEVER)
     }
 
     /// Whether the deadline has passed. An expired entry counts as absent even before it is

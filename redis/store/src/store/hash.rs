@@ -37,7 +37,7 @@ fn score(deadline: Deadline) -> f64 {
     if deadline.is_calendar() { (CALENDAR_SCORE + ms).min(-1.0) } else { ms }
 }
 
-fn of_score(score: f64) -> Deadline {
+pub(super) fn of_score(score: f64) -> Deadline {
     match score < 0.0 {
         true => Deadline::by_calendar((score - CALENDAR_SCORE) as u64),
         false => Deadline::in_log(score as u64),
@@ -56,8 +56,12 @@ impl Hash {
         Hash { fields: Fields::new(order), deadlines: None }
     }
 
-    pub(super) fn of_fields(fields: Fields) -> Hash {
-        Hash { fields, deadlines: None }
+    pub(super) fn of_parts(fields: Fields, deadlines: Option<Box<SortedSet>>) -> Hash {
+        Hash { fields, deadlines }
+    }
+
+    pub(super) fn deadlines(&self) -> Option<&SortedSet> {
+        self.deadlines.as_deref()
     }
 
     /// Returns all fields, including expired ones that are not removed yet.

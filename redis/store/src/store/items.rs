@@ -18,7 +18,7 @@ use std::{
 
 pub(crate) use difference::Splice;
 pub(crate) use leaf::Key;
-use leaf::{LEAF_BYTES_MAX, LEAF_ITEMS_MAX, Leaf, prefix, search};
+use leaf::{LEAF_BYTES_MAX, LEAF_ITEMS_MAX, Leaf, compare, prefix, search};
 pub(crate) use pages::Wanted;
 use pages::{Page, Paging};
 pub(crate) use scan::Item;
@@ -125,7 +125,7 @@ impl Node {
     /// Compares the first item with a key.
     fn cmp_first(&self, key: Key<'_>) -> Ordering {
         match self {
-            Node::Leaf(_) => key.of(self.first()).cmp(key.bytes()),
+            Node::Leaf(_) => compare(key.of(self.first()), key.bytes()),
             Node::Page(page) => page.cmp_first(key),
             Node::Branch(children) => children[0].node.cmp_first(key),
         }
@@ -352,7 +352,7 @@ impl Items {
         len <= LEAF_ITEMS_MAX && bytes <= LEAF_BYTES_MAX as u64 + ITEM_BYTES * len as u64
     }
 
-    /// Makes such items. Each call of `append` adds the bytes of one.
+    /// Makes such items, of at most this size. Each call of `append` adds the bytes of one.
     pub(super) fn of_one_leaf(
         len: usize,
         bytes: u64,
@@ -363,7 +363,8 @@ impl Items {
             append(&mut leaf.bytes);
             leaf.ends.push(leaf.bytes.len() as u32);
         }
-        Items { root: Node::Leaf(leaf), len, bytes, paging: None }
+        let root = Node::Leaf(leaf);
+        Items { bytes: root.bytes(), root, len, paging: None }
     }
 
     /// Returns a shared empty sequence.

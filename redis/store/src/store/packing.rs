@@ -1,22 +1,21 @@
 //! Packs a small collection into the allocation of its entry. Each command unpacks it, which costs as much as a scan.
 //!
 //! ```text
-//! packed   form u8 | items u8 | their bytes u16 (little-endian) | the parts of each item
+//! packed   form u8 | items u8 | their bytes u16 (little-endian) | for a hash: deadlines u8, and their parts | the parts of each item
 //! part     varint: twice its length, and then its bytes; or twice the number that it spells, plus one
 //! ```
-//! An item's parts are the field and the value, the member, or the score without its trailing zeros and the member. The layout
-//! exists only in memory.
+//! An item's parts are the field and the value, the member, or the score and the member. A score that is no whole number
+//! lacks its trailing zeros. A set of integers has only a varint for each, its distance from the former. The layout exists only in memory.
 
 use smallvec::SmallVec;
 
 use super::{
-    Collection, Fields, Hash, Items, Kind, List, Order, Set, SortedSet, fields,
-    sorted_set::SCORE_BYTES,
+    Collection, Earliest, Fields, Hash, Items, Kind, List, Order, Set, SortedSet, fields, hash,
+    sorted_set::{self, SCORE_BYTES},
 };
+use crate::canonical_i64;
 
 const HEAD_BYTES: usize = 4;
-/// A number with more digits may not fit its varint.
-const DIGITS_MAX: usize = 18;
 
 /// The bytes of a collection that is being packed.
 pub(super) type Buffer = SmallVec<[u8; 256]>;
@@ -34,61 +33,104 @@ fn put_varint(out: &mut Buffer, mut number: u64) {
 }
 
 fn put_part(out: &mut Buffer, part: &[u8]) {
-    let is_canonical = matches!(part, [b'1'..=b'9', ..] | [b'0']) && part.len() <= DIGITS_MAX;
-    let add =
-        |sum: u64, byte: &u8| byte.is_ascii_digit().then(|| 10 * sum + u64::from(byte - b'0'));
-    if is_canonical && let Some(number) = part.iter().try_fold(0, add) {
-        return put_varint(out, 2 * number + 1);
+    match canonical_i64(part) {
+        Some(number @ 0..) => put_varint(out, 2 * number.unsigned_abs() + 1),
+        _ => put_bytes(out, part),
     }
+}
+
+fn put_bytes(out: &mut Buffer, part: &[u8]) {
     put_varint(out, 2 * part.len() as u64);
     out.extend_from_slice(part);
 }
 
+fn put_score(out: &mut Buffer, key: [u8; SCORE_BYTES]) {
+    // The cast saturates, so only a whole number that fits gives the same score again.
+    let whole = sorted_set::score_of(key) as u64 % (1 << f64::MANTISSA_DIGITS);
+    if sorted_set::key(whole as f64) == key {
+        return put_varint(out, 2 * whole + 1);
+    }
+    let zeros = key.iter().rev().take_while(|byte| **byte == 0).count();
+    put_bytes(out, &key[..SCORE_BYTES - zeros]);
+}
+
 /// Appends the next part to `out`.
 fn take_part(rest: &mut &[u8], out: &mut Vec<u8>) {
+    match take(rest) {
+        Ok(number) => out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+        Err(bytes) => out.extend_from_slice(bytes),
+    }
+}
+
+fn take_varint(rest: &mut &[u8]) -> u64 {
     let (mut number, mut used) = (u64::from(rest[0] & 0x7f), 1);
     while rest[used - 1] >= 0x80 {
         number |= u64::from(rest[used] & 0x7f) << (7 * used);
         used += 1;
     }
-    let end = if number % 2 == 0 { used + number as usize / 2 } else { used };
-    match number % 2 {
-        0 => out.extend_from_slice(&rest[used..end]),
-        _ => out.extend_from_slice(itoa::Buffer::new().format(number / 2).as_bytes()),
+    *rest = &rest[used..];
+    number
+}
+
+/// Splits off the next part: a number, or else bytes.
+fn take<'a>(rest: &mut &'a [u8]) -> Result<u64, &'a [u8]> {
+    match take_varint(rest) {
+        odd if odd % 2 == 1 => Ok(odd / 2),
+        even => Err(rest.split_off(..even as usize / 2).expect("a part is whole")),
     }
-    *rest = &rest[end..];
+}
+
+fn take_score(rest: &mut &[u8]) -> [u8; SCORE_BYTES] {
+    match take(rest) {
+        Ok(whole) => sorted_set::key(whole as f64),
+        Err(bytes) => std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0)),
+    }
+}
+
+fn put_scored(out: &mut Buffer, items: &Items) {
+    for (score, member) in items.iter().filter_map(<[u8]>::split_first_chunk) {
+        put_score(out, *score);
+        put_part(out, member);
+    }
+}
+
+fn take_scored(rest: &mut &[u8], len: usize, bytes: u64) -> SortedSet {
+    SortedSet::of_items(Items::of_one_leaf(len, bytes, |out| {
+        out.extend(take_score(rest));
+        take_part(rest, out);
+    }))
 }
 
 /// Packs a collection, if it is small and its items alone give the same collection again.
 pub(super) fn pack(collection: &Collection) -> Option<Buffer> {
     let items = collection.items();
+    let fits = |items: &Items| !items.is_paged() && Items::fit_a_leaf(items.len(), items.bytes());
     let is_plain = match collection {
-        Collection::Hash(hash) => hash.deadlines_len() == 0,
+        Collection::Hash(hash) => {
+            hash.deadlines().is_none_or(|it| it.is_small() && fits(it.items()))
+        }
         Collection::List(_) | Collection::Set(_) => true,
         Collection::SortedSet(set) => set.is_small(),
         Collection::Stream(_) | Collection::Rope(_) => false,
     };
-    if !is_plain
-        || items.is_empty()
-        || items.is_paged()
-        || !Items::fit_a_leaf(items.len(), items.bytes())
-    {
-        return None;
-    }
-    let [low, high] = (items.bytes() as u16).to_le_bytes();
+    (is_plain && !items.is_empty() && fits(items)).then_some(())?;
+    let [low, high] = (collection.bytes() as u16).to_le_bytes();
     let mut out = Buffer::from_slice(&[collection.form(), items.len() as u8, low, high]);
     match collection {
-        Collection::Hash(hash) => hash.fields().iter().for_each(|(field, value)| {
-            put_part(&mut out, field);
-            put_part(&mut out, value);
-        }),
+        Collection::Hash(hash) => {
+            out.push(hash.deadlines_len() as u8);
+            put_scored(&mut out, hash.scored_deadlines());
+            let parts = hash.fields().iter().flat_map(<[_; 2]>::from);
+            parts.for_each(|part| put_part(&mut out, part));
+        }
+        Collection::Set(Set(members)) if members.order() == Order::Integers => {
+            members.iter().try_fold(0, |former, (member, _)| {
+                canonical_i64(member)
+                    .inspect(|it| put_varint(&mut out, it.wrapping_sub(former) as u64))
+            })?;
+        }
         Collection::Set(Set(members)) => members.iter().for_each(|(it, _)| put_part(&mut out, it)),
-        Collection::SortedSet(_) => items.iter().for_each(|item| {
-            let (score, member) = item.split_at(SCORE_BYTES);
-            let zeros = score.iter().rev().take_while(|byte| **byte == 0).count();
-            put_part(&mut out, &score[..SCORE_BYTES - zeros]);
-            put_part(&mut out, member);
-        }),
+        Collection::SortedSet(_) => put_scored(&mut out, items),
         _ => items.iter().for_each(|item| put_part(&mut out, item)),
     }
     Some(out)
@@ -109,28 +151,49 @@ impl Packed<'_> {
         u16::from_le_bytes([self.0[2], self.0[3]]).into()
     }
 
+    /// The number of deadlines, and what follows it.
+    fn body(&self) -> (usize, &[u8]) {
+        match (Kind::of_form(self.form()), &self.0[HEAD_BYTES..]) {
+            (Kind::Hash, [deadlines, rest @ ..]) => (usize::from(*deadlines), rest),
+            (_, rest) => (0, rest),
+        }
+    }
+
+    /// See [`Collection::due`].
+    pub(super) fn due(self) -> Earliest {
+        let (count, mut rest) = self.body();
+        let scores =
+            (0..count).map(|_| sorted_set::score_of((take_score(&mut rest), take(&mut rest)).0));
+        scores.map(|it| Earliest::of(Some(hash::of_score(it)))).fold(Earliest::NEVER, Earliest::min)
+    }
+
     pub(super) fn unpack(self) -> Collection {
-        let (rest, kind) = (&mut &self.0[HEAD_BYTES..], Kind::of_form(self.form()));
-        let items = Items::of_one_leaf(self.len(), self.bytes(), |out| match kind {
-            Kind::Hash | Kind::Set => {
-                fields::put_head(out, |out| take_part(rest, out));
-                if kind == Kind::Hash {
-                    take_part(rest, out);
-                }
+        let ((count, rest), len, bytes) = (&mut self.body(), self.len(), self.bytes());
+        let order = Order::of_form(self.form()).unwrap_or_default();
+        let (kind, mut integer) = (Kind::of_form(self.form()), 0_i64);
+        let deadlines = (*count > 0).then(|| Box::new(take_scored(rest, *count, bytes)));
+        if kind == Kind::SortedSet {
+            return Collection::SortedSet(take_scored(rest, len, bytes));
+        }
+        let items = Items::of_one_leaf(len, bytes, |out| match kind {
+            Kind::Set if order == Order::Integers => {
+                integer = integer.wrapping_add(take_varint(rest) as i64);
+                fields::put_head(out, |out| {
+                    out.extend(itoa::Buffer::new().format(integer).bytes())
+                });
             }
-            Kind::SortedSet => {
-                let end = out.len() + SCORE_BYTES;
-                take_part(rest, out);
-                out.resize(end, 0);
+            Kind::Set => fields::put_head(out, |out| take_part(rest, out)),
+            Kind::Hash => {
+                fields::put_head(out, |out| take_part(rest, out));
                 take_part(rest, out);
             }
             _ => take_part(rest, out),
         });
-        let order = Order::of_form(self.form()).unwrap_or_default();
         match kind {
-            Kind::Hash => Collection::Hash(Hash::of_fields(Fields::of_items(items, order))),
+            Kind::Hash => {
+                Collection::Hash(Hash::of_parts(Fields::of_items(items, order), deadlines))
+            }
             Kind::Set => Collection::Set(Set(Fields::of_items(items, order))),
-            Kind::SortedSet => Collection::SortedSet(SortedSet::of_items(items)),
             _ => Collection::List(List(items)),
         }
     }
@@ -140,7 +203,8 @@ impl Packed<'_> {
 pub(super) fn estimate(form: u8, items: usize, bytes: u64) -> Option<u64> {
     // Packing drops an item's end and head, and adds the lengths of its parts.
     let saved = match (Kind::of_form(form), Order::of_form(form)) {
-        (Kind::Set, Some(Order::Integers)) => 14,
+        // A distance takes a byte for about three digits.
+        (Kind::Set, Some(Order::Integers)) => 4 + 2 * bytes / (3 * items.max(1) as u64),
         (Kind::Hash | Kind::Set, _) => 11,
         (Kind::SortedSet, _) => 7,
         (Kind::List, _) => 3,
@@ -155,7 +219,10 @@ mod tests {
     use rand::{Rng, SeedableRng, seq::IndexedRandom};
     use rand_chacha::ChaCha8Rng;
 
-    use super::{super::Typed, *};
+    use super::{
+        super::{Deadline, Typed},
+        *,
+    };
 
     #[test]
     fn packed_collection_unpacks_to_the_same_items() {
@@ -164,7 +231,7 @@ mod tests {
         for seed in 0..300 {
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
             let text = |rng: &mut ChaCha8Rng| match (seed % 3, rng.random_range(0..10)) {
-                (0, _) | (_, 0..5) => (rng.random::<u64>() >> rng.random_range(1..64)).to_string(),
+                (0, _) | (_, 0..5) => (rng.random::<i64>() >> rng.random_range(0..64)).to_string(),
                 (_, 5..9) => odd.choose(rng).unwrap().to_string(),
                 _ => "long".repeat(rng.random_range(0..40)),
             };
@@ -173,9 +240,13 @@ mod tests {
             for _ in 0..rng.random_range(1..80) {
                 let (one, other) = (text(&mut rng), text(&mut rng));
                 hash.put(one.as_bytes(), other.as_bytes());
+                let at = [Deadline::in_log, Deadline::by_calendar]
+                    .map(|at| at(rng.random::<u64>() >> 23));
+                hash.set_deadline(one.as_bytes(), at.get(rng.random_range(0..6)).copied());
                 list.0.push(&[one.as_bytes()]);
                 set.0.put(one.as_bytes(), b"");
-                let scores = [0.0, -1.5, 7.0, f64::INFINITY, rng.random(), -3.7e76];
+                let large = (rng.random::<u64>() >> rng.random_range(0..64)) as f64;
+                let scores = [0.0, -1.5, -7.0, 7.0, f64::INFINITY, rng.random(), -3.7e76, large];
                 sorted.put(one.as_bytes(), *scores.choose(&mut rng).unwrap());
             }
             let (hash, list) = (hash.into_collection(), list.into_collection());
@@ -183,6 +254,7 @@ mod tests {
                 let Some(bytes) = pack(&collection) else { continue };
                 assert_eq!(Packed(&bytes).unpack(), collection, "seed {seed}");
                 assert_eq!(Packed(&bytes).bytes(), collection.bytes(), "seed {seed}");
+                assert_eq!(Packed(&bytes).due(), collection.due(), "seed {seed}");
                 packed += 1;
             }
         }

@@ -45,14 +45,14 @@ fn item(member: &[u8], score: f64) -> Vec<u8> {
 }
 
 /// Encodes a score so that byte order matches numeric order.
-fn key(score: f64) -> [u8; SCORE_BYTES] {
+pub(super) fn key(score: f64) -> [u8; SCORE_BYTES] {
     // Normalize -0 to 0.
     let bits = (score + 0.0).to_bits();
     let key = if bits & SIGN == 0 { bits | SIGN } else { !bits };
     key.to_be_bytes()
 }
 
-fn score_of(key: [u8; SCORE_BYTES]) -> f64 {
+pub(super) fn score_of(key: [u8; SCORE_BYTES]) -> f64 {
     let key = u64::from_be_bytes(key);
     f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
 }

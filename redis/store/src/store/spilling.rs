@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quorate_protocol::cold::Pager;
 
-use super::{Entry, Store, cold::is_one_block};
+use super::{Entry, Store, cold::has_one_block};
 
 /// A spill takes the values of this size, in runs of that one.
 const SPILLED_BYTES_MIN: u64 = 64;
@@ -23,9 +23,7 @@ pub(super) struct Spilling {
 }
 
 fn can_spill(entry: &Entry) -> bool {
-    entry.stub().is_none()
-        && entry.value_bytes() >= SPILLED_BYTES_MIN
-        && entry.resident().is_none_or(is_one_block)
+    entry.stub().is_none() && entry.value_bytes() >= SPILLED_BYTES_MIN && has_one_block(entry)
 }
 
 impl Store {

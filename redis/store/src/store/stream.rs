@@ -17,13 +17,15 @@
 //! Numbers are big-endian, and times are Unix milliseconds. A reserved group holds [`notes`].
 
 mod idle;
+mod needs;
 mod notes;
 mod producers;
 
-use std::ops::Range;
+use std::{ops::Range, sync::OnceLock};
 
 use bytes::{Buf, BufMut};
 use derive_more::Display;
+use smallvec::SmallVec;
 
 pub(crate) use self::producers::{Idempotence, Message};
 use super::items::{Items, Key};
@@ -107,14 +109,12 @@ pub(crate) struct Pending {
 
 /// A stream. The module documentation describes its layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Stream(Items);
+pub(crate) struct Stream(Items, needs::Needs);
 
 fn put_name(key: &mut Vec<u8>, name: &[u8]) {
-    for byte in name {
-        key.push(*byte);
-        if *byte == 0 {
-            key.push(u8::MAX);
-        }
+    for part in name.split_inclusive(|byte| *byte == 0) {
+        key.extend_from_slice(part);
+        key.extend(part.ends_with(&[0]).then_some(u8::MAX));
     }
     key.extend([0, 0]);
 }
@@ -245,7 +245,7 @@ fn is_item(item: &[u8]) -> bool {
 
 impl Stream {
     pub(crate) const fn new() -> Stream {
-        Stream(Items::new())
+        Stream(Items::new(), needs::Needs(OnceLock::new()))
     }
 
     pub(crate) fn items(&self) -> &Items {
@@ -272,12 +272,14 @@ impl Stream {
         let is_next = is_item(item) && self.0.search(item) == self.0.len();
         if is_next {
             self.0.push(&[item]);
+            self.1.0.take();
         }
         is_next
     }
 
     /// Like [`Items::splice`], but also checks the items.
     pub(crate) fn splice(&mut self, range: Range<usize>, items: &[&[u8]]) -> bool {
+        self.1.0.take();
         items.iter().all(|item| is_item(item)) && self.0.splice(range, items, true)
     }
 
@@ -297,7 +299,7 @@ impl Stream {
     }
 
     fn set(&mut self, key: &[u8], value: &[&[u8]]) {
-        let item: Vec<&[u8]> = [key].iter().chain(value).copied().collect();
+        let item: SmallVec<[&[u8]; 4]> = [key].iter().chain(value).copied().collect();
         self.0.put(Key::Beginning(key), &item);
     }
 
@@ -396,18 +398,10 @@ impl Stream {
         was_there
     }
 
-    /// Removes an entry as a trim does, without marking a gap.
-    pub(crate) fn discard(&mut self, id: Id) {
-        self.unset(&key(ENTRY, &[], Some(id)));
-    }
-
-    /// Removes the first `count` entries.
-    pub(crate) fn trim(&mut self, count: usize) {
-        if count == 0 {
-            return;
-        }
+    /// Removes the entries at these places among the entries, without marking a gap.
+    pub(crate) fn trim(&mut self, places: Range<usize>) {
         let first = self.0.search(&[ENTRY]);
-        self.0.remove_range(first..first + count);
+        self.0.remove_range(first + places.start..first + places.end);
     }
 
     pub(crate) fn group(&self, name: &[u8]) -> Option<Group> {
@@ -415,24 +409,31 @@ impl Stream {
     }
 
     pub(crate) fn set_group(&mut self, name: &[u8], group: Group) {
+        let former = self.1.0.get().and_then(|_| self.group(name));
+        self.remark(GROUP, name, [former.map(|it| it.last), Some(group.last)]);
         let read = group.read.unwrap_or(UNKNOWN).to_be_bytes();
         self.set(&key(GROUP, &[name], None), &[&group.last.0.to_be_bytes(), &read]);
     }
 
     /// Removes a group with its consumers and pending entries.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
-        let was_there = self.group(name).is_some();
+        let former = self.group(name);
+        self.remark(GROUP, name, [former.map(|it| it.last), None]);
+        let marked = self.1.0.get().into_iter().flat_map(|_| self.pending_from(name, Id::MIN));
+        for id in Vec::from_iter(marked.map(|(id, _)| id)) {
+            self.remark(PENDING, name, [Some(id), None]);
+        }
         for tag in [GROUP, CONSUMER, PENDING, OWNED] {
             self.0.remove_range(self.row(key(tag, &[name], None)));
         }
-        was_there
+        former.is_some()
     }
 
     /// All groups with their names.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = (Vec<u8>, Group)> {
-        self.0.range(self.row(vec![GROUP])).filter_map(|item| {
+    pub(crate) fn groups(&self) -> impl ExactSizeIterator<Item = (Vec<u8>, Group)> {
+        self.0.range(self.row(vec![GROUP])).map(|item| {
             let mut rest = &item[1..];
-            Some((take_name(&mut rest)?, Group::read(rest)?))
+            take_name(&mut rest).zip(Group::read(rest)).expect("stored items are well-formed")
         })
     }
 
@@ -505,30 +506,42 @@ impl Stream {
         consumer: &[u8],
         from: Id,
     ) -> impl Iterator<Item = Id> + use<'a> {
-        let behind = behind(key(OWNED, &[group, consumer], None));
-        let from = self.0.search(&key(OWNED, &[group, consumer], Some(from)));
-        self.0.scan(from..self.0.search(&behind)).filter_map(|item| {
-            let id = item.last_chunk()?;
-            Some(Id(u128::from_be_bytes(*id)))
+        let first = key(OWNED, &[group, consumer], Some(from));
+        self.0.scan(self.0.search(&first)..).map_while(move |item| {
+            take_id(&mut item.strip_prefix(&first[..first.len() - size_of::<Id>()])?)
         })
     }
 
     /// Assigns an entry to a consumer, in place of any former one.
     pub(crate) fn give(&mut self, group: &[u8], id: Id, pending: &Pending) {
-        let former = self.pending(group, id).map(|former| former.consumer);
-        if former.as_ref() != Some(&pending.consumer) {
-            if let Some(former) = former {
-                self.unset(&key(OWNED, &[group, &former], Some(id)));
+        self.give_after(group, id, &pending.consumer, |_| Some((pending.given, pending.times)));
+    }
+
+    /// Like `give`. `next` turns the former number of deliveries into the time and the new number, or declines.
+    pub(crate) fn give_after(
+        &mut self,
+        group: &[u8],
+        id: Id,
+        consumer: &[u8],
+        next: impl FnOnce(Option<u64>) -> Option<(u64, u64)>,
+    ) {
+        let former = self.pending(group, id);
+        let Some((given, times)) = next(former.as_ref().map(|it| it.times)) else { return };
+        if former.as_ref().is_none_or(|former| former.consumer != consumer) {
+            match former {
+                Some(former) => _ = self.unset(&key(OWNED, &[group, &former.consumer], Some(id))),
+                None => self.remark(PENDING, group, [None, Some(id)]),
             }
-            self.set(&key(OWNED, &[group, &pending.consumer], Some(id)), &[]);
+            self.set(&key(OWNED, &[group, consumer], Some(id)), &[]);
         }
-        let (given, times) = (pending.given.to_be_bytes(), pending.times.to_be_bytes());
-        self.set(&key(PENDING, &[group], Some(id)), &[&given, &times, &pending.consumer]);
+        let (given, times) = (given.to_be_bytes(), times.to_be_bytes());
+        self.set(&key(PENDING, &[group], Some(id)), &[&given, &times, consumer]);
     }
 
     /// Removes an entry from the pending list. Returns whether it was pending.
     pub(crate) fn settle(&mut self, group: &[u8], id: Id) -> bool {
         let Some(Pending { consumer, .. }) = self.pending(group, id) else { return false };
+        self.remark(PENDING, group, [Some(id), None]);
         self.unset(&key(OWNED, &[group, &consumer], Some(id)));
         self.unset(&key(PENDING, &[group], Some(id)))
     }

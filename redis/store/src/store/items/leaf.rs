@@ -1,6 +1,6 @@
 //! A leaf of the item tree: adjacent items packed into one buffer.
 
-use std::{cmp::Ordering, mem, ops::Range};
+use std::{cmp::Ordering, iter::zip, mem, ops::Range};
 
 use smallvec::SmallVec;
 
@@ -53,9 +53,15 @@ pub(super) fn prefix(item: &[u8]) -> u64 {
     if let Some(first) = item.first_chunk() {
         return u64::from_be_bytes(*first);
     }
-    let (mut first, length) = ([0; 8], item.len());
-    first[..length].copy_from_slice(item);
-    u64::from_be_bytes(first)
+    zip(item, (0..8).rev()).fold(0, |all, (byte, at)| all | u64::from(*byte) << (8 * at))
+}
+
+/// Compares two items. Most are so short that calling the system's function would take longer.
+#[inline]
+pub(super) fn compare(one: &[u8], other: &[u8]) -> Ordering {
+    let words = zip(one.as_chunks::<8>().0, other.as_chunks::<8>().0);
+    let alike = 8 * words.take_while(|(one, other)| one == other).count();
+    (prefix(&one[alike..]), one.len()).cmp(&(prefix(&other[alike..]), other.len()))
 }
 
 /// Returns how many of `len` sorted items precede the target. `is_before` breaks ties between equal
@@ -74,12 +80,15 @@ pub(super) fn search(
     while high - low > NEAR {
         (low, high) = divide((low, high));
     }
-    let (mut before, mut alike) = (0, 0);
-    for prefix in (low..high).map(prefix) {
-        before += usize::from(prefix < wanted);
-        alike += usize::from(prefix == wanted);
+    // The items of a stream mostly begin alike.
+    if low < high && prefix((low + high) / 2) != wanted {
+        let (mut before, mut alike) = (0, 0);
+        for prefix in (low..high).map(prefix) {
+            before += usize::from(prefix < wanted);
+            alike += usize::from(prefix == wanted);
+        }
+        (low, high) = (low + before, low + before + alike);
     }
-    (low, high) = (low + before, low + before + alike);
     while low < high {
         (low, high) = divide((low, high));
     }
@@ -120,7 +129,8 @@ impl Leaf {
 
     /// Returns the number of items less than `bytes`. The items must be sorted.
     pub(super) fn search(&self, bytes: &[u8]) -> usize {
-        search(self.len(), prefix(bytes), |at| prefix(self.get(at)), |at| self.get(at) < bytes)
+        let is_before = |at| compare(self.get(at), bytes).is_lt();
+        search(self.len(), prefix(bytes), |at| prefix(self.get(at)), is_before)
     }
 
     /// Returns the index for `key`, or its insertion point as `Err`.

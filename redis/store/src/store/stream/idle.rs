@@ -8,6 +8,8 @@
 //! ```
 //! A group gets this index once it has many pending entries, or uses XNACK or CLAIM. It is maintained while it is not empty.
 
+use smallvec::SmallVec;
+
 use super::{
     Id, Pending, Stream,
     notes::{Name, Topic},
@@ -47,18 +49,20 @@ fn index(group: &[u8]) -> Name {
 }
 
 impl Stream {
-    /// The index may be outdated after a stay in a group of a lower feature level, so each note is checked.
-    fn indexed<'a>(&'a self, group: &'a [u8]) -> impl Iterator<Item = Option<(Id, Pending)>> {
-        self.notes(&index(group)).map(move |(name, id)| {
-            let pending = self.pending(group, id)?;
-            name.ends_with(&pending.rank()).then_some((id, pending))
-        })
+    /// The index, if it is complete. It may be outdated after a stay in a group of a lower feature level, so each note is checked.
+    fn indexed<'a>(&'a self, group: &'a [u8]) -> Option<impl Iterator<Item = (Id, Pending)>> {
+        let places = self.note_places(&index(group));
+        let is_whole = places.len() == self.pending_count(group, None);
+        let mut all = self.notes_at(places).map(move |(name, id)| {
+            self.pending(group, id).filter(|it| name.ends_with(&it.rank())).map(|it| (id, it))
+        });
+        let first = is_whole.then(|| all.next()).filter(|first| *first != Some(None))?;
+        Some(first.into_iter().chain(all).flatten())
     }
 
     /// Whether the group's index has all its pending entries.
     pub(crate) fn is_indexed(&self, group: &[u8]) -> bool {
-        self.note_places(&index(group)).len() == self.pending_count(group, None)
-            && self.indexed(group).next().is_none_or(|first| first.is_some())
+        self.indexed(group).is_some()
     }
 
     /// Builds the group's index, unless it is complete.
@@ -91,16 +95,17 @@ impl Stream {
         if self.note_places(&index(group)).is_empty() {
             return change(self);
         }
-        let each = |stream: &mut Stream, update: fn(&mut Stream, &Name, Id)| {
-            for id in ids {
-                if let Some(pending) = stream.pending(group, *id) {
-                    update(stream, &index(group).and(&pending.rank()), *id);
-                }
-            }
-        };
-        each(self, Stream::remove_note);
+        let rank = |stream: &Stream, id: &Id| Some(stream.pending(group, *id)?.rank());
+        let before: SmallVec<[_; 4]> = ids.iter().map(|id| rank(self, id)).collect();
         let answer = change(self);
-        each(self, Stream::add_note);
+        for (id, before) in ids.iter().zip(before) {
+            let after = rank(self, id);
+            if let Some(before) = before.filter(|before| Some(before) != after.as_ref()) {
+                self.remove_note(&index(group).and(&before), *id);
+            }
+            // An older version may have left the note out.
+            after.into_iter().for_each(|after| self.add_note(&index(group).and(&after), *id));
+        }
         answer
     }
 
@@ -109,8 +114,8 @@ impl Stream {
         &'a self,
         group: &'a [u8],
     ) -> Box<dyn Iterator<Item = (Id, Pending)> + 'a> {
-        if self.is_indexed(group) {
-            return Box::new(self.indexed(group).flatten());
+        if let Some(all) = self.indexed(group) {
+            return Box::new(all);
         }
         let mut all: Vec<(Id, Pending)> = self.pending_from(group, Id::MIN).collect();
         all.sort_by_key(|(_, pending)| pending.rank());

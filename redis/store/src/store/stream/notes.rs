@@ -5,9 +5,12 @@
 
 use std::ops::Range;
 
-use super::{Id, OWNED, Stream, key, take_id, take_name};
+use super::{Id, Key, OWNED, Stream, key, take_id, take_name};
 
 const GROUP: &[u8] = b"\xff\xffnotes";
+
+/// The name of a note without its topic, and its id.
+pub(super) type Note = (Vec<u8>, Id);
 
 /// The first byte of a note's name.
 #[derive(Clone, Copy)]
@@ -57,28 +60,33 @@ pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(text)
 }
 
+fn read(item: &[u8]) -> Option<Note> {
+    // The tag, the group with its terminator, and the topic come first.
+    let mut rest = item.get(1 + GROUP.len() + 2 + 1..)?;
+    Some((take_name(&mut rest)?, take_id(&mut rest)?))
+}
+
 impl Stream {
     /// The places of the notes whose names begin with `start`.
     pub(super) fn note_places(&self, start: &Name) -> Range<usize> {
         self.row(start.beginning())
     }
 
-    /// The notes at these places. Each has its name without the topic.
-    pub(super) fn notes_at(
-        &self,
-        places: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Id)> {
-        self.0.scan(places).filter_map(|item| {
-            let mut rest = &item[1..];
-            take_name(&mut rest)?;
-            Some((take_name(&mut rest)?.get(1..)?.to_vec(), take_id(&mut rest)?))
-        })
+    pub(super) fn notes_at(&self, places: Range<usize>) -> impl DoubleEndedIterator<Item = Note> {
+        self.0.scan(places).filter_map(|item| read(&item))
     }
 
-    pub(super) fn notes<'a>(
-        &'a self,
-        start: &Name,
-    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Id)> + use<'a> {
+    /// The only note whose name begins with `start`.
+    pub(super) fn only_note(&self, start: &Name) -> Option<Note> {
+        self.0.look_up(Key::Beginning(&start.beginning()), read)?
+    }
+
+    /// Adds a note in place of the only one whose name begins with `start`.
+    pub(super) fn set_only_note(&mut self, start: &Name, name: &Name, id: Id) {
+        self.0.put(Key::Beginning(&start.beginning()), &[&key(OWNED, &[GROUP, &name.0], Some(id))]);
+    }
+
+    pub(super) fn notes(&self, start: &Name) -> impl DoubleEndedIterator<Item = Note> + use<'_> {
         self.notes_at(self.note_places(start))
     }
 

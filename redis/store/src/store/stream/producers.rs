@@ -9,7 +9,7 @@
 
 use super::{
     Id, Stream,
-    notes::{Name, Topic, take_text},
+    notes::{Name, Note, Topic, take_text},
 };
 
 /// How long a stream remembers messages, and what it has counted.
@@ -28,6 +28,11 @@ impl Idempotence {
         Idempotence { seconds: 100, messages_max: 100, added: 0, duplicates: 0 };
     pub(crate) const SECONDS_MAX: u64 = 86_400;
     pub(crate) const MESSAGES_MAX: u64 = 10_000;
+
+    /// The first id that is still remembered at `now`.
+    fn horizon(self, now: u64) -> Id {
+        Id::new(now.saturating_add(1).saturating_sub(self.seconds.saturating_mul(1000)), 0)
+    }
 }
 
 /// A remembered message.
@@ -59,13 +64,13 @@ impl Message {
         ]
     }
 
-    fn of_producer_note((name, id): (Vec<u8>, Id)) -> Option<Message> {
+    fn of_producer_note((name, id): Note) -> Option<Message> {
         let mut rest = &name[..];
         let producer = take_text(&mut rest)?.to_vec();
         Some(Message { producer, name: rest.get(16..)?.to_vec(), id })
     }
 
-    fn of_age_note((name, id): (Vec<u8>, Id)) -> Option<Message> {
+    fn of_age_note((name, id): Note) -> Option<Message> {
         let mut rest = name.get(16..)?;
         Some(Message { producer: take_text(&mut rest)?.to_vec(), name: rest.to_vec(), id })
     }
@@ -73,46 +78,40 @@ impl Message {
 
 impl Stream {
     pub(crate) fn idempotence(&self) -> Idempotence {
-        let read = |(name, counts): (Vec<u8>, Id)| {
+        let read = |(name, counts): Note| {
             let settings = Id(u128::from_be_bytes(name.try_into().ok()?));
             let (seconds, messages_max) = (settings.ms(), settings.number());
             let (added, duplicates) = (counts.ms(), counts.number());
             Some(Idempotence { seconds, messages_max, added, duplicates })
         };
-        self.notes(&Name::of(Topic::Settings)).next().and_then(read).unwrap_or(Idempotence::DEFAULT)
+        self.only_note(&Name::of(Topic::Settings)).and_then(read).unwrap_or(Idempotence::DEFAULT)
     }
 
     pub(crate) fn set_idempotence(&mut self, new: Idempotence) {
-        let name = Name::of(Topic::Settings);
-        self.clear_notes(&name);
-        if new != Idempotence::DEFAULT {
-            let name = name.and(&new.seconds.to_be_bytes()).and(&new.messages_max.to_be_bytes());
-            self.add_note(&name, Id::new(new.added, new.duplicates));
+        let start = Name::of(Topic::Settings);
+        if new == Idempotence::DEFAULT {
+            return self.clear_notes(&start);
         }
-    }
-
-    /// The first id that is still remembered at `now`.
-    fn horizon(&self, now: u64) -> Id {
-        let kept_ms = self.idempotence().seconds.saturating_mul(1000);
-        Id::new(now.saturating_add(1).saturating_sub(kept_ms), 0)
+        let name = start.clone().and(&Id::new(new.seconds, new.messages_max).0.to_be_bytes());
+        self.set_only_note(&start, &name, Id::new(new.added, new.duplicates));
     }
 
     /// The id under which a message was added, if it is still remembered.
     pub(crate) fn id_of_message(&self, producer: &[u8], name: &[u8], now: u64) -> Option<Id> {
-        let (_, id) = self.notes(&by_message(producer, name)).next()?;
-        (id >= self.horizon(now)).then_some(id)
+        let (_, id) = self.only_note(&by_message(producer, name))?;
+        (id >= self.idempotence().horizon(now)).then_some(id)
     }
 
     /// Remembers a message, and forgets those that have become too old or too many.
     pub(crate) fn remember(&mut self, message: &Message, now: u64) {
         let Message { producer, name, id } = message;
-        let former = self.notes(&by_message(producer, name)).next().map(|(_, id)| id);
+        let former = self.only_note(&by_message(producer, name)).map(|(_, id)| id);
         let is_stored = former == Some(*id);
         if let Some(id) = former.filter(|_| !is_stored) {
             self.forget(&Message { id, ..message.clone() });
         }
-        let (horizon, settings) = (self.horizon(now), self.idempotence());
-        let is_other = |other: &Message| other != message;
+        let settings = self.idempotence();
+        let (horizon, is_other) = (settings.horizon(now), |other: &Message| other != message);
         let old = self.notes(&Name::of(Topic::ByAge)).take_while(|(_, id)| *id < horizon);
         let old = old.filter_map(Message::of_age_note).filter(is_other).take(EXPIRED_PER_MESSAGE);
         Vec::from_iter(old).iter().for_each(|message| self.forget(message));
@@ -144,7 +143,7 @@ impl Stream {
 
     /// The numbers of producers and of messages that are remembered at `now`.
     pub(crate) fn count_messages(&self, now: u64) -> (usize, usize) {
-        let horizon = self.horizon(now).0.to_be_bytes();
+        let horizon = self.idempotence().horizon(now).0.to_be_bytes();
         let (mut left, mut counts) = (self.note_places(&Name::of(Topic::ByProducer)), (0, 0));
         while let Some(first) = self.notes_at(left.clone()).find_map(Message::of_producer_note) {
             let own = by_producer(&first.producer);
