@@ -2,7 +2,8 @@
 # A cluster of three goes from a released version to this one, node after node, under 32 clients, and back
 # again before the feature level is raised: is what the clients saw linearizable, and how long did writes stop?
 #
-#   benches/upgrade.sh              from 78ae6e7, both engines, about a minute each once both versions are built
+#   benches/upgrade.sh              from ea86677, both engines, about a minute each once both versions are built
+#   SHARDED=1 benches/upgrade.sh    with three groups, and also pipelines of transactions and scripts that span them
 #
 # The steps, each of which stops one node (SIGTERM) and starts it in the other version:
 #   1. n3 and n2 to the new version, then back;
@@ -14,12 +15,13 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-from=${FROM:-78ae6e7}
+from=${FROM:-ea86677}
 # The highest feature level of that version.
 case $from in
   01e41cb) former_level=0 ;;
   008dd5c) former_level=1 ;;
-  *) former_level=4 ;;
+  78ae6e7) former_level=4 ;;
+  *) former_level=5 ;;
 esac
 systems=${SYSTEMS:-paxos raft}
 clients=${CLIENTS:-32}
@@ -80,8 +82,13 @@ hold="feature_level_max = $former_level"
 echo "| system | what clients saw | longest pause of writes, ms | feature level after |"
 echo "|---|---|--:|--:|"
 for engine in $systems; do
-  quorate=$old start_quorate "$engine"
-  $new bench --json --node "${quorate_nodes[$engine]}" --workload mixed --clients "$clients" --keys 2000 \
+  quorate=$old start_quorate "$engine" ${SHARDED:+--groups 3}
+  if [ -n "${SHARDED:-}" ]; then
+    python3 -B benches/transfers.py "${quorate_nodes[$engine]}" --seconds "${SECONDS_EACH:-40}" >"$work/$engine.transfers" &
+    teller=$!
+    pids+=($!)
+  fi
+  $new bench --json --node "${quorate_nodes[$engine]}" --workload mixed --clients "$clients" --keys 2000 ${SHARDED:+--pipeline 8} \
     --seconds "${SECONDS_EACH:-40}" --history "$work/$engine.jsonl" >"$work/$engine.json" 2>"$work/$engine.err" &
   loader=$!
   sleep 2
@@ -99,6 +106,10 @@ for engine in $systems; do
   done
   wait $loader || die "the load has failed: $(cat "$work/$engine.err")"
   verdict=$($new check "$work/$engine.jsonl" | head -1) || die "$verdict"
+  if [ -n "${SHARDED:-}" ]; then
+    wait "$teller" || die "the transfers have failed"
+    verdict+="; transfers: $(cat "$work/$engine.transfers")"
+  fi
   printf '| %s | %s | %.0f | %s |\n' "$engine" "$verdict" \
     "$(field longest_write_pause_ms <"$work/$engine.json")" "$(level "$engine" 1)"
   stop_quorate "$engine"

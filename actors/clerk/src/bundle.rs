@@ -3,7 +3,10 @@
 //! Redis may also run a pipeline without another client's command in between, so programs expect it. A bundle of
 //! several groups takes a few rounds, where its operations would take one round for each change of group.
 
-use quorate_kvserver::{Op, RedisCall, Reply, internal::runs_in_parts};
+use quorate_kvserver::{
+    Op, RedisCall, Reply,
+    internal::{may_have_long_reply, runs_in_parts},
+};
 
 use crate::{
     limits::{BUNDLE_BYTES_MAX, BUNDLE_KEYS_MAX},
@@ -18,6 +21,10 @@ const SCRIPT_KEYS: usize = 16;
 fn is_small_script(call: &RedisCall) -> bool {
     matches!(call.command().map_or("", |command| command.name), "eval" | "evalsha" | "fcall")
         && call.keys().count() == 1
+}
+
+fn may_unblock(call: &RedisCall) -> bool {
+    !call.is_read && !matches!(call.command().map_or("", |it| it.group), "string" | "hash" | "set")
 }
 
 /// The commands of a bundle, or those that an operation would add to one.
@@ -58,9 +65,28 @@ pub(crate) fn fitting<'a, U: 'a>(
             && bytes <= BUNDLE_BYTES_MAX
             && (runs_in_parts(call) || takes_scripts && is_small_script(call))
     };
-    submissions
-        .take_while(|one| one.header.may_bundle && commands(&one.op).iter().all(&mut fits))
-        .count()
+    // Blocked clients are served between a bundle's commands, which must not happen within a transaction.
+    let is_whole = |ops: &[Op]| !ops.iter().rev().skip(1).filter_map(Op::call).any(may_unblock);
+    let commands = submissions.take_while(|one| one.header.may_bundle).map(|one| commands(&one.op));
+    commands.take_while(|ops| is_whole(ops) && ops.iter().all(&mut fits)).count()
+}
+
+/// How many of the first submissions are writes with short replies that fit into one bundle, if there is only one shard.
+pub(crate) fn bulk<'a, U: 'a>(submissions: impl Iterator<Item = &'a Submission<U>>) -> usize {
+    let (mut bytes, mut may_lower_limit) = (0, false);
+    let mut fits = |op: &Op| {
+        let Op::Redis(call) = op else { return false };
+        let Some(command) = call.command() else { return false };
+        let is_setting = command.keys.first == 0 && call.changes_shared_state();
+        (bytes, may_lower_limit) = (bytes + call.weight(), may_lower_limit || is_setting);
+        // The memory limit is checked before the first command.
+        let grows_little = !may_lower_limit && (runs_in_parts(call) || command.name == "msetnx");
+        bytes <= BUNDLE_BYTES_MAX
+            && (command.keys.first > 0 && !command.may_wait || is_setting && call.slots.is_empty())
+            && !may_have_long_reply(op)
+            && (grows_little || !call.may_grow())
+    };
+    submissions.take_while(|one| one.header.may_bundle && fits(&one.op)).count()
 }
 
 /// Whether a bundle had no effect, for a reason that may concern only some of its members.

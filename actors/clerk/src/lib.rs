@@ -33,15 +33,19 @@
 //!     operations. Held by `blocking_reads_do_not_affect_the_server_or_quota_of_other_operations`.
 //! CLERK-9. A read is repeated if it may have overtaken an earlier read of its stream. This relies on links that keep
 //!     the order of one server's answers. The answer to a long read of cold values says that it is out of that order.
-//!     Held by `stream_takes_effect_once_and_in_order_in_every_run`.
+//!     Held by `stream_takes_effect_once_and_in_order_in_every_run` and
+//!     `pipeline_sees_no_older_state_after_a_read_that_waited_for_the_disk`.
 //! CLERK-10. A read of several groups learns the size of large values before it gets them. So it is refused before they
-//!     exceed a reply together. Held by `only_large_values_for_a_read_of_several_groups_get_a_size_notice`.
+//!     exceed a reply together. Held by `only_large_values_for_a_read_of_several_groups_get_a_size_notice` and
+//!     `read_of_several_groups_fetches_no_values_that_exceed_a_reply_together`.
 //! CLERK-11. Deadlines and retries measure the lack of progress. They count from the last answer to an earlier
 //!     operation, and leave out the time in which a node was busy with commands. Held by
 //!     `write_gets_a_fresh_deadline_when_its_predecessor_completes`.
 //! CLERK-12. An operation that a server has put off is repeated once the node's clients have read their replies. A new
 //!     write waits for such a write if it may have a long reply too, or before their session could forget the older
-//!     one. Held by `write_that_was_put_off_is_repeated_before_its_session_forgets_it`.
+//!     one. Held by `write_that_was_put_off_is_repeated_before_its_session_forgets_it`,
+//!     `operation_that_was_put_off_waits_for_readers_beyond_its_deadline_and_holds_up_no_other` and
+//!     `scripts_wait_for_older_operations_while_the_replicas_keep_long_replies`.
 //!
 //! # Finding the group
 //! In a sharded store the clerk sends each operation to its shard's group, by the newest configuration that it knows.

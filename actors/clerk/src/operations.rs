@@ -208,7 +208,9 @@ impl<U: Clone + PartialEq> Operations<U> {
                     .for_each(|slot| count(slot.number())),
                 false => count(slot),
             }
-            shard
+            let Submission { op, header } = &submission;
+            let rides = header.is_alone && header.may_bundle && self.is_sequencing();
+            shard.filter(|_| !rides || !spanning::may_ride(op, &self.families))
         };
         if only.is_none() || submission.header.may_bundle {
             spanning::name_commands(&mut submission.op);
@@ -229,6 +231,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             None => Some(submission),
         };
         let Some(Submission { op, header }) = rest else { return };
+        let anchor = anchor.filter(|_| header.since >= self.spanning.lacks_sequencer_until);
         let next = self.spanning.begin((op, header.may_bundle), anchor, (routes, shards));
         self.follow(next, header, None);
     }
@@ -581,7 +584,9 @@ impl<U: Clone + PartialEq> Operations<U> {
             return self.on_glance(first, (serial - first) as usize, outcome, routes);
         }
         let server = server.filter(|_| self.spanning.is_whole(first));
-        if let Some(next) = self.spanning.take(first, (serial - first) as usize, outcome) {
+        if let Some(next) =
+            self.spanning.take((first, (serial - first) as usize, header.since), outcome, routes)
+        {
             self.follow(next, header, server);
         }
     }

@@ -1,9 +1,10 @@
 //! Multi-shard operations. Each goes either whole to one group, or in parts to its shards.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
-    Form, HashSlot, KvError, Op, RedisCall, Reply, Store, Watched, internal::are_divisible,
+    Form, HASH_SLOT_COUNT, HashSlot, KvError, Op, RedisCall, Reply, Store, Watched,
+    internal::{Division, are_divisible, divide},
 };
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
@@ -15,6 +16,12 @@ use crate::{
     messages::{Outcome, Refusal},
     routes::Routes,
 };
+
+/// How long a clerk does without the sequencer, once a group has lacked its feature level.
+const SEQUENCER_PAUSE: Duration = Duration::from_secs(1);
+
+/// This many writes on one group go to the sequencer after the batches have ended.
+const RIDERS_MAX: usize = 16;
 
 /// Whether the groups lend keys to each other, judging by their last answer to a multi-shard
 /// operation.
@@ -30,9 +37,8 @@ enum Support {
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
-    /// The only part is the operation as a transaction with an anchor, which leads it to the sequencer.
-    /// The flag tells whether its keys are in several groups.
-    Sequenced(bool),
+    /// The only part has the operation's shares, for the sequencer. The flag tells whether its keys are in several groups.
+    Sequenced(bool, Division),
     Gather(Box<Gather>),
     Compare(Comparison),
 }
@@ -64,6 +70,10 @@ pub(crate) struct Spanning {
     support: Support,
     /// How many of them are at a sequencer, and have keys in several groups.
     sequenced: usize,
+    /// How many further writes on one group join the batches. Those of a batch end together, so `sequenced` is often 0.
+    riders: usize,
+    /// Earlier operations get no anchor, because a group has not known their shares.
+    pub(crate) lacks_sequencer_until: Duration,
     /// An empty store that executes reads on copies.
     scratch: Option<Box<Store>>,
 }
@@ -83,6 +93,14 @@ pub(crate) fn only_shard(op: &Op, families: &Families, shards: u16) -> (u16, Opt
     let first = slots.next().unwrap_or_default();
     let shard = ShardId::of_slot(first, shards);
     (first, slots.all(|slot| ShardId::of_slot(slot, shards) == shard).then_some(shard))
+}
+
+/// Whether a write would join batches that are under way. Keys with a common hash tag or family stay with their group.
+pub(crate) fn may_ride(op: &Op, families: &Families) -> bool {
+    !op.is_read()
+        && op.key().is_none()
+        && only_shard(op, families, HASH_SLOT_COUNT).1.is_none()
+        && are_divisible(bundle::commands(op))
 }
 
 /// The shard whose group executes an operation.
@@ -106,31 +124,28 @@ pub(crate) fn name_commands(op: &mut Op) {
 }
 
 /// Sends an operation to the sequencer if it can, or else to the group of its first key.
-pub(crate) fn whole(op: Op, shards: u16, anchor: Option<Anchor>) -> Next {
+pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Anchor>) -> Next {
     let (method, part) = match anchor.filter(|_| are_divisible(bundle::commands(&op))) {
         Some((anchor, spans)) => {
-            let ops = match &op {
-                Op::Atomic { ops, .. } => ops.clone(),
-                command => vec![command.clone()],
-            };
-            let mut part = Op::Atomic { conditions: vec![anchor], ops };
-            name_commands(&mut part);
-            (Method::Sequenced(spans), part)
+            let group = |slot| routes.group(ShardId::of_slot(slot, shards)).unwrap_or_default();
+            let (part, division) = divide((&op, anchor), &routes.families, group);
+            (Method::Sequenced(spans, division), part)
         }
         None => (Method::Whole, op.clone()),
     };
     Next::Send(Round { op, shards, method, anchor: None }.into(), vec![part])
 }
 
-/// Converts the outcome of the transaction that [`whole`] has made for the sequencer.
-fn unwrapped(op: &Op, outcome: Outcome) -> Outcome {
-    match outcome {
-        Outcome::Done(Reply::Each(mut only)) if op.call().is_some() && only.len() == 1 => {
-            Outcome::Done(only.remove(0))
-        }
+/// Converts the outcome of an operation's shares. Returns `None` if the groups have no sequencer.
+fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
+    Some(match outcome {
+        Outcome::Done(Reply::Each(replies)) => Outcome::Done(match division.join(replies)? {
+            mut only if op.call().is_some() => only.pop()?,
+            replies => Reply::Each(replies),
+        }),
         Outcome::Unknown if op.is_read() => Outcome::Refused(Refusal::NoQuorum),
         outcome => outcome,
-    }
+    })
 }
 
 fn in_parts(op: Op, shards: u16) -> Next {
@@ -160,7 +175,11 @@ impl Spanning {
     ) -> Next {
         if op.call().is_some_and(|call| !call.slots.is_empty()) {
             let is_atomic = op.changes_all_keys() || op.changes_shared_state();
-            return if is_atomic { whole(op, shards, None) } else { in_parts(op, shards) };
+            return if is_atomic {
+                whole(op, (routes, shards), None)
+            } else {
+                in_parts(op, shards)
+            };
         }
         let mut groups = shards_of(&op, &routes.families, shards).map(|shard| routes.owner(shard));
         let first = groups.next().flatten();
@@ -173,18 +192,27 @@ impl Spanning {
             let comparison = Comparison::new(&op, routes, shards);
             return fetch(op, shards, comparison, anchor);
         }
-        whole(op, shards, anchor)
+        whole(op, (routes, shards), anchor)
     }
 
     /// Waits for the parts of a round, which have consecutive serials from `first`.
     pub(crate) fn insert(&mut self, first: u64, round: Box<Round>) {
-        self.sequenced += usize::from(matches!(round.method, Method::Sequenced(true)));
+        match round.method {
+            Method::Sequenced(true, _) if self.sequenced > 0 => {
+                (self.sequenced, self.riders) = (self.sequenced + 1, RIDERS_MAX);
+            }
+            Method::Sequenced(true, _) => self.sequenced = 1,
+            Method::Sequenced(false, _) if self.sequenced < 2 => {
+                self.riders = self.riders.saturating_sub(1);
+            }
+            _ => {}
+        }
         self.rounds.insert(first, round);
     }
 
-    /// Whether batches are under way. A write on several shards of one group then costs less in a batch than by itself.
+    /// Whether batches are under way. A write on several hash slots of one group then costs less in a batch than by itself.
     pub(crate) fn is_sequencing(&self) -> bool {
-        self.sequenced > 1
+        self.riders > 0
     }
 
     /// Whether the groups are expected to refuse multi-shard operations, so that a retry is
@@ -223,12 +251,23 @@ impl Spanning {
         }
     }
 
-    /// Records the outcome of a part. Returns the next step once its round is complete.
-    pub(crate) fn take(&mut self, first: u64, part: usize, outcome: Outcome) -> Option<Next> {
+    /// Records the outcome of a part, of an operation that began at `since`. Returns the next step once its round is complete.
+    pub(crate) fn take(
+        &mut self,
+        (first, part, since): (u64, usize, Duration),
+        outcome: Outcome,
+        routes: &Routes,
+    ) -> Option<Next> {
         let round = self.rounds.get_mut(&first)?;
         let step = match &mut round.method {
             Method::Whole => Step::Finish(outcome),
-            Method::Sequenced(_) => Step::Finish(unwrapped(&round.op, outcome)),
+            Method::Sequenced(_, division) => {
+                let outcome = joined(&round.op, division, outcome);
+                if outcome.is_none() {
+                    self.lacks_sequencer_until = since + SEQUENCER_PAUSE;
+                }
+                outcome.map_or(Step::Borrow, Step::Finish)
+            }
             Method::Gather(gather) => match gather.take(part, outcome)? {
                 _ if gather.has_mixed_epochs() => Step::Check,
                 outcome => Step::Finish(outcome),
@@ -238,7 +277,7 @@ impl Spanning {
             }
         };
         let Round { op, shards, method, anchor } = *self.rounds.remove(&first)?;
-        self.sequenced -= usize::from(matches!(method, Method::Sequenced(true)));
+        self.sequenced -= usize::from(matches!(method, Method::Sequenced(true, _)));
         Some(match (step, method) {
             (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
                 if gather::is_divisible(&op) =>
@@ -254,7 +293,7 @@ impl Spanning {
                     (&outcome, method),
                     (
                         Outcome::Done(Reply::Redis(_) | Reply::Each(_)),
-                        Method::Whole | Method::Sequenced(_)
+                        Method::Whole | Method::Sequenced(..)
                     )
                 ) {
                     self.support = Support::Present;
@@ -263,7 +302,7 @@ impl Spanning {
             }
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison, anchor),
             (Step::Check, Method::Gather(_)) => in_parts(op, shards),
-            (Step::Check | Step::Borrow, _) => whole(op, shards, anchor),
+            (Step::Check | Step::Borrow, _) => whole(op, (routes, shards), anchor),
         })
     }
 }

@@ -25,6 +25,8 @@ use crate::{
 const WAVES_MIN: usize = 4;
 /// The length from which a store of one shard bundles a pipeline, to save each operation's overhead.
 const PIPELINE_MIN: usize = 4;
+/// With this many writes under way, a stream gains more by bundles than it loses by waiting for them.
+const BULK_MIN: usize = 256;
 
 /// What decides whether and how an operation starts.
 pub(crate) struct Conditions<'a> {
@@ -49,7 +51,8 @@ enum Flight<U> {
 struct Queue<U> {
     waiting: VecDeque<Submission<U>>,
     flight: Flight<U>,
-    has_started: bool,
+    /// The length of the last bundle, or 0 after a wave. It is `None` before either.
+    last_length: Option<usize>,
     /// When a server last answered. Deadlines count from here, so a long pipeline does not time out.
     served_at: Duration,
     /// The maximum number of operations in a wave.
@@ -171,7 +174,7 @@ impl<U: Clone + PartialEq> Queue<U> {
         Box::new(Queue {
             waiting: VecDeque::with_capacity(1),
             flight: Flight::Idle,
-            has_started: false,
+            last_length: None,
             served_at: Duration::ZERO,
             window: usize::MAX,
         })
@@ -188,12 +191,17 @@ impl<U: Clone + PartialEq> Queue<U> {
     fn plan_bundle(&self, conditions: &Conditions<'_>, takes_scripts: bool) -> Option<usize> {
         let waiting = &self.waiting;
         if conditions.routes.shards()? == 1 {
-            // Later operations wait for a bundle, so a stream that keeps sending gets none.
-            let is_worthwhile = !self.has_started
+            // Later operations wait for a bundle, so a stream that keeps sending a few gets none.
+            let is_pipeline = self.last_length.is_none()
                 && waiting.len() >= PIPELINE_MIN
                 && !waiting.iter().all(|one| one.op.is_read())
                 && bundle::fitting(waiting.iter(), true) == waiting.len();
-            return is_worthwhile.then_some(waiting.len());
+            let under_way = waiting.len() + self.last_length.unwrap_or(0);
+            if is_pipeline || under_way < BULK_MIN {
+                return is_pipeline.then_some(waiting.len());
+            }
+            let length = bundle::bulk(waiting.iter());
+            return (length >= BULK_MIN.min(waiting.len()).max(1)).then_some(length);
         }
         waiting.get(1)?;
         let length = bundle::fitting(waiting.iter(), takes_scripts);
@@ -212,7 +220,7 @@ impl<U: Clone + PartialEq> Queue<U> {
             conditions.routes.shards() != Some(1) && op.calls().any(|it| it.is_script());
         *script_bundles += usize::from(has_scripts);
         (header.since, header.is_alone) = (header.since.max(self.served_at), true);
-        (self.flight, self.has_started) = (Flight::Bundle(members, has_scripts), true);
+        (self.flight, self.last_length) = (Flight::Bundle(members, has_scripts), Some(length));
         Some(Submission { op, header })
     }
 
@@ -220,7 +228,7 @@ impl<U: Clone + PartialEq> Queue<U> {
     fn start_next(&mut self, conditions: &Conditions<'_>) -> Option<Submission<U>> {
         let target = Target::of(&self.waiting.front()?.op, conditions);
         if let Flight::Idle = self.flight {
-            (self.flight, self.has_started) = (Flight::Wave(Wave::new()), true);
+            (self.flight, self.last_length) = (Flight::Wave(Wave::new()), Some(0));
         }
         let Flight::Wave(wave) = &mut self.flight else { return None };
         let position = wave.admit(target, self.window)?;

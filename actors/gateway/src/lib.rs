@@ -13,27 +13,32 @@
 //!
 //! # Invariants
 //! GATEWAY-1. Replies are sent in request order, one per request unless it is suppressed. Held by
-//!     `answers_keep_the_order_of_their_requests`.
+//!     `answers_keep_the_order_of_their_requests` and `client_reply_off_and_skip_suppress_replies`.
 //! GATEWAY-2. A connection's commands keep their order, unless it has sent `QUORATE.ORDER OFF`. While it has a write in
 //!     flight, its read follows the write through the log or is held back. A write is held back while a read is in
 //!     flight outside the log. A message is published after all earlier requests have their outcomes. Operations are
-//!     submitted in request order. Held by `pipelined_commands_get_the_same_replies_as_sequential_ones`.
+//!     submitted in request order. Held by `pipelined_commands_get_the_same_replies_as_sequential_ones` and
+//!     `publish_waits_for_the_preceding_write`.
 //! GATEWAY-3. An error that makes client libraries retry (TRYAGAIN, CLUSTERDOWN, LOADING) is returned only when the
 //!     command was certainly not executed. Held by `each_clerk_outcome_maps_to_its_reply`.
 //! GATEWAY-4. A connection's memory is bounded: one incomplete request, [`OUTSTANDING_MAX`] operations, and about
 //!     [`OUTPUT_BYTES_MAX`] bytes of unread replies. A client that only writes may leave more unread, as long as the
 //!     total of all clients is below 1 GiB. Requests that return values are also limited by the size of the latest such
 //!     replies. These limits follow the node's memory. Held by
-//!     `output_buffer_stays_bounded_for_a_client_that_only_sends`.
+//!     `output_buffer_stays_bounded_for_a_client_that_only_sends`, `connection_at_its_in_flight_limit_stops_reading`,
+//!     `connection_stops_reading_when_its_output_buffer_is_full` and
+//!     `pipeline_limits_in_flight_requests_with_long_replies`.
 //! GATEWAY-5. Bad input affects only its own connection. Held by `node_survives_garbage_on_every_port`.
 //! GATEWAY-6. The map names a node for each of the 16384 hash slots, whichever nodes are known, alive or members. No
-//!     client is redirected to the node that it asked, or to a guessed leader. Held by
+//!     client is redirected to the node that it asked, or to a guessed leader. Held by `slots::of` and
 //!     `slot_map_always_covers_all_slots`.
 //! GATEWAY-7. An unauthenticated client is limited in time and request size, and never keeps a new client out. Held by
-//!     `unauthenticated_clients_do_not_keep_connection_slots`.
+//!     `unauthenticated_clients_do_not_keep_connection_slots` and
+//!     `unauthenticated_requests_have_the_size_limits_of_redis`.
 //! GATEWAY-8. Once a change of users is acknowledged, each gateway has it, or queries the store before it serves again.
 //!     A gateway always answers commands about its node, since an operator needs them to repair a cluster. Held by
-//!     `node_that_missed_a_revocation_learns_it_from_the_healthy_group`.
+//!     `node_that_missed_a_revocation_learns_it_from_the_healthy_group` and
+//!     `node_refuses_commands_if_no_group_tells_the_users`.
 //! GATEWAY-9. The check of users depends on no particular group or shard. It fails only after every reachable group was
 //!     asked. Held by `healthy_group_serves_beside_a_dead_one`.
 //! GATEWAY-10. A command that waits for admission is refused only if its lane has answered nothing for a whole

@@ -168,7 +168,13 @@ impl KvServer {
         let requests = messages.into_iter().map(|message| relay.submit(from, message));
         let requests = requests.map(|request| (request.serial, request)).collect();
         let (placing, reply) = (Placing::UntilApplied, reply.clone());
-        self.submit(Submit { requests, placing, reply }, may_wait, ctx);
+        self.boarding.hold(Submit { requests, placing, reply });
+        if !may_wait {
+            // It acknowledges the relay's earlier requests, so the log would drop a report that it overtakes.
+            for submit in self.boarding.take_all() {
+                self.rsm.send(ctx.name(), ToRsm::Submit(submit));
+            }
+        }
     }
 
     fn serve(

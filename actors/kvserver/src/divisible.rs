@@ -1,10 +1,11 @@
 //! Operations that fall into parts, each of which runs at its own keys. A clerk gathers them at one group, the sequencer.
 
-use quorate_protocol::NodeId;
+use quorate_protocol::{FeatureLevel, NodeId};
 
 use crate::{
-    Database, Key, Op, RedisCall, Version, Watched,
+    Database, Form, Key, Op, RedisCall, Version, Watched,
     limits::{BATCH_BYTES_MAX, BATCH_KEYS_MAX},
+    loans::Divided,
 };
 
 /// What stands between the hash tag and the id of an anchor.
@@ -35,7 +36,13 @@ pub fn are_divisible(commands: &[Op]) -> bool {
         let Op::Redis(call) = op else { return false };
         bytes += call.weight();
         keys += if call.only_key().is_some() { 1 } else { call.keys().count() };
-        bytes <= BATCH_BYTES_MAX && keys <= BATCH_KEYS_MAX && runs_in_parts(call)
+        // A sequencer cannot see what level the commands of a share need.
+        let is_known = call.command().is_some_and(|it| it.level <= FeatureLevel::SEQUENCER);
+        bytes <= BATCH_BYTES_MAX
+            && keys <= BATCH_KEYS_MAX
+            && is_known
+            && call.form != Form::Old
+            && runs_in_parts(call)
     })
 }
 
@@ -58,7 +65,7 @@ pub fn has_anchor(op: &Op) -> bool {
 pub(crate) fn is_for_sequencer(op: &Op) -> bool {
     let Op::Atomic { ops, .. } = op else { return false };
     let commands = op.bundled().unwrap_or(ops);
-    has_anchor(op) && !commands.is_empty() && are_divisible(commands)
+    Divided::of(op).is_some() || has_anchor(op) && !commands.is_empty() && are_divisible(commands)
 }
 
 /// The replica of a sequencer that gets its operations and reports, so that they can share entries. The first one

@@ -40,22 +40,29 @@
 //! KV-1. The same operations in the same order give the same replies and the same snapshot bytes. Held by
 //!     `replicas-are-the-same`.
 //! KV-2. A part's content is a function of its number and of the last entry that changed it. Held by
-//!     `images_with_the_same_name_are_identical_on_every_replica`.
-//! KV-3. An operation that returns an error has changed nothing. Held by `legacy_operations_match_the_model`.
+//!     `images_with_the_same_name_are_identical_on_every_replica` and
+//!     `images_and_deltas_restore_the_state_after_random_commands`.
+//! KV-3. An operation that returns a [`KvError`] has written no key. A script that fails keeps its earlier writes, as
+//!     in Redis. Held by `legacy_operations_match_the_model`, `oversized_write_changes_nothing`,
+//!     `operation_that_would_borrow_too_much_data_is_refused_without_effect` and
+//!     `operation_with_an_unresponsive_lender_aborts_and_unlocks_its_keys`.
 //! KV-4. An operation in a client's session executes once, whichever node receives it, until the session expires an
 //!     hour after its last operation. Held by `once::record` and
 //!     `retried_serial_executes_once_and_gets_the_same_reply`.
 //! KV-5. A key or session that changes during one round of a shard copy is sent in the next round. Held by
 //!     `shard_arrives_intact_despite_writes_during_the_copy`.
 //! KV-6. A serial of the server's session permanently identifies one transmission of one clerk, and its reply goes only
-//!     to that clerk. Held by `sessionless_replies_reach_their_clerks_and_leave_no_state`.
+//!     to that clerk. Held by `sessionless::admit`, `sessionless_replies_reach_their_clerks_and_leave_no_state` and
+//!     `restarted_server_reuses_no_serial_of_its_session`.
 //! KV-7. A group executes operations on a shard only between two entries: the one that completes the shard with its
 //!     sessions, and the one that gives it up. Held by `moves::discard` and `one-owner-per-shard`.
-//! KV-8. An operation that returns ErrWrongGroup changes neither the store nor a session. Held by
-//!     `source_serves_a_shard_until_handover_and_keeps_it_until_confirmation`.
+//! KV-8. An operation that returns ErrWrongGroup writes no key, and no session keeps that reply. So a retry executes
+//!     it. Held by `operations::apply_op`, `source_serves_a_shard_until_handover_and_keeps_it_until_confirmation` and
+//!     `shard_moves_at_once_although_its_operation_waits_for_another_moving_shard`.
 //! KV-9. A group that serves a shard has the latest families, unless it is locked by a change to them. Such a change
-//!     moves keys and sessions only within a group, and no loan of keys outlasts it. Held by
-//!     `family_gathers_and_spreads_only_within_its_group`.
+//!     moves keys and sessions only within a group, and no loan of keys outlasts it. Held by `commands::execute`,
+//!     `family_gathers_and_spreads_only_within_its_group` and
+//!     `cross_group_operations_are_atomic_and_terminate_in_every_run`.
 
 mod actor;
 pub mod backup;
@@ -121,6 +128,7 @@ pub mod internal {
         chain::chain,
         divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
         glance::{Sight, Sights, glance, is_glance},
+        loans::{Division, divide, undivided},
         long_replies::may_have_long_reply,
         shards::replicated::KvMachine,
         waiters::Notice,

@@ -5,7 +5,9 @@ mod level_5;
 use quorate_protocol::FeatureLevel;
 use quorate_rsm::{Caller, Scopes};
 
-use crate::{KvError, Op, RedisCall, Reply, shards::table::Table, storage::Storage};
+use crate::{
+    KvError, Op, RedisCall, Reply, loans::Divided, shards::table::Table, storage::Storage,
+};
 
 /// Longer replies are kept with their key.
 const SHORT_BYTES_MAX: usize = 1024;
@@ -14,7 +16,7 @@ const MEDIUM_BYTES_MAX: usize = 64 * 1024;
 
 /// Whether an operation may have stored values in its reply. A change needs a new feature level (RSM-11).
 pub fn may_have_long_reply(op: &Op) -> bool {
-    op.calls().any(returns_values)
+    Divided::of(op).map_or_else(|| op.calls().any(returns_values), Divided::shows_values)
 }
 
 /// The same for one command.

@@ -47,7 +47,8 @@ impl SessionlessOps {
                 continue;
             }
             self.last_serial += 1;
-            self.pending.insert(self.last_serial, (clerk, client_id, copy));
+            let former = self.pending.insert(self.last_serial, (clerk, client_id, copy));
+            debug_assert!(former.is_none() && self.last_serial > self.old, "KV-6: a used serial");
             named.push((self.last_serial, command));
         }
         let acked_below = self.acked_below();
@@ -138,5 +139,7 @@ mod tests {
         assert!(!sessionless.is_idle());
         sessionless.sweep();
         assert!(sessionless.is_idle());
+        sessionless.admit(NodeId(1002), 42, vec![(1, get())]);
+        assert_eq!(sessionless.settle(vec![(1, Outcome::Stopped)]), [], "a late reply counts");
     }
 }

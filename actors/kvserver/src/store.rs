@@ -1,10 +1,8 @@
 //! A Redis store that executes the log's operations.
 
-use std::{
-    ops::{Deref, DerefMut},
-    sync::Arc,
-};
+use std::sync::Arc;
 
+use derive_more::{Deref, DerefMut};
 use quorate_protocol::{
     FeatureLevel,
     planted_bugs::{Bug, is_planted},
@@ -21,22 +19,8 @@ use crate::{
 pub(crate) type Attempt = quorate_redis::Attempt<Reply>;
 
 /// A [`quorate_redis::Store`] that executes [`Op`]s: commands in any encoding, transactions and fetches.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deref, DerefMut)]
 pub struct Store(pub(crate) Redis);
-
-impl Deref for Store {
-    type Target = Redis;
-
-    fn deref(&self) -> &Redis {
-        &self.0
-    }
-}
-
-impl DerefMut for Store {
-    fn deref_mut(&mut self) -> &mut Redis {
-        &mut self.0
-    }
-}
 
 impl Store {
     /// An empty store.

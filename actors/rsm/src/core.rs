@@ -286,7 +286,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
         let since = out.now;
         let mut refused = vec![];
-        for (token, request) in requests {
+        for (token, mut request) in requests {
             // A command that the local state refuses would probably be refused when applied. Not
             // proposing it guarantees that it has no effect.
             let is_doubtful = match M::Policy::admit(self.machine(), &request.command) {
@@ -323,6 +323,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
                     false => self.reads.push(read),
                 }
             } else {
+                // A batch is bounded by what enters the log.
+                M::Policy::abbreviate(self.machine(), &mut request.command);
                 match placing {
                     Placing::UntilApplied => self.own.push(request, waiter),
                     Placing::Once => self.offers.push(request, waiter),
@@ -395,6 +397,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             out.send(Outbound::QueueTime(out.now.saturating_sub(oldest.since)));
         }
         let ids = requests.iter().map(Request::id).collect();
+        let foreseen = M::Policy::foresee(self.machine(), requests.iter().map(|it| &it.command));
         let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
         let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
         let credit = self.credit_news(out.now);
@@ -411,6 +414,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             former_ids: vec![],
         });
         out.send(Outbound::Engine(ToEngine::Propose(Proposal::new(id, command))));
+        Self::answer(self.deferred.complete(foreseen), out);
     }
 
     fn encode(&self, mut batch: Batch<M::Command>, now: Duration) -> Bytes {

@@ -53,8 +53,10 @@ impl<A> Deferred<A> {
     /// Returns the answers to the commands that are complete now.
     pub(crate) fn complete<R>(
         &mut self,
-        completed: Vec<(Caller, R)>,
+        mut completed: Vec<(Caller, R)>,
     ) -> impl Iterator<Item = (Waiter<A>, Outcome<R>)> {
+        // Each client then gets one message.
+        completed.sort_by_key(|(caller, _)| caller.client_id);
         completed.into_iter().filter_map(|(caller, reply)| {
             Some((self.waiters.remove(&(caller.client_id, caller.serial))?, Outcome::Done(reply)))
         })

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! # Invariants
-//! RSM-1. Commands are applied in the order of the log, each index once. Held by `replicas-are-the-same`.
+//! RSM-1. Commands are applied in the order of the log, each index once. Held by `core::invariants` and
+//!     `replicas-are-the-same`.
 //! RSM-2. A write is applied at most once, however often it is retried. [`Sessions`] checks this when the write is
 //!     applied. Held by `histories-are-linearizable`.
 //! RSM-3. A read is answered from a state that holds every write that was acknowledged before the read arrived. It
@@ -25,12 +26,15 @@
 //! RSM-4. The batches of one epoch of an rsm are applied in their order, each once. So a client's pipeline takes effect
 //!     in its order. Batches that are placed once ([`Placing::Once`]) have a separate epoch, which may have gaps: none
 //!     waits for a predecessor, and none is applied after a successor. So each is applied at most once. Held by
-//!     `batches_of_one_origin_are_applied_once_and_in_order`.
+//!     `batches_of_one_origin_are_applied_once_and_in_order` and
+//!     `offered_batches_may_leave_gaps_but_never_apply_out_of_order`.
 //! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between the last two
 //!     checkpoints, is kept for replicas that lag slightly. It is also discarded when the group is idle, or when the
 //!     log would exceed `log_bytes_max`. While another replica fetches and loads a large checkpoint, the log may grow
 //!     to 16 times that limit. A replica takes no entries while those that wait for it have spent their room in the
-//!     node's ledger. Held by `what-is-forgotten-is-saved` and `logs-are-bounded`.
+//!     node's ledger. Held by `what-is-forgotten-is-saved`, `logs-are-bounded`, `idle_group_drops_its_retained_log`,
+//!     `each_further_fetch_doubles_the_kept_log_up_to_a_bound` and
+//!     `log_stays_bounded_while_a_replica_loads_under_writes`.
 //! RSM-6. The state in a checkpoint is a function of its index. An image is named by its part and the last entry that
 //!     changed it, and the name determines its bytes. So a replica never writes or fetches an image twice. A delta has
 //!     a name that no other replica gives, and is added only to the checkpoint at which its changes began. An installed
@@ -41,13 +45,16 @@
 //!     `a_pipeline_keeps_its_order_while_one_of_its_keys_is_lent`.
 //! RSM-8. Nothing enters the log, or a checkpoint, that needs a higher feature level than the group has
 //!     ([`machine::Policy::needs`]). A batch raises the level, and it never decreases. Held by
-//!     `list_overwrite_fix_takes_effect_once_all_nodes_are_upgraded`.
+//!     `list_overwrite_fix_takes_effect_once_all_nodes_are_upgraded`,
+//!     `batch_raises_the_level_as_far_as_it_is_supported_and_never_lowers_it` and
+//!     `no_delta_is_written_while_older_versions_may_read_it`.
 //! RSM-9. Log time never runs ahead of real time, measured from when a request was sent. A replica measures elapsed
 //!     time from the last entry with requests that it applied. Its measurement enters the log only if no other entry
 //!     was committed in between. Held by `lease_never_expires_early_or_reappears`.
 //! RSM-10. A spool has only applied entries, without gaps. A replica that replays one stops only at a position, and its
 //!     engine learns of those entries only by a durable checkpoint. So a spool takes no part in consensus, and need not
-//!     be durable. Held by `crash_during_a_replay_loses_and_repeats_no_write`.
+//!     be durable. Held by `crash_during_a_replay_loses_and_repeats_no_write` and
+//!     `entries_are_applied_once_and_only_up_to_a_position`.
 //! RSM-11. Once the replies of an entry, or of the reads that are answered together, are long, the further commands are
 //!     [`Outcome::Early`] and have no effect. The first is always executed. Every replica puts off the same writes, and
 //!     none below feature level 6. Held by

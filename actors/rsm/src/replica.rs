@@ -174,22 +174,8 @@ impl<M: ReplicatedMachine> Replica<M> {
         let Restored { mut machine, scopes, origins, time_ms, position, level, .. } = restored;
         machine.on_input(Input::Level(level), effects);
         let origins = if is_planted(Bug::OriginsNotRestored) { Arc::default() } else { origins };
-        let (next, last_requests) = (position.index.next(), Index(0));
-        Replica {
-            machine,
-            scopes,
-            origins,
-            time_ms,
-            level,
-            next,
-            level_max,
-            holes: 0,
-            last_requests,
-            credit: None,
-            recent: RecentScopes::default(),
-            written: ReplyBudget::default(),
-            read: ReplyBudget::default(),
-        }
+        let next = position.index.next();
+        Replica { scopes, origins, time_ms, level, next, ..Replica::new(machine, level_max) }
     }
 
     /// The state machine.

@@ -596,6 +596,18 @@ mod tests {
     }
 
     #[test]
+    fn batch_raises_the_level_as_far_as_it_is_supported_and_never_lowers_it() {
+        let mut replica = Replica::new(Calls::default(), FeatureLevel(3));
+        let levels = [(1, 2), (2, 1), (3, 4)].map(|(seq, level)| {
+            let batch = Batch::<u8> { level: FeatureLevel(level), ..Batch::of(vec![]) };
+            let id = ProposalId { node: NodeId(1), life: 5, seq };
+            let proposal = Proposal::new(id, quorate_protocol::encode(&batch));
+            (replica.apply(Index(seq), &proposal, Ownership::Own).is_ok(), replica.level().0)
+        });
+        assert_eq!(levels, [(true, 2), (true, 2), (false, 2)]);
+    }
+
+    #[test]
     fn entry_puts_commands_off_behind_long_replies_on_every_replica_but_only_from_its_level() {
         // Returns the places of the commands that are put off, and the number of writes.
         let apply = |level, ownership| {

@@ -145,6 +145,32 @@ fn batch_waits_once_for_the_scripts_that_are_queued_for_its_key() {
     });
 }
 
+/// A group whose keys were lent reports twice. No report may be lost meanwhile, since it is repeated only after 300 ms.
+#[test]
+fn batches_need_no_repetition_beside_a_script() {
+    on_each_engine(apart(3), async |world| {
+        let [(_, first), (_, second), (_, third)] = tags(world).await[..] else { panic!() };
+        let work = |number: u32| -> Task {
+            let (mut client, world) = (Redis::at(world, 1 + number % 3), world.clone());
+            let command = match number {
+                0 => format!(
+                    "EVAL return(redis.call('incr',KEYS[2])) 2 {{{third}}}own {{{second}}}0"
+                ),
+                _ => format!("MSET {{{first}}}{number} 1 {{{second}}}0 1 {{{third}}}{number} 1"),
+            };
+            Box::pin(async move {
+                for _ in 0..20 {
+                    let began = world.elapsed();
+                    client.run(&command).await;
+                    let took = world.elapsed() - began;
+                    assert!(took.as_millis() < 300, "client {number} has waited {took:?}");
+                }
+            })
+        };
+        all(world, (0..12).map(work)).await;
+    });
+}
+
 /// The log entries of all groups so far.
 async fn entries(world: &World, groups: &[(GroupId, u32)]) -> u64 {
     let mut sum = 0;
@@ -194,5 +220,19 @@ fn thirty_nodes_take_a_fraction_of_an_entry_for_a_command_on_several_groups() {
             assert!(entries < 0.1 && messages < 1.0, "{name}");
         }
         assert_eq!(Redis::at(world, 1).run("GET total").await, (CLIENTS * TURNS).to_string());
+    });
+}
+
+#[test]
+fn long_pipeline_of_writes_goes_in_bundles_that_respect_a_new_memory_limit() {
+    on_each_engine(Options { keep_trace: true, ..Options::servers(3) }, async |world| {
+        let increments = pipeline((0..3000).map(|_| "INCR n".to_owned()));
+        let commands = format!("{increments}; CONFIG SET maxmemory 1; SET refused 1; DEL n");
+        let replies = Redis::at(world, 2).ask(&commands).await;
+        let rest = replies.strip_prefix(&pipeline((1..=3000).map(|it| it.to_string()))).unwrap();
+        assert!(rest.starts_with("; OK; (error) OOM") && rest.ends_with("; 1"), "{rest}");
+        let trace = world.trace.tail(5000).to_string();
+        let requests = Vec::from_iter(trace.lines().filter(|line| line.contains(" Serve ")));
+        assert!(!requests.is_empty() && !requests.concat().contains("incr"), "{requests:?}");
     });
 }

@@ -1,9 +1,11 @@
 //! Subscribers, caches and settings are those of the whole store.
 
+use std::time::Duration;
+
 use quorate_kvserver::Value;
 use quorate_protocol::NodeId;
 use quorate_shardmaster::ShardId;
-use quorate_sim::Options;
+use quorate_sim::{Options, Sharding};
 
 use super::{
     Redis, freeze, on_each_engine, pipeline, text,
@@ -75,6 +77,24 @@ fn move_invalidates_only_its_own_keys() {
         assert_eq!(cache.run("PING").await, "pong ");
         Redis::at(world, 2).run("SET {b}stays 1").await;
         assert_eq!(cache.receive().await, "message __redis__:invalidate {b}stays");
+    });
+}
+
+#[test]
+fn new_cache_is_not_emptied_for_the_feed_of_a_former_one() {
+    let sharding = Sharding { shards: 2, groups: 2, first: 1, replicas: 3, apart: true };
+    on_each_engine(Options::sharded(sharding), async |world| {
+        let mut cache = Redis::at(world, 4);
+        cache.send("HELLO 3").await;
+        cache.0.receive().await;
+        // The new feed takes this long to begin.
+        world.net.set_delay(Duration::from_millis(40), Duration::from_millis(40));
+        for pause_ms in (2000..4200).step_by(70) {
+            assert_eq!(cache.run("CLIENT TRACKING ON").await, "OK");
+            world.sleep_ms(200).await;
+            assert_eq!(cache.run("CLIENT TRACKING OFF").await, "OK");
+            world.sleep_ms(pause_ms).await;
+        }
     });
 }
 

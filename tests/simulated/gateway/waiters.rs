@@ -253,3 +253,19 @@ fn waiter_of_a_rewound_group_waits_for_the_next_entry() {
         assert!(reply.contains("1-1") && reply.contains("2-1"), "{reply}");
     });
 }
+
+#[test]
+fn waiter_takes_nothing_within_a_pipelined_transaction() {
+    for options in [Options::servers(3), two_groups()] {
+        on_each_engine(options, async |world| {
+            let (mut waiter, mut client) = (Redis::at(world, 1), Redis::at(world, 2));
+            waiter.send("BLPOP {q}list 0").await;
+            world.sleep_ms(1000).await;
+            let before = "SET {q}a 1; GET {q}a; SET {q}a 2; GET {q}a";
+            let commands = "MULTI; RPUSH {q}list own; LPOP {q}list; EXEC; RPUSH {q}list other";
+            let replies = client.run(&format!("{before}; {commands}")).await;
+            assert_eq!(replies, "OK; 1; OK; 2; OK; QUEUED; QUEUED; 1 own; 1");
+            assert_eq!(waiter.receive().await, "{q}list other");
+        });
+    }
+}

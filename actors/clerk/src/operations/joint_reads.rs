@@ -213,7 +213,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                 (member.submission, Some((member.anchor, true)));
             let next = match found {
                 Ok(outcome) => Next::Finish(op, outcome),
-                Err(Sight::Locked) => spanning::whole(op, self.shards, anchor),
+                Err(Sight::Locked) => spanning::whole(op, (routes, self.shards), anchor),
                 Err(_) => {
                     let comparison = Comparison::new(&op, routes, self.shards);
                     spanning::fetch(op, self.shards, comparison, anchor)

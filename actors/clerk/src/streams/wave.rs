@@ -3,7 +3,7 @@
 //! The routes may be stale, so order does not rest on them. Each write names its predecessor, and the servers check
 //! that. Reads count only if one server answers them in order.
 
-use quorate_kvserver::{Op, internal::are_divisible};
+use quorate_kvserver::Op;
 use quorate_protocol::{
     GroupId,
     planted_bugs::{Bug, is_planted},
@@ -12,10 +12,9 @@ use quorate_shardmaster::ShardId;
 
 use super::Conditions;
 use crate::{
-    bundle,
     limits::SPREAD_WRITES_MAX,
     messages::{Outbound, Outcome},
-    spanning::{only_shard, shards_of},
+    spanning::{may_ride, only_shard, shards_of},
     submission::{Completion, Server, Submission},
 };
 
@@ -38,13 +37,13 @@ impl Target {
     pub(super) fn of(op: &Op, conditions: &Conditions<'_>) -> Option<Target> {
         let (routes, is_read) = (conditions.routes, op.is_read());
         let shards = routes.shards()?;
+        if conditions.is_sequencing && may_ride(op, &routes.families) {
+            return None;
+        }
         let shard =
             if shards == 1 { Some(ShardId(0)) } else { only_shard(op, &routes.families, shards).1 };
         if let Some(only) = shard {
             return Some(Target { group: routes.group(only)?, shard, is_read });
-        }
-        if conditions.is_sequencing && !is_read && are_divisible(bundle::commands(op)) {
-            return None;
         }
         let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.group(shard));
         let group = groups.next()??;

@@ -54,6 +54,8 @@ struct Scene {
     wire: Wire,
     outcomes: Arc<Mutex<Outcomes>>,
     unread: Charge,
+    /// How often the clerk has told its users that it has started.
+    starts: Arc<Mutex<u32>>,
 }
 
 impl Scene {
@@ -115,13 +117,16 @@ fn scene_with(sessions: bool, deadline: Option<Duration>, test: impl AsyncFnOnce
         let config = Config { retry, deadline, under_way_max: 4, sessions };
         ledger(&node).limit(Kind::Replies, 1);
         let unread = Charge::new(&node, Kind::Replies);
+        let starts = Arc::new(Mutex::new(0));
+        let counted = starts.clone();
+        let started = Some(Sender::from_fn(move |_, ()| *counted.lock().unwrap() += 1));
         pending.spawn(move |ctx| {
             let servers = Directory::new(NodeId(9), Role::KvServer, transport.clone());
             let layout = Layout::Whole { group: GroupId(1), nodes: vec![NodeId(1), NodeId(2)] };
-            let servers = Servers { layout, servers, started: None, configured: None };
+            let servers = Servers { layout, servers, started: started.clone(), configured: None };
             Clerk::new(config, servers, ctx)
         });
-        test(Scene { node, clerk, wire, outcomes: Arc::default(), unread }).await;
+        test(Scene { node, clerk, wire, outcomes: Arc::default(), unread, starts }).await;
     });
 }
 
@@ -397,6 +402,7 @@ fn restarted_clerk_ignores_replies_to_its_previous_client_id() {
         scene.node.crash(scene.clerk.name(), CrashMode::Now).unwrap();
         scene.submit(vec![(2, put("b"))]);
         scene.after(1).await;
+        assert_eq!(*scene.starts.lock().unwrap(), 2, "its users learn of the restart");
         let present = scene.sent()[0].clone();
         assert_eq!(present.request.serial, former.request.serial, "serials begin anew");
         assert_ne!(present.request.client_id, former.request.client_id);

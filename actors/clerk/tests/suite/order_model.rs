@@ -15,8 +15,8 @@ use quorate_clerk::{
     Config, Inbound, MAY_BUNDLE, Outbound, Outcome, Timer,
     core::{ClerkCore, Contacts},
 };
-use quorate_kvserver::{KvError, Message, Op, Reply, Served, Value};
-use quorate_protocol::{Core, GroupId, Name, NodeId, Out, Role};
+use quorate_kvserver::{KvError, Message, Op, Reply, Served, Value, internal::undivided};
+use quorate_protocol::{Core, FeatureLevel, GroupId, Name, NodeId, Out, Role};
 use quorate_rsm::{Outcome as Answer, Request};
 use quorate_shardmaster::{Configuration, Notice, ShardId};
 
@@ -71,7 +71,11 @@ impl World {
                 _ => Op::command(["move".into(), key, at]),
             }
         };
-        let ops: Vec<Op> = pipeline.split(' ').enumerate().map(op).collect();
+        let mut ops: Vec<Op> = pipeline.split(' ').enumerate().map(op).collect();
+        for (at, op) in (0..).zip(&mut ops) {
+            let Op::Redis(call) = op else { unreachable!() };
+            call.unix_us = at;
+        }
         let retry = Duration::from_millis(10);
         let config = Config { retry, deadline: None, under_way_max: 64, sessions: true };
         let mut world = World {
@@ -213,12 +217,21 @@ impl World {
     }
 
     fn execute(&mut self, op: &Op) -> Result<Reply, &'static str> {
-        if let Op::Atomic { ops, .. } = op {
-            return ops
-                .iter()
-                .map(|op| self.execute(op))
-                .collect::<Result<_, _>>()
-                .map(Reply::Each);
+        if let Op::Atomic { ops, .. } = undivided(op.clone(), FeatureLevel::NEWEST) {
+            // Shares run at one moment, so only the commands of each key have an order.
+            let time = |at: &usize| ops[*at].call().map_or(u64::MAX, |call| call.unix_us);
+            let mut order = Vec::from_iter(0..ops.len());
+            order.sort_by_key(time);
+            let of_key =
+                |op: &Op| order.iter().filter(|at| ops[**at].key() == op.key()).is_sorted();
+            if !ops.iter().all(of_key) {
+                return Err("a bundle is out of order");
+            }
+            let mut replies = vec![Reply::Deferred; ops.len()];
+            for at in order {
+                replies[at] = self.execute(&ops[at])?;
+            }
+            return Ok(Reply::Each(replies));
         }
         let is_same = |due: Op| due.call().unwrap().args == op.call().unwrap().args;
         if !op.is_read() && !self.unwritten.pop_front().is_some_and(is_same) {

@@ -12,11 +12,12 @@ use quorate_clerk::{
     Clerk, Config, Layout, MAY_BUNDLE, Message, Outcome, Outcomes, Refusal, Servers,
 };
 use quorate_kvserver::{
-    Form, HASH_SLOT_COUNT, HashSlot, KvError, Message as ToServer, Op, RedisCall, Reply, Served,
-    Value, internal::has_anchor,
+    ANSWER_BYTES_MAX, Form, HASH_SLOT_COUNT, HashSlot, KvError, Message as ToServer, Op, RedisCall,
+    Reply, Served, Value,
+    internal::{has_anchor, undivided},
 };
-use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_rsm::{Outcome as Answer, Request};
+use quorate_protocol::{FeatureLevel, GroupId, Name, NodeId, Role};
+use quorate_rsm::{ASKS_SIZE, Outcome as Answer, Request};
 use quorate_runtime::{
     Directory, Envelope, Limits, Mailbox, Node, PendingActor, Sender, Transport,
 };
@@ -685,7 +686,9 @@ fn alternating() -> impl Iterator<Item = (u64, Op)> {
 fn pipeline_on_alternating_groups_takes_one_request() {
     scene(async |scene| {
         scene.submit_in(1 | MAY_BUNDLE, alternating()).await;
-        scene.answer(&scene.one(), Answer::Done(Reply::Each((0..5).map(stored).collect()))).await;
+        // The first group's share comes first.
+        let by_share = [0, 2, 1, 3, 4].map(stored).into();
+        scene.answer(&scene.one(), Answer::Done(Reply::Each(by_share))).await;
         let replies = [stored(0), stored(1), stored(2), Reply::Each(vec![stored(3), stored(4)])];
         assert_eq!(scene.reported(), Vec::from_iter((0..).zip(replies.map(Outcome::Done))));
     });
@@ -770,7 +773,7 @@ fn bundle_of_reads_goes_to_the_sequencer_if_a_key_is_locked() {
         for (glance, versions) in scene.sent().iter().zip([[1, 2], [0, 4]]) {
             scene.answer(glance, sights(&versions)).await;
         }
-        let bundle = scene.one().request.command;
+        let bundle = undivided(scene.one().request.command, FeatureLevel::NEWEST);
         assert!(has_anchor(&bundle));
         assert_eq!(bundle.bundled().map(<[Op]>::len), Some(4));
     });
@@ -783,8 +786,9 @@ fn many_long_pipelines_become_bundles_and_get_no_refusal() {
             let puts = (0..130).map(|at| (at, put(at as u16 % 2 * 2, "v")));
             scene.submit_in(stream | MAY_BUNDLE, puts).await;
         }
-        let lengths =
-            scene.sent().into_iter().map(|sent| sent.request.command.bundled().map(<[Op]>::len));
+        let lengths = scene.sent().into_iter().map(|sent| {
+            undivided(sent.request.command, FeatureLevel::NEWEST).bundled().map(<[Op]>::len)
+        });
         assert_eq!(Vec::from_iter(lengths), [Some(130); 10]);
         assert_eq!(scene.reported(), []);
     });
@@ -808,6 +812,26 @@ fn stream_is_refused_beyond_the_limit_of_operations_in_flight() {
         scene.submit_in(1, (0..65).map(|at| (at, put(0, "v")))).await;
         assert_eq!(scene.sent().len(), 64);
         assert_eq!(scene.reported(), [(64, Outcome::Refused(Refusal::Busy))]);
+    });
+}
+
+#[test]
+fn read_of_several_groups_fetches_no_values_that_exceed_a_reply_together() {
+    scene(async |scene| {
+        scene.submit_in(1 | MAY_BUNDLE, [(7, of_keys("sinter", &[key(0), key(2)]))]).await;
+        let fetches = scene.sent();
+        assert_eq!(fetches.len(), 2);
+        for fetch in &fetches {
+            assert_ne!(fetch.copy & ASKS_SIZE, 0);
+            let notice = Reply::size_notice((ANSWER_BYTES_MAX / 3 * 2) as u32);
+            scene.answer(fetch, Answer::Done(notice)).await;
+        }
+        scene.await_attempt().await;
+        let again = scene.one();
+        assert_eq!((again.group, again.copy & ASKS_SIZE), (fetches[0].group, 0));
+        scene.answer(&again, Answer::Done(Reply::Copies(Arc::default()))).await;
+        let reported = format!("{:?}", scene.reported());
+        assert!(reported.contains("ask for fewer keys"), "{reported}");
     });
 }
 

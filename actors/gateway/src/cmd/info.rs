@@ -136,7 +136,8 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
         ("maxmemory", node.replicas.keyspace().limit.bytes.to_string()),
         ("maxmemory_human", human(node.replicas.keyspace().limit.bytes)),
         ("maxmemory_policy", node.replicas.keyspace().limit.policy.name().into()),
-        // The rest of the memory counts towards the limit.
+        // Packed collections and values on disk can make this more than the process has.
+        ("maxmemory_used", node.replicas.keyspace().limited_bytes.to_string()),
         (
             "mem_not_counted_for_evict",
             resident.saturating_sub(node.replicas.keyspace().limited_bytes).to_string(),
@@ -152,7 +153,6 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
             ("cold_cache_bytes", cold.cache_bytes),
             ("cold_cache_hits", cold.hits),
             ("cold_cache_misses", cold.misses),
-            ("maxmemory_used", node.replicas.keyspace().limited_bytes),
         ];
         fields.extend(figures.map(|(name, figure)| (name, figure.to_string())));
     }

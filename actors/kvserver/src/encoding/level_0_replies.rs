@@ -7,6 +7,7 @@ use super::level_0::{Condition, conditions};
 use crate::{
     ANSWER_BYTES_MAX, KvError, Op, RedisCall, Reply, Value, Version, Versioned,
     commands::{self, errors},
+    loans::Divided,
 };
 
 /// Converts a reply to its legacy form. `before` and `now` are versions of the command's last key.
@@ -63,7 +64,7 @@ pub fn translated(op: &Op, reply: Reply) -> Reply {
     match (op, reply) {
         (Op::Redis(call), reply) => answer(call, reply),
         (Op::Once { op, .. }, reply) => translated(op, reply),
-        (Op::Atomic { ops, .. }, Reply::Each(replies)) => {
+        (Op::Atomic { ops, .. }, Reply::Each(replies)) if Divided::of(op).is_none() => {
             let each = ops.iter().zip(replies).map(|(op, reply)| translated(op, reply));
             Reply::Each(each.collect())
         }

@@ -4,6 +4,7 @@
 //! release `01e41cb` keep that release's encoding below level 2 and on links ([`level_0`]). Every
 //! encoding stays readable forever.
 
+mod fields;
 mod level_0;
 mod level_0_replies;
 
@@ -15,6 +16,7 @@ use serde::{
     ser::{SerializeSeq, SerializeStruct, SerializeStructVariant},
 };
 
+pub(crate) use self::fields::serialize_used;
 use self::level_0::{Condition, old};
 pub(crate) use self::level_0_replies::reply;
 pub use self::level_0_replies::translated;
@@ -107,27 +109,40 @@ impl Serialize for Named {
 }
 
 /// A command encoded as its number, Unix time, rarely used fields and arguments.
-pub(crate) struct Numbered(RedisCall);
+pub(crate) struct Numbered(pub(crate) RedisCall);
+
+/// A command to encode as [`Numbered`], with these arguments in place of its own.
+pub(crate) struct ByNumber<'a>(pub(crate) &'a RedisCall, pub(crate) Option<Vec<&'a Bytes>>);
 
 /// The rarely used fields: the read-only flag, the database, the hash slots and the user.
 type Rare = (bool, Database, Vec<(u16, u16)>, Bytes);
 
 impl Serialize for Numbered {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        write_numbered(&self.0, serializer)
+        ByNumber(&self.0, None).serialize(serializer)
     }
 }
 
-fn write_numbered<S: Serializer>(call: &RedisCall, serializer: S) -> Result<S::Ok, S::Error> {
-    let RedisCall { args, is_read, database, unix_us, slots, user, .. } = call;
-    let is_usual = !is_read && *database == Database::FIRST && slots.is_empty() && user.is_empty();
-    let rare = (!is_usual).then_some((is_read, database, slots, user));
-    let mut parts = serializer.serialize_seq(Some(args.len() + 2))?;
-    parts.serialize_element(&call.whole().map(|command| command.number))?;
-    parts.serialize_element(unix_us)?;
-    parts.serialize_element(&rare)?;
-    args.iter().skip(1).try_for_each(|arg| parts.serialize_element(arg))?;
-    parts.end()
+impl Serialize for ByNumber<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let ByNumber(
+            call @ RedisCall { args, is_read, database, unix_us, slots, user, .. },
+            chosen,
+        ) = self;
+        let is_usual =
+            !is_read && *database == Database::FIRST && slots.is_empty() && user.is_empty();
+        let rare = (!is_usual).then_some((is_read, database, slots, user));
+        let length = chosen.as_ref().map_or(args.len() + 2, |chosen| chosen.len() + 3);
+        let mut parts = serializer.serialize_seq(Some(length))?;
+        parts.serialize_element(&call.whole().map(|command| command.number))?;
+        parts.serialize_element(unix_us)?;
+        parts.serialize_element(&rare)?;
+        match chosen {
+            Some(chosen) => chosen.iter().try_for_each(|arg| parts.serialize_element(arg))?,
+            None => args.iter().skip(1).try_for_each(|arg| parts.serialize_element(arg))?,
+        }
+        parts.end()
+    }
 }
 
 impl<'de> Deserialize<'de> for Numbered {
@@ -171,13 +186,7 @@ impl Serialize for Op {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Op::Redis(call) if call.form == Form::Numbered => {
-                struct Borrowed<'a>(&'a RedisCall);
-                impl Serialize for Borrowed<'_> {
-                    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-                        write_numbered(self.0, to)
-                    }
-                }
-                serializer.serialize_newtype_variant("Op", 0, "Do", &Borrowed(call))
+                serializer.serialize_newtype_variant("Op", 0, "Do", &ByNumber(call, None))
             }
             Op::Redis(call) if call.form == Form::Old && call.unix_us > 0 => {
                 let written = old(call).unwrap_or_else(|| Written::Redis(call.into()));

@@ -87,7 +87,12 @@ impl<S> Boarding<S> {
         if self.is_departing || self.exchanges.values().any(|it| it.is_open() && !it.is_absent) {
             return vec![];
         }
-        self.is_departing = std::mem::take(&mut self.holds_reports);
+        self.take_all()
+    }
+
+    /// Takes the submissions, due or not.
+    pub(crate) fn take_all(&mut self) -> Vec<S> {
+        self.is_departing |= std::mem::take(&mut self.holds_reports);
         std::mem::take(&mut self.held)
     }
 }

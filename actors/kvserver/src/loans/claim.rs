@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_protocol::families::Families;
 use quorate_redis::{RemoteCalls, Stretches};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
-use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall};
+use crate::{HASH_SLOT_COUNT, Key, Need, Op, RedisCall, encoding::serialize_used};
 
 /// The pseudo hash slot that locks the shared state. It comes after the last real slot.
 pub(super) const SHARED_SLOT: u16 = HASH_SLOT_COUNT;
@@ -104,46 +104,15 @@ pub(super) struct Claim {
     pub(super) stretches: Option<Stretches>,
 }
 
-/// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for Claim {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Claim {
-            keys,
-            span,
-            unix_us,
-            has_shared_state,
-            calls,
-            epoch,
-            pinned,
-            grant_bytes_max,
-            stretches,
-        } = self;
-        match (has_shared_state, calls.is_empty()) {
-            _ if stretches.is_some() => (
-                keys,
-                span,
-                unix_us,
-                has_shared_state,
-                calls,
-                epoch,
-                pinned,
-                grant_bytes_max,
-                stretches,
-            )
-                .serialize(serializer),
-            _ if *grant_bytes_max > 0 => {
-                (keys, span, unix_us, has_shared_state, calls, epoch, pinned, grant_bytes_max)
-                    .serialize(serializer)
-            }
-            _ if *epoch > 0 || pinned.is_some() => {
-                (keys, span, unix_us, has_shared_state, calls, epoch, pinned).serialize(serializer)
-            }
-            (false, true) => (keys, span, unix_us).serialize(serializer),
-            (true, true) => (keys, span, unix_us, has_shared_state).serialize(serializer),
-            (_, false) => (keys, span, unix_us, has_shared_state, calls).serialize(serializer),
-        }
-    }
-}
+serialize_used!(Claim {
+    keys, span, unix_us;
+    has_shared_state if *has_shared_state,
+    calls if !calls.is_empty(),
+    epoch if *epoch > 0,
+    pinned if *epoch > 0 || pinned.is_some(),
+    grant_bytes_max if *grant_bytes_max > 0,
+    stretches if stretches.is_some(),
+});
 
 impl Claim {
     /// The keys that an operation names.

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     KvError, OPERATION_BYTES_MAX, Op, Reply,
+    divisible::has_anchor,
     limits::{DEFERRED_BYTES_MAX, DEFERRED_MAX, REPEATED_RETURNS_MAX},
     once,
     shards::table::Table,
@@ -575,7 +576,12 @@ impl Coordinator {
                 self.startable.extend((*left == 0).then_some(successor));
             }
         }
-        turn.complete(caller, job.op(), reply);
+        // A later write may name any other transaction as its predecessor.
+        let is_read = |op: &Op| op.is_read() || has_anchor(op) && op.calls().all(|it| it.is_read);
+        match turn.store.level() >= FeatureLevel::SEQUENCER && job.op().is_some_and(is_read) {
+            true => turn.complete_read(caller, reply),
+            false => turn.complete(caller, job.op(), reply),
+        }
     }
 
     /// Releases the keys of the selected lenders without changing them.

@@ -2,25 +2,26 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
     locks::Slots,
     messages::Peer,
     places::{Place, Places},
+    shares::Share,
 };
-use crate::{Op, Reply};
 
 /// A group reports the size of a place only above this.
 pub(super) const SMALL_BYTES: u64 = 1024;
 
-/// To a group: run these parts, end the last reservation, and make the next one.
+/// To a group: run these shares, end the last reservation, and make the next one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Dispatch {
     /// It rises. The next dispatch to the same group follows this one's report.
     pub(super) number: u64,
     /// Commands on keys of the last reservation.
-    pub(super) parts: Vec<Op>,
+    pub(super) shares: Vec<Share>,
     pub(super) reservation: Option<Reservation>,
 }
 
@@ -38,8 +39,8 @@ pub(super) struct Reservation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) number: u64,
-    /// One for each part.
-    pub(super) replies: Arc<Vec<Reply>>,
+    /// The encoded replies of each share.
+    pub(super) replies: Arc<Vec<Bytes>>,
     pub(super) status: Status,
 }
 
@@ -70,12 +71,12 @@ impl Dispatch {
     pub(super) fn weight(&self) -> usize {
         let places = self.reservation.iter().flat_map(|it| [&it.places, &it.read]);
         let places = places.map(|places| size_of_val(places.all()));
-        self.parts.iter().map(Op::weight).chain(places).sum()
+        self.shares.iter().map(|share| share.0.len()).chain(places).sum()
     }
 }
 
 impl Report {
     pub(super) fn weight(&self) -> usize {
-        self.replies.iter().map(Reply::weight).sum()
+        self.replies.iter().map(Bytes::len).sum()
     }
 }

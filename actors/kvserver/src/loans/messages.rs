@@ -12,7 +12,7 @@ use super::{
     dispatch::{Dispatch, Report, Status},
     shared::SharedState,
 };
-use crate::{Copies, Key, Need, Op, Reply, Store};
+use crate::{Copies, Key, Need, Op, Reply, Store, encoding::serialize_used};
 
 /// A group and its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,19 +97,11 @@ pub(super) struct Grant {
     pub(super) withheld_bytes: u64,
 }
 
-/// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for Grant {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Grant { copies, is_full, shards, neighbours, splits, withheld_bytes } = self;
-        match (splits, withheld_bytes) {
-            (0, 0) => (copies, is_full, shards, neighbours).serialize(serializer),
-            (_, 0) => (copies, is_full, shards, neighbours, splits).serialize(serializer),
-            _ => {
-                (copies, is_full, shards, neighbours, splits, withheld_bytes).serialize(serializer)
-            }
-        }
-    }
-}
+serialize_used!(Grant {
+    copies, is_full, shards, neighbours;
+    splits if *splits > 0,
+    withheld_bytes if *withheld_bytes > 0,
+});
 
 /// An operation with the copies of all other lenders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,17 +142,11 @@ pub(super) struct Needs {
     pub(super) stretches: Option<Stretches>,
 }
 
-/// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for Needs {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Needs { keys, is_about_all, calls, stretches } = self;
-        match (calls.is_empty(), stretches) {
-            (_, Some(_)) => (keys, is_about_all, calls, stretches).serialize(serializer),
-            (false, None) => (keys, is_about_all, calls).serialize(serializer),
-            (true, None) => (keys, is_about_all).serialize(serializer),
-        }
-    }
-}
+serialize_used!(Needs {
+    keys, is_about_all;
+    calls if !calls.is_empty(),
+    stretches if stretches.is_some(),
+});
 
 impl Needs {
     pub(super) fn weight(&self) -> usize {
@@ -270,8 +256,10 @@ impl LoanMessage {
                 calls.for_each(|call| _ = store.find_missing(call, blocks));
             }
             Step::Dispatch(dispatch) => {
-                let calls = dispatch.parts.iter().flat_map(Op::calls);
-                calls.for_each(|call| _ = store.find_missing(call, blocks));
+                let level = store.level();
+                for op in dispatch.shares.iter().flat_map(|share| share.commands(level)) {
+                    op.calls().for_each(|call| _ = store.find_missing(call, blocks));
+                }
             }
             _ => {}
         }

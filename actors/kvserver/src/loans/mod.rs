@@ -35,17 +35,20 @@
 //!     have ended. Its waiting operations return to their clerks, so it never waits for another shard. Held by
 //!     `moves::give_up`.
 //! LOANS-6. A group that serves a shard has the latest users, functions and settings, unless it is locked by a change
-//!     to them. Held by `no_group_serves_stale_shared_state_after_an_acknowledged_change`.
+//!     to them. Held by `no_group_serves_stale_shared_state_after_an_acknowledged_change` and
+//!     `new_group_gets_the_newest_shared_state_despite_late_chunks`.
 //! LOANS-7. Remote calls give the same replies when they are committed as when they were tried. Held by
 //!     `remote_calls_are_committed_although_their_key_expires_and_its_group_restarts`.
 //! LOANS-8. An operation that waits for its turn holds no keys, and another one of its coordinator has a turn. Held by
 //!     `coordinator::with`.
 //! LOANS-9. An operation on single keys waits for its locks while all groups answer. With values on disk that may take
 //!     long, so it yields its keys and its place to a shard that must move, and to an operation on a range. Held by
-//!     `shard_moves_although_its_borrowers_wait_in_a_long_queue`.
+//!     `shard_moves_although_its_borrowers_wait_in_a_long_queue`, `consistent_snapshot_overtakes_a_long_queue` and
+//!     `queued_operation_waits_only_while_all_groups_have_a_majority`.
 //! LOANS-10. From feature level 6 on, a lender builds no further long reply for a coordinator that has yet to take one.
 //!     It sends long replies to remote calls only to an operation that has a turn for them. Held by
-//!     `lender_builds_one_long_reply_at_a_time_also_after_a_restart`.
+//!     `lender_builds_one_long_reply_at_a_time_also_after_a_restart` and
+//!     `operations_that_move_much_take_turns_in_their_order`.
 
 mod boarding;
 mod claim;
@@ -61,6 +64,7 @@ mod places;
 mod relay;
 mod sequencer;
 mod shared;
+mod shares;
 mod turn;
 
 use std::{
@@ -82,6 +86,7 @@ pub(crate) use self::{
     boarding::Boarding,
     relay::{Deliveries, Relay},
     shared::SharedState,
+    shares::Divided,
     turn::Outputs,
 };
 use self::{
@@ -99,6 +104,7 @@ use self::{
 pub use self::{
     messages::{Envelope, LoanMessage, Peer},
     relay::RelayConfig,
+    shares::{Division, divide, undivided},
 };
 use crate::{
     Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt, waiters::Waiters,
@@ -377,6 +383,7 @@ impl Loans {
     /// Whether an operation can start now, and need not be deferred.
     pub(crate) fn admits(&self, caller: Caller, op: &Op, table: &Table) -> bool {
         self.reaches(op, table)
+            && !(self.batches.support.is_common && Divided::of(op).is_some())
             && (self.coordinator.len() == 0
                 || self.coordinator.predecessors(caller, Some(op)) == [None, None])
     }
@@ -519,6 +526,16 @@ impl Loans {
             self.run(&mut parts, |roles, turn| roles.receive(from, step, turn));
         }
         Reply::Count(1)
+    }
+
+    /// The operations that these messages will complete, as far as that is certain before they are in the log.
+    pub(crate) fn foresee<'a>(
+        &self,
+        messages: impl Iterator<Item = (&'a Peer, &'a LoanMessage)>,
+    ) -> Vec<(Caller, Reply)> {
+        self.batches.sequencer.foresee(messages.filter_map(|(from, LoanMessage(step))| {
+            if let Step::Report(report) = step { Some((from.group, report)) } else { None }
+        }))
     }
 
     /// Runs `first`, and then all steps that follow from it within this group.

@@ -1,7 +1,8 @@
-//! The participant role of a group: it reserves keys for sequencers, and runs their parts.
+//! The participant role of a group: it reserves keys for sequencers, and runs their shares.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use quorate_protocol::{
     GroupId,
     internal::{Flaw, has_flaw},
@@ -15,9 +16,10 @@ use super::{
     locks::Ticket,
     messages::{Envelope, Peer, Step},
     places::Places,
+    shares::Share,
     turn::Turn,
 };
-use crate::{Op, Reply};
+use crate::Op;
 
 /// What a group keeps for one sequencer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,19 +55,19 @@ impl Participant {
         turn: &mut Turn<'_>,
     ) {
         let account = self.accounts.entry(sequencer.group).or_default();
-        let Dispatch { number, parts, reservation } = dispatch;
+        let Dispatch { number, shares, reservation } = dispatch;
         if *number <= account.report.number {
             if has_flaw(Flaw::PartsRunTwice) {
-                run(parts, turn);
+                run(shares, turn);
             }
             if *number == account.report.number {
                 turn.answer(sequencer, Step::Report(account.report.clone()), true);
             }
             return;
         }
-        // Only a machine that was rescued from an outdated log gets parts without holding their keys.
+        // Only a machine that was rescued from an outdated log gets shares without holding their keys.
         let is_held = matches!(account.report.status, Status::Held { .. });
-        let replies = Arc::new(if is_held { run(parts, turn) } else { vec![] });
+        let replies = Arc::new(if is_held { run(shares, turn) } else { vec![] });
         account.ticket.take().into_iter().for_each(|ticket| lender.release(ticket, turn));
         account.report = Report { number: *number, replies, status: Status::Free };
         (account.sequencer, account.wanted) = (sequencer.clone(), reservation.clone());
@@ -146,14 +148,22 @@ impl Participant {
     }
 }
 
-fn run(parts: &[Op], turn: &mut Turn<'_>) -> Vec<Reply> {
-    turn.store.prefetch(parts.iter().filter_map(Op::call).flat_map(|call| call.keys()));
-    turn.store.serve_nothing();
+fn run(shares: &[Share], turn: &mut Turn<'_>) -> Vec<Bytes> {
+    let (level, store) = (turn.store.level(), &mut *turn.store);
+    let shares = Vec::from_iter(shares.iter().map(|it| Vec::from_iter(it.commands(level))));
+    store.prefetch(shares.iter().flatten().filter_map(Op::call).flat_map(|call| call.keys()));
+    store.serve_nothing();
+    let run = |commands: &Vec<Op>| {
+        if has_flaw(Flaw::PartsReversed) {
+            let replies = Vec::from_iter(commands.iter().rev().map(|it| store.apply_part(it)));
+            return Share::reply(replies.into_iter().rev());
+        }
+        Share::reply(commands.iter().map(|command| store.apply_part(command)))
+    };
     if has_flaw(Flaw::PartsReversed) {
-        let replies = Vec::from_iter(parts.iter().rev().map(|part| turn.store.apply_part(part)));
-        return replies.into_iter().rev().collect();
+        return Vec::from_iter(shares.iter().rev().map(run)).into_iter().rev().collect();
     }
-    parts.iter().map(|part| turn.store.apply_part(part)).collect()
+    shares.iter().map(run).collect()
 }
 
 fn refusal(

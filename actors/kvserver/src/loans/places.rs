@@ -17,7 +17,15 @@ impl Place {
     }
 
     pub(super) fn in_slot(slot: u16, key: &[u8]) -> Place {
-        Place(u64::from(slot) << u32::BITS | u64::from(quorate_redis::internal::hash(key)))
+        Place::new(slot, quorate_redis::internal::hash(key))
+    }
+
+    pub(super) fn new(slot: u16, hash: u32) -> Place {
+        Place(u64::from(slot) << u32::BITS | u64::from(hash))
+    }
+
+    pub(super) fn hash(self) -> u32 {
+        self.0 as u32
     }
 
     pub(super) fn slot(self) -> u16 {
@@ -26,7 +34,7 @@ impl Place {
 
     /// The size of its keys and values, in all databases.
     pub(super) fn bytes_in(self, store: &Store) -> u64 {
-        store.bytes_at(HashSlot::numbered(self.slot()), self.0 as u32)
+        store.bytes_at(HashSlot::numbered(self.slot()), self.hash())
     }
 }
 

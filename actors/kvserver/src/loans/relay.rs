@@ -47,6 +47,8 @@ struct Unanswered {
     first_seen: Duration,
     /// When it was first seen or last repeated, or its operation has last made progress.
     since: Duration,
+    /// What [`Relay::excused`] was then.
+    excused: Duration,
     repeats: u32,
     awaits_turn: bool,
     progress: Option<u32>,
@@ -204,6 +206,7 @@ impl Relay {
             let mut state = known.unwrap_or(Unanswered {
                 first_seen: now,
                 since: now,
+                excused: self.excused,
                 repeats: 0,
                 awaits_turn,
                 progress,
@@ -213,14 +216,16 @@ impl Relay {
             if advances && now < state.first_seen + patience * TURN_PATIENCE {
                 (state.since, state.progress) = (now, progress);
             }
+            let busy = self.excused - state.excused;
             let wait = match state.repeats {
                 0 if awaits_turn => patience * TURN_PATIENCE,
                 0 if is_abort => patience,
-                repeats => retry * (repeats + 1).min(BACKOFF_MAX),
+                // The answer may wait for a busy log, where each repetition would add a copy.
+                repeats => retry * (repeats + 1).min(BACKOFF_MAX) + busy.min(patience / 2),
             };
             if now >= state.since + wait + transfer(&envelope) + follower {
-                state =
-                    Unanswered { since: now, repeats: state.repeats.saturating_add(1), ..state };
+                let repeats = state.repeats.saturating_add(1);
+                state = Unanswered { since: now, excused: self.excused, repeats, ..state };
                 due.push(Envelope { is_repeated: true, ..envelope });
             } else if has_taken_over && !is_abort {
                 // Entries that were applied while the group had no leader still have unsent
@@ -288,13 +293,38 @@ impl Relay {
 mod tests {
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn peer(group: u32) -> Peer {
+        Peer { group: GroupId(group), nodes: vec![NodeId(1)] }
+    }
+
+    /// The relay of the leader of group 1.
+    fn leader(patience: Duration) -> Relay {
+        let config = RelayConfig { me: NodeId(1), own: peer(1), retry: SECOND, patience };
+        let mut relay = Relay::new(config, 7);
+        relay.on_outbox(vec![], true, Duration::ZERO);
+        relay.on_unsettled(vec![], Duration::ZERO);
+        relay
+    }
+
+    fn abort() -> Envelope {
+        Envelope::new(&peer(1), Step::Abort { operation: 1 })
+    }
+
+    fn queued_abort() -> Envelope {
+        Envelope { awaited_groups: Some([1, 2].map(peer).into()), ..abort() }
+    }
+
+    fn giving_back(loan: u64) -> Envelope {
+        Envelope::new(&peer(2), Step::Return { loan, settled_below: 0, effect: Default::default() })
+    }
+
     /// Each repetition makes both groups turn to their next node, so a dead one would keep getting its turn.
     #[test]
     fn loan_messages_skip_a_node_whose_link_is_down() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let own = Peer { group: GroupId(1), nodes: vec![me] };
         let lender = Peer { group: GroupId(2), nodes: [2, 3, 4].map(NodeId).into() };
-        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        let mut relay = leader(SECOND);
         relay.candidates = Box::new(|peer| peer.nodes[1..].to_vec());
         let receivers = [false, true, true, true].into_iter().flat_map(|is_repeated| {
             let message = Envelope::new(&lender, Step::Returned { loan: 1 });
@@ -305,10 +335,7 @@ mod tests {
 
     #[test]
     fn confirmation_waits_for_another_message_to_its_group_or_for_the_poll() {
-        let (me, second, now) = (NodeId(1), Duration::from_secs(1), Duration::ZERO);
-        let [own, busy, quiet] =
-            [1, 2, 3].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
-        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        let ([busy, quiet], now, mut relay) = ([2, 3].map(peer), Duration::ZERO, leader(SECOND));
         let counts =
             |all: Deliveries| Vec::from_iter(all.iter().map(|(to, sent)| (to.0, sent.len())));
         let confirmations = [&busy, &quiet].map(|to| Envelope::new(to, Step::Returned { loan: 1 }));
@@ -323,46 +350,43 @@ mod tests {
 
     #[test]
     fn operation_waits_longer_for_its_turn_and_then_has_its_full_time() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let own = Peer { group: GroupId(1), nodes: vec![me] };
-        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
-        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
-        relay.on_outbox(vec![], true, Duration::ZERO);
+        let mut relay = leader(SECOND);
         let polls = [(0, true), (9, true), (10, false), (11, false), (12, true), (32, true)];
         let aborts = polls.map(|(seconds, awaits_turn)| {
-            relay
-                .on_unsettled(vec![Envelope { awaits_turn, ..abort.clone() }], second * seconds)
-                .len()
+            relay.on_unsettled(vec![Envelope { awaits_turn, ..abort() }], SECOND * seconds).len()
         });
         assert_eq!(aborts, [0, 0, 0, 1, 0, 1]);
     }
 
     #[test]
     fn operation_is_not_aborted_for_the_time_in_which_a_node_was_busy() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let own = Peer { group: GroupId(1), nodes: vec![me] };
-        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
-        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
-        relay.on_outbox(vec![], true, Duration::ZERO);
+        let mut relay = leader(SECOND);
         let aborts = [(0, 0), (5, 5), (6, 5)].map(|(now, excused)| {
-            relay.excused = second * excused;
-            relay.on_unsettled(vec![abort.clone()], second * now).len()
+            relay.excused = SECOND * excused;
+            relay.on_unsettled(vec![abort()], SECOND * now).len()
         });
         assert_eq!(aborts, [0, 0, 1]);
     }
 
     #[test]
+    fn message_is_repeated_later_while_a_node_is_busy() {
+        let firsts = [0, 2, 99].map(|busy| {
+            let mut relay = leader(SECOND * 10);
+            (0..99).find(|&now| {
+                relay.excused = SECOND * now.min(busy);
+                !relay.on_unsettled(vec![giving_back(1)], SECOND * now).is_empty()
+            })
+        });
+        assert_eq!(firsts, [1, 3, 6].map(Some));
+    }
+
+    #[test]
     fn operation_is_aborted_when_its_attempts_stop_or_never_end() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let own = Peer { group: GroupId(1), nodes: vec![me] };
-        let abort = Envelope::new(&own, Step::Abort { operation: 1 });
-        let config = RelayConfig { me, own, retry: second, patience: second };
         let ends = [5, 99].map(|last| {
-            let mut relay = Relay::new(config.clone(), 7);
-            relay.on_outbox(vec![], true, Duration::ZERO);
+            let mut relay = leader(SECOND);
             (0..99).find(|seconds| {
-                let abort = Envelope { progress: Some(u32::min(*seconds, last)), ..abort.clone() };
-                !relay.on_unsettled(vec![abort], second * *seconds).is_empty()
+                let abort = Envelope { progress: Some(u32::min(*seconds, last)), ..abort() };
+                !relay.on_unsettled(vec![abort], SECOND * *seconds).is_empty()
             })
         });
         assert_eq!(ends, [Some(6), Some(TURN_PATIENCE)]);
@@ -370,18 +394,11 @@ mod tests {
 
     #[test]
     fn queued_operation_waits_only_while_all_groups_have_a_majority() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let [own, other] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
-        let awaited_groups = Some([own.clone(), other].into());
-        let abort =
-            Envelope { awaited_groups, ..Envelope::new(&own, Step::Abort { operation: 1 }) };
-        let config = RelayConfig { me, own, retry: second, patience: second };
         let ends = [0, 5, 99].map(|outage| {
-            let mut relay = Relay::new(config.clone(), 7);
-            relay.on_outbox(vec![], true, Duration::ZERO);
+            let mut relay = leader(SECOND);
             (0..99).find(|&seconds| {
                 relay.has_majority = Box::new(move |peer| peer.group.0 == 1 || seconds < outage);
-                !relay.on_unsettled(vec![abort.clone()], second * seconds).is_empty()
+                !relay.on_unsettled(vec![queued_abort()], SECOND * seconds).is_empty()
             })
         });
         assert_eq!(ends, [1, 5, TURN_PATIENCE].map(Some));
@@ -389,20 +406,12 @@ mod tests {
 
     #[test]
     fn queued_operation_stops_waiting_when_a_group_confirms_no_return() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let [own, other] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
-        let awaited_groups = Some([own.clone(), other.clone()].into());
-        let abort =
-            Envelope { awaited_groups, ..Envelope::new(&own, Step::Abort { operation: 1 }) };
-        let config = RelayConfig { me, own, retry: second, patience: second };
         let ends = [5, 99].map(|last_loan| {
-            let mut relay = Relay::new(config.clone(), 7);
-            relay.on_outbox(vec![], true, Duration::ZERO);
+            let mut relay = leader(SECOND);
             (0..99).find(|&seconds| {
-                let (loan, effect) = (u32::min(seconds, last_loan).into(), Default::default());
-                let back = Envelope::new(&other, Step::Return { loan, settled_below: 0, effect });
-                let sent = relay.on_unsettled(vec![abort.clone(), back], second * seconds);
-                sent.contains_key(&(GroupId(1), me))
+                let back = giving_back(u32::min(seconds, last_loan).into());
+                let sent = relay.on_unsettled(vec![queued_abort(), back], SECOND * seconds);
+                sent.contains_key(&(GroupId(1), NodeId(1)))
             })
         });
         assert_eq!(ends, [6, TURN_PATIENCE].map(Some));
@@ -410,23 +419,12 @@ mod tests {
 
     #[test]
     fn new_leader_resends_unanswered_loan_messages_and_aborts_nothing() {
-        let (me, second) = (NodeId(1), Duration::from_secs(1));
-        let [own, lender] = [1, 2].map(|group| Peer { group: GroupId(group), nodes: vec![me] });
-        let unanswered = vec![
-            Envelope::new(&own, Step::Abort { operation: 1 }),
-            Envelope::new(
-                &lender,
-                Step::Return { loan: 2, settled_below: 2, effect: Default::default() },
-            ),
-        ];
-        let mut relay = Relay::new(RelayConfig { me, own, retry: second, patience: second }, 7);
+        let mut relay = leader(SECOND);
         let mut receivers = |is_leader| {
             relay.on_outbox(vec![], is_leader, Duration::ZERO);
-            relay.on_unsettled(unanswered.clone(), Duration::ZERO).into_keys().collect::<Vec<_>>()
+            let sent = relay.on_unsettled(vec![abort(), giving_back(2)], Duration::ZERO);
+            Vec::from_iter(sent.into_keys().map(|(group, _)| group.0))
         };
-        assert_eq!(
-            [false, true, true].map(&mut receivers),
-            [vec![], vec![(lender.group, me)], vec![]]
-        );
+        assert_eq!([false, true, true].map(&mut receivers), [vec![], vec![2], vec![]]);
     }
 }

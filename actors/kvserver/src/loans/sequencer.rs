@@ -5,7 +5,7 @@
 //!     | -- Dispatch: reserve the keys of batch 1 ------> | locks them, in the queue of its loans
 //!     | <------------------ Report --------------------- |
 //!     | commits batch 1                                  |
-//!     | -- Dispatch: its parts, the keys of batch 2 ---> | runs the parts, lets waiting operations run, locks
+//!     | -- Dispatch: its shares, the keys of batch 2 --> | runs the shares, lets waiting operations run, locks
 //!     | <------------- Report, with replies ------------ |
 //!     | answers the clients of batch 1, commits batch 2  |
 //! ```
@@ -14,14 +14,15 @@
 //! make this safe, so any number of groups may be sequencers.
 //!
 //! # Invariants
-//! SEQUENCER-1. An operation is committed only while all its keys are reserved. Each stays so until its part has run.
+//! SEQUENCER-1. An operation is committed only while all its keys are reserved. Each stays so until its share has run.
 //!     Held by `sequencer::commit` and `transfers-are-serializable`.
-//! SEQUENCER-2. Each part runs once, in the order of the commits. Held by `channel::send` and
+//! SEQUENCER-2. Each share runs once, in the order of the commits. Held by `channel::send` and
 //!     `transfers-are-serializable`.
 //! SEQUENCER-3. A batch that waits in one group reserves nothing in a group with a higher id (LOANS-4). Held by
 //!     `sequencer::advance`.
 //! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it
-//!     up. Held by `batches_go_on_beside_a_dead_group`.
+//!     up. Held by `batch_waits_once_for_the_scripts_that_are_queued_for_its_key` and
+//!     `batches_go_on_beside_a_dead_group`.
 
 mod channel;
 mod operation;
@@ -38,13 +39,14 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     channel::Channel,
-    operation::{Running, Use, Waiting},
+    operation::{Running, Waiting},
 };
 use super::{
     coordinator::Coordinator,
     dispatch::{Report, Reservation, Status},
     messages::{Envelope, Peer, Step},
     places::Place,
+    shares::{Use, undivided},
     turn::Turn,
 };
 use crate::{
@@ -103,7 +105,7 @@ impl Sequencer {
         running.chain(self.uncommitted().map(|(_, one)| one.caller)).any(|it| it.scope == shard.0)
     }
 
-    /// The groups that have reservations or parts, or that it may still ask.
+    /// The groups that have reservations or shares, or that it may still ask.
     pub(super) fn partners(&self) -> impl Iterator<Item = GroupId> {
         self.channels.keys().copied().chain(self.hints.values().map(|peer| peer.group))
     }
@@ -132,10 +134,10 @@ impl Sequencer {
         if self.len() >= DEFERRED_MAX || self.bytes > DEFERRED_BYTES_MAX {
             return turn.outputs.completed.push((caller, Reply::Error(KvError::Unavailable)));
         }
-        let (number, one) =
-            (coordinator.next_number(), Waiting::new(caller, op, &turn.table.families));
+        let (number, level) = (coordinator.next_number(), turn.store.level());
+        let one = Waiting::new(caller, op, &turn.table.families, level);
         if self.len() + coordinator.len() == 0 && one.uses.len() <= BORROWED_KEYS_MAX {
-            return coordinator.adopt(number, one.caller, one.op, turn);
+            return coordinator.adopt(number, one.caller, undivided(one.op, level), turn);
         }
         self.bytes += one.bytes;
         self.waiting.insert(number, one);
@@ -150,25 +152,40 @@ impl Sequencer {
             let own = moved.iter_mut().filter(|(_, server)| server.group == from.group);
             own.for_each(|(_, server)| server.clone_from(from));
         }
-        let was_silent = channel.is_silent;
-        let Some(replies) = channel.on_report(report) else { return };
-        if was_silent {
-            self.unpark();
-        }
-        for (origin, reply) in replies {
-            let Some(running) = self.running.get_mut(&origin.operation) else { continue };
-            running.join(&origin, reply.unwrap_or(Reply::Error(KvError::AnswerNotKept)));
-            if running.open == 0
-                && let Some(Running { caller, op, replies, may_write, .. }) =
-                    self.running.remove(&origin.operation)
+        let Some(news) = channel.news(&report) else { return };
+        for ((number, share), replies) in news {
+            if let Some(reply) =
+                self.running.get_mut(&number).and_then(|it| it.take(share, replies))
+                && let Some(Running { caller, op, may_write, .. }) = self.running.remove(&number)
             {
-                turn.complete(caller, may_write.then_some(&op), Reply::Each(replies));
-                // A read can run again. Its reply would only burden the session, which moves in one piece.
-                if !may_write {
-                    turn.scopes.retract(caller);
+                match may_write {
+                    true => turn.complete(caller, Some(&op), reply),
+                    false => turn.complete_read(caller, reply),
                 }
             }
         }
+        let was_silent = channel.is_silent;
+        channel.on_report(report);
+        if was_silent {
+            self.unpark();
+        }
+    }
+
+    /// The operations that these reports will complete. Their groups have run them, so the replies are final.
+    pub(super) fn foresee<'a>(
+        &self,
+        reports: impl Iterator<Item = (GroupId, &'a Report)>,
+    ) -> Vec<(Caller, Reply)> {
+        let (mut open, mut completed) = (BTreeMap::<u64, Running>::new(), vec![]);
+        for (group, report) in BTreeMap::from_iter(reports) {
+            let news = self.channels.get(&group).and_then(|channel| channel.news(report));
+            for ((number, share), replies) in news.into_iter().flatten() {
+                let Some(running) = self.running.get(&number) else { continue };
+                let one = open.entry(number).or_insert_with(|| running.clone());
+                completed.extend(one.take(share, replies).map(|reply| (one.caller, reply)));
+            }
+        }
+        completed
     }
 
     pub(super) fn on_resume(&mut self, pause: u64) {
@@ -228,7 +245,7 @@ impl Sequencer {
             _ => None,
         };
         let Some(places) = self.channels.keys().find_map(stuck) else { return };
-        let is_contested = |one: &Waiting| one.uses.iter().any(|it| places.contains(it.place));
+        let is_contested = |one: &Waiting| one.uses.iter().any(|(it, _)| places.contains(it.place));
         let batch = self.batch.iter().map(|(number, one)| (number, one));
         let mut new = batch
             .clone()
@@ -311,7 +328,7 @@ impl Sequencer {
 
     fn needs_silent(&self, one: &Waiting) -> bool {
         let mut silent = self.channels.iter().filter(|(_, channel)| channel.is_silent);
-        silent.any(|(group, _)| one.uses.iter().any(|it| it.group == *group))
+        silent.any(|(group, _)| one.uses.iter().any(|(_, own)| own == group))
     }
 
     fn end_batch(&mut self) -> Vec<(u64, Waiting)> {
@@ -329,7 +346,7 @@ impl Sequencer {
     fn lend(&mut self, number: u64, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
         if let Some(one) = self.waiting.remove(&number) {
             self.bytes -= one.bytes;
-            coordinator.adopt(number, one.caller, one.op, turn);
+            coordinator.adopt(number, one.caller, undivided(one.op, turn.store.level()), turn);
         }
     }
 
@@ -355,8 +372,9 @@ impl Sequencer {
             }
             let has =
                 |slot| moved.iter().any(|((first, last), _)| (*first..=*last).contains(&slot));
-            let is_refused =
-                |it: &Use| it.group == *group && (moved.is_empty() || has(it.place.slot()));
+            let is_refused = |(it, own): &(Use, GroupId)| {
+                own == group && (moved.is_empty() || has(it.place.slot()))
+            };
             let refused = self.batch.iter().filter(|(_, one)| one.uses.iter().any(is_refused));
             paused.extend(refused.map(|(number, _)| *number));
         }
@@ -369,7 +387,7 @@ impl Sequencer {
 
     /// Notes the group of each key, and opens its channel. Returns whether all are known. `routes` caches them by shard.
     fn route(&mut self, one: &mut Waiting, routes: &mut [GroupId], table: &Table) -> bool {
-        for Use { place, group, .. } in &mut one.uses {
+        for (Use { place, .. }, group) in &mut one.uses {
             let shard = ShardId::of_slot(place.slot(), table.shards());
             let route = &mut routes[usize::from(shard.0)];
             if *route == GroupId(0) {
@@ -380,7 +398,7 @@ impl Sequencer {
             }
             *group = *route;
         }
-        one.uses.iter().all(|it| it.group != GroupId(0))
+        one.uses.iter().all(|(_, group)| *group != GroupId(0))
     }
 
     /// Begins a batch with the oldest operations.
@@ -405,10 +423,10 @@ impl Sequencer {
             } else if self.needs_silent(&one) {
                 self.parked.insert(number, Waiting { is_patient: true, ..one });
             } else {
-                for it in &one.uses {
-                    let [all, read] = places.entry(it.group).or_default();
+                for (it, group) in &one.uses {
+                    let [all, read] = places.entry(*group).or_default();
                     all.push(it.place);
-                    read.extend(it.is_read.then_some(it.place));
+                    read.extend((it.shows > 0).then_some(it.place));
                 }
                 (bytes, reply_bytes, keys) = sums;
                 self.batch.push((number, one));
@@ -432,27 +450,23 @@ impl Sequencer {
                 sizes.extend(own);
             }
         }
-        let is_read = |it: &&Use| {
-            self.channels[&it.group].wanted.iter().any(|own| own.read.contains(it.place))
-        };
+        let wanted = |group| self.channels[group].wanted.iter();
         let uses = self.batch.iter().flat_map(|(_, one)| &one.uses);
-        let is_reserved = |it: &Use| {
-            matches!(self.status(it.group), Some(Status::Held { .. }))
-                && self.channels[&it.group].wanted.iter().any(|own| own.places.contains(it.place))
+        let is_reserved = |(it, group): &(Use, GroupId)| {
+            matches!(self.status(*group), Some(Status::Held { .. }))
+                && self.channels[group].wanted.iter().any(|own| own.places.contains(it.place))
         };
         debug_assert!(uses.clone().all(is_reserved), "SEQUENCER-1: a key is not reserved");
-        let mut added = BTreeMap::from_iter(
-            uses.filter(|it| it.may_add).filter(is_read).map(|it| (it.place, 0)),
-        );
+        // The batch itself may make these large.
+        for (it, group) in uses.filter(|(it, _)| it.adds > 0) {
+            if wanted(group).any(|own| own.read.contains(it.place)) {
+                sizes.entry(it.place).or_default();
+            }
+        }
         let most = (turn.sharing.storage.loan_bytes_max() as u64).min(BUNDLE_BYTES_MAX);
         let mut reply_bytes = 0;
         for (number, one) in self.end_batch() {
-            let bytes = match sizes.is_empty() && added.is_empty() {
-                true => 0,
-                false => {
-                    one.reply_bytes(|it| sizes.get(&it.place).copied().unwrap_or(0), &mut added)
-                }
-            };
+            let bytes = if sizes.is_empty() { 0 } else { one.reply_bytes(&mut sizes) };
             if reply_bytes + bytes > most {
                 self.waiting.insert(number, one);
                 if bytes > most {
@@ -461,15 +475,14 @@ impl Sequencer {
                 continue;
             }
             (self.bytes, reply_bytes) = (self.bytes - one.bytes, reply_bytes + bytes);
-            if one.uses.iter().any(|it| full.contains(&it.group))
-                && one.op.may_grow_at(turn.store.level())
-            {
+            if one.uses.iter().any(|(_, group)| full.contains(group)) && one.may_grow() {
                 turn.complete(one.caller, None, Reply::Error(KvError::OutOfMemory));
                 continue;
             }
-            let send =
-                |group, part, origin| self.channels.entry(group).or_default().push(part, origin);
-            let running = one.divide(number, send);
+            let (running, shares) = one.divide(&turn.table.families, turn.store.level());
+            for (at, (group, share)) in shares.into_iter().enumerate() {
+                self.channels.entry(group).or_default().push(share, (number, at));
+            }
             self.running.insert(number, running);
         }
     }

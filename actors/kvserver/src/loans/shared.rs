@@ -16,7 +16,10 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::scripts::LoggedScripts;
-use crate::{FunctionLibraries, MemoryLimit, Op, Reply, storage::Storage, users::Users};
+use crate::{
+    FunctionLibraries, MemoryLimit, Op, Reply, encoding::serialize_used, storage::Storage,
+    users::Users,
+};
 
 /// The shared state at one version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,42 +86,14 @@ pub(super) struct Support {
     pub(super) able: BTreeSet<GroupId>,
 }
 
-/// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for Sharing {
-    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Sharing {
-            is_enabled,
-            able,
-            version,
-            broadcast,
-            family_state,
-            storage,
-            highest,
-            scripts,
-            low_costs,
-        } = self;
-        if highest.is_some() {
-            (
-                is_enabled,
-                able,
-                version,
-                broadcast,
-                family_state,
-                storage,
-                highest,
-                scripts,
-                low_costs,
-            )
-                .serialize(serializer)
-        } else if *storage != Storage::default() {
-            (is_enabled, able, version, broadcast, family_state, storage).serialize(serializer)
-        } else if !family_state.is_unused() {
-            (is_enabled, able, version, broadcast, family_state).serialize(serializer)
-        } else {
-            (is_enabled, able, version, broadcast).serialize(serializer)
-        }
-    }
-}
+serialize_used!(Sharing {
+    is_enabled, able, version, broadcast;
+    family_state if !family_state.is_unused(),
+    storage if *storage != Storage::default(),
+    highest if highest.is_some(),
+    scripts if highest.is_some(),
+    low_costs if highest.is_some(),
+});
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct FamilyState {

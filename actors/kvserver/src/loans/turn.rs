@@ -64,6 +64,12 @@ impl Turn<'_> {
         self.outputs.completed.push((caller, reply));
     }
 
+    /// Gives a deferred read its reply. The read can run again, and the reply would burden the session, which moves in one piece.
+    pub(super) fn complete_read(&mut self, caller: Caller, reply: Reply) {
+        self.scopes.retract(caller);
+        self.outputs.completed.push((caller, reply));
+    }
+
     /// Hands a message to the relay, even one for this group.
     pub(super) fn post(&mut self, envelope: Envelope) {
         // Any replica may hold operations back for the report to a dispatch.

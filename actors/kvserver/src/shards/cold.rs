@@ -10,7 +10,10 @@ use quorate_redis::{Address, snapshot_parts::units_of};
 use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
-use crate::{Form, OPERATION_BYTES_MAX, Op, Reply, Store, commands};
+use crate::{
+    Form, OPERATION_BYTES_MAX, Op, Reply, Store, commands,
+    loans::{Divided, undivided},
+};
 
 /// The number of values that are dropped in one step, which takes about a millisecond.
 const UNLOADED_MAX: usize = 2048;
@@ -47,6 +50,10 @@ impl ColdValues<Command, Reply> for Machine {
         match command {
             Command::Op(Op::Fetch { call, need }) => {
                 self.store.find_missing_for_copies(call, *need, blocks)
+            }
+            Command::Op(op) if Divided::of(op).is_some() => {
+                let whole = undivided(op.clone(), self.store.level());
+                whole.calls().for_each(|call| is_long |= self.store.find_missing(call, blocks))
             }
             Command::Op(op) => {
                 op.calls().for_each(|call| is_long |= self.store.find_missing(call, blocks))

@@ -147,6 +147,7 @@ impl Machine {
             }
             read => self.inspect(At { time_ms: 0, ..at }, &read),
         };
+        debug_assert!(self.has_followed_families(), "KV-9: keys are placed by former families");
         self.serve_waiters();
         reply
     }

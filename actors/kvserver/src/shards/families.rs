@@ -39,6 +39,12 @@ impl Machine {
         loans.follow_families(table, scopes, store.time_ms());
     }
 
+    /// Whether the table and the store have the committed families.
+    pub(super) fn has_followed_families(&self) -> bool {
+        let epochs = [self.loans.sharing.families().epoch(), self.store.families().epoch()];
+        self.table.as_ref().is_none_or(|table| epochs == [table.families.epoch(); 2])
+    }
+
     /// Adopts the families that come with an awaited shard. A group without shards may have missed changes. Returns
     /// false if the chunk has to wait.
     pub(super) fn receive_families(&mut self, chunk: &Chunk) -> bool {

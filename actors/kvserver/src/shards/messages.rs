@@ -7,12 +7,12 @@ use derive_more::{Display, From};
 use quorate_protocol::families::{Families, Wishes};
 use quorate_rsm::SessionImage;
 use quorate_shardmaster::{Configuration, ShardId};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::view::{Cursor, LargeKey, Load};
 use crate::{
     Deletions, FunctionLibraries, LoanMessage, MemoryLimit, Pair, Peer, Version, Watched,
-    messages::Reply, op::Op, users::Users,
+    encoding::serialize_used, messages::Reply, op::Op, users::Users,
 };
 
 /// A command in the log of a group.
@@ -235,36 +235,13 @@ pub struct ChunkExtras {
     pub families: Arc<Families>,
 }
 
-/// Fields are encoded by position, so only the last ones can be left out.
-impl Serialize for ChunkExtras {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let ChunkExtras {
-            lost,
-            limit,
-            functions,
-            users,
-            has_calendar,
-            shared_version,
-            deleted,
-            families,
-        } = self;
-        match (has_calendar, shared_version) {
-            _ if families.epoch() > 0 => {
-                (lost, limit, functions, users, has_calendar, shared_version, deleted, families)
-                    .serialize(serializer)
-            }
-            _ if !deleted.is_empty() => {
-                (lost, limit, functions, users, has_calendar, shared_version, deleted)
-                    .serialize(serializer)
-            }
-            (false, 0) => (lost, limit, functions, users).serialize(serializer),
-            (true, 0) => (lost, limit, functions, users, has_calendar).serialize(serializer),
-            _ => {
-                (lost, limit, functions, users, has_calendar, shared_version).serialize(serializer)
-            }
-        }
-    }
-}
+serialize_used!(ChunkExtras {
+    lost, limit, functions, users;
+    has_calendar if *has_calendar,
+    shared_version if *shared_version > 0,
+    deleted if !deleted.is_empty(),
+    families if families.epoch() > 0,
+});
 
 impl ChunkExtras {
     fn is_none(&self) -> bool {

@@ -99,6 +99,8 @@ impl Machine {
                 });
             }
         };
+        let is_redirection = matches!(reply, Reply::Error(KvError::WrongGroup { .. }));
+        debug_assert!(!is_redirection, "KV-8: a session would keep {reply:?}");
         if self.loans.is_one_store()
             || self.table.is_none() && self.store.level() >= FeatureLevel::ONE_STORE
         {

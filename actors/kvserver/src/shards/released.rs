@@ -1,6 +1,4 @@
 //! The former interface of the machine, which released programs call. A node runs [`KvMachine`].
-//!
-//! A call with a method's own name reaches the inherent method.
 
 use std::any::Any;
 
@@ -17,37 +15,48 @@ use super::{
 };
 use crate::Reply;
 
+/// Implements methods by a type's own functions of the same names.
+macro_rules! forward {
+    ($to:ident: $(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
+        $(fn $name($($arg: $type),*) $(-> $result)? { $to::$name($($arg),*) })*
+    };
+}
+
 /// Its outbox is a `Vec` of [`Envelope`](crate::Envelope), and its changes are [`Changes`](crate::Changes).
 impl StateMachine for Machine {
     type Command = Command;
     type Reply = Reply;
 
+    forward! { KvMachine:
+        fn weight(command: &Command) -> usize;
+        fn reply_weigher(command: &Command) -> Option<fn(&Reply) -> usize>;
+        fn frees_room(command: &Command) -> bool;
+        fn needs(command: &Command) -> Option<(FeatureLevel, Reply)>;
+        fn enter_log(command: &mut Command, level: FeatureLevel);
+        fn is_deferred(reply: &Reply) -> bool;
+    }
+
+    forward! { Machine:
+        fn scope(self: &Self, command: &Command) -> u16;
+        fn refusal(self: &Self, command: &Command) -> Option<Reply>;
+        fn abbreviate(self: &Self, command: &mut Command);
+        fn can_expand(self: &Self, command: &Command) -> bool;
+        fn must_defer(self: &Self, read: &Command) -> bool;
+        fn on_feature_level(self: &mut Self, level: FeatureLevel);
+        fn on_time(self: &mut Self, at: At);
+        fn initiative(self: &Self, chance: u64) -> Option<Command>;
+        fn before_logged_read(self: &mut Self, command: &Command);
+        fn read(self: &Self, at: At, command: &Command) -> Option<Reply>;
+        fn query(self: &Self, command: &Command) -> Reply;
+        fn take_garbage(self: &mut Self) -> Option<Garbage>;
+        fn figures(self: &Self) -> Vec<(&'static str, u64)>;
+        fn parts(self: &Self, bytes_max: u64) -> Vec<Part>;
+        fn marks(self: &Self) -> Vec<(u32, Index)>;
+        fn revise(self: &mut Self, plan: &mut Plan);
+    }
+
     fn is_read(command: &Command) -> bool {
         <KvMachine as machine::ReplicatedMachine>::is_read(command)
-    }
-
-    fn weight(command: &Command) -> usize {
-        KvMachine::weight(command)
-    }
-
-    fn reply_weigher(command: &Command) -> Option<fn(&Reply) -> usize> {
-        KvMachine::reply_weigher(command)
-    }
-
-    fn frees_room(command: &Command) -> bool {
-        KvMachine::frees_room(command)
-    }
-
-    fn needs(command: &Command) -> Option<(FeatureLevel, Reply)> {
-        KvMachine::needs(command)
-    }
-
-    fn enter_log(command: &mut Command, level: FeatureLevel) {
-        KvMachine::enter_log(command, level);
-    }
-
-    fn is_deferred(reply: &Reply) -> bool {
-        KvMachine::is_deferred(reply)
     }
 
     fn is_awaited(read: &Command, reply: &Reply) -> bool {
@@ -58,40 +67,8 @@ impl StateMachine for Machine {
         is_provisional(refusal)
     }
 
-    fn scope(&self, command: &Command) -> u16 {
-        self.scope(command)
-    }
-
-    fn refusal(&self, command: &Command) -> Option<Reply> {
-        self.refusal(command)
-    }
-
-    fn abbreviate(&self, command: &mut Command) {
-        self.abbreviate(command);
-    }
-
-    fn can_expand(&self, command: &Command) -> bool {
-        self.can_expand(command)
-    }
-
-    fn must_defer(&self, read: &Command) -> bool {
-        self.must_defer(read)
-    }
-
     fn prefetch<'a>(&self, commands: impl ExactSizeIterator<Item = &'a Command>) {
         self.prefetch(commands);
-    }
-
-    fn on_feature_level(&mut self, level: FeatureLevel) {
-        self.on_feature_level(level);
-    }
-
-    fn on_time(&mut self, at: At) {
-        self.on_time(at);
-    }
-
-    fn initiative(&self, chance: u64) -> Option<Command> {
-        self.initiative(chance)
     }
 
     fn apply_for(
@@ -102,18 +79,6 @@ impl StateMachine for Machine {
         scopes: &mut Scopes<Reply>,
     ) -> Reply {
         self.execute(at, caller, command, scopes)
-    }
-
-    fn before_logged_read(&mut self, command: &Command) {
-        self.before_logged_read(command);
-    }
-
-    fn read(&self, at: At, command: &Command) -> Option<Reply> {
-        self.read(at, command)
-    }
-
-    fn query(&self, command: &Command) -> Reply {
-        self.query(command)
     }
 
     fn due(&self) -> Option<u64> {
@@ -136,14 +101,6 @@ impl StateMachine for Machine {
         Some(Box::new(self.store.take_changes()?))
     }
 
-    fn take_garbage(&mut self) -> Option<Garbage> {
-        self.take_garbage()
-    }
-
-    fn figures(&self) -> Vec<(&'static str, u64)> {
-        self.figures()
-    }
-
     fn snapshot(&self) -> Writer {
         self.section(Section::Whole)
     }
@@ -154,18 +111,6 @@ impl StateMachine for Machine {
 
     fn image(&self, part: u32) -> Writer {
         self.section(Section::Part(part))
-    }
-
-    fn parts(&self, bytes_max: u64) -> Vec<Part> {
-        self.parts(bytes_max)
-    }
-
-    fn marks(&self) -> Vec<(u32, Index)> {
-        self.marks()
-    }
-
-    fn revise(&mut self, plan: &mut Plan) {
-        self.revise(plan);
     }
 
     fn apply(&mut self, at: At, command: Command) -> Reply {

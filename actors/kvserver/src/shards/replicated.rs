@@ -3,15 +3,16 @@
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_redis::snapshot_parts;
 use quorate_rsm::machine::{
-    Admission, Answer, At, ColdValues, Context, Decoder, Effects, Garbage, Input, Layout, Part,
-    Plan, Policy, ReplicatedMachine, Section, Signals, Statistics, Writer,
+    Admission, Answer, At, Caller, ColdValues, Context, Decoder, Effects, Garbage, Input, Layout,
+    Part, Plan, Policy, ReplicatedMachine, Section, Signals, Statistics, Writer,
 };
 
 use super::{
     Command, Machine, STEPS_PER_BYTE, UNSAVED_PART, UNSAVED_STEP_BYTES, checkpoint::MachineRestore,
 };
 use crate::{
-    Changes, Envelope, KvError, Op, RedisCall, Reply, Value, long_replies::may_have_long_reply,
+    Changes, Envelope, KvError, Op, RedisCall, Reply, Value, loans::Divided,
+    long_replies::may_have_long_reply,
 };
 
 /// A [`Machine`] with typed messages and changes. That type itself is released with the former interface.
@@ -128,7 +129,9 @@ impl Policy<Self> for KvMachine {
 
     fn frees_room(command: &Command) -> bool {
         match command {
-            Command::Op(op) => !op.calls().any(adds_data),
+            Command::Op(op) => {
+                !Divided::of(op).map_or_else(|| op.calls().any(adds_data), Divided::may_grow)
+            }
             // It would rewrite the keys that it moves.
             Command::Regroup { .. } => false,
             // Lent keys must come back, a backup must be possible, and shards must move to further nodes.
@@ -159,6 +162,16 @@ impl Policy<Self> for KvMachine {
 
     fn is_deferred(reply: &Reply) -> bool {
         matches!(reply, Reply::Deferred)
+    }
+
+    fn foresee<'a>(
+        machine: &Self,
+        commands: impl Iterator<Item = &'a Command>,
+    ) -> Vec<(Caller, Reply)> {
+        machine.0.loans.foresee(commands.filter_map(|command| match command {
+            Command::Loan { from, message } => Some((from, message)),
+            _ => None,
+        }))
     }
 
     fn abbreviate(machine: &Self, command: &mut Command) {

@@ -1,7 +1,12 @@
 //! Tests the batches of a sequencer: their replies, their cost and their limits.
 
-use quorate_kvserver::{HashSlot, KvError, Machine, Op, Reply, Value, internal::anchor};
-use quorate_rsm::StateMachine;
+use quorate_kvserver::{
+    HashSlot, KvError, Machine, Op, Reply, Value,
+    internal::{Division, KvMachine, anchor, divide},
+};
+use quorate_protocol::{GroupId, families::Families};
+use quorate_rsm::{StateMachine, machine::Policy};
+use quorate_shardmaster::ShardId;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 
@@ -14,32 +19,42 @@ pub(crate) fn anchored(mut ops: Vec<Op>, sequencer: usize, id: u64) -> Op {
     Op::Atomic { conditions: vec![anchor(HashSlot::name(own.as_bytes()), id)], ops }
 }
 
-/// Gives transactions to group 1, the first as client 10. All but that one share a batch.
-fn begin_all(store: &mut Store, transactions: &[&[&str]]) {
-    for (client, lines) in (10..).zip(transactions) {
+/// Divides an anchored transaction as a clerk would. One whose routes are stale mixes the keys of several groups.
+fn divided(transaction: &Op, is_stale: bool) -> (Op, Division) {
+    let Op::Atomic { conditions, .. } = transaction else { panic!("{transaction:?}") };
+    let group = |slot| GroupId(1 + u32::from(ShardId::of_slot(slot, 3 - u16::from(is_stale)).0));
+    divide((transaction, conditions[0].clone()), &Families::default(), group)
+}
+
+/// Gives transactions to group 1, the first as client 10. All but that one share a batch. Every third has stale routes.
+fn begin_all(store: &mut Store, transactions: &[&[&str]]) -> Vec<Division> {
+    let begin = |(client, lines): (u64, &&[&str])| {
         let ops = lines.iter().map(|line| op(line)).collect();
         store.serial += 1;
-        let transaction = anchored(ops, 0, store.serial);
+        let (transaction, division) = divided(&anchored(ops, 0, store.serial), client % 3 == 0);
         let reply = store.groups.apply(1, (client, store.serial, 0), transaction.into());
         if reply != Reply::Deferred {
             store.groups.completed.insert((client, store.serial), reply);
         }
-    }
+        division
+    };
+    (10..).zip(transactions).map(begin).collect()
 }
 
 /// Runs transactions side by side, and returns their replies.
 fn run_all(store: &mut Store, transactions: &[&[&str]]) -> Vec<Reply> {
-    begin_all(store, transactions);
+    let divisions = begin_all(store, transactions);
     store.groups.deliver_all();
     assert!(store.groups.groups.iter().all(|group| group.is_at_rest()));
-    let own = |reply| match reply {
-        Reply::Each(mut replies) => {
+    let own = |(reply, division): (Reply, Division)| match reply {
+        Reply::Each(replies) => {
+            let mut replies = division.join(replies).unwrap();
             replies.pop();
             Reply::Each(replies)
         }
         error => error,
     };
-    std::mem::take(&mut store.groups.completed).into_values().map(own).collect()
+    std::mem::take(&mut store.groups.completed).into_values().zip(divisions).map(own).collect()
 }
 
 fn random_line(rng: &mut ChaCha8Rng) -> String {
@@ -166,4 +181,39 @@ fn retry_of_a_write_gets_its_stored_reply_and_a_read_runs_again() {
         let expected = if is_stored { first } else { Reply::Deferred };
         assert_eq!(store.groups.apply(1, (10, 1, 0), transaction.into()), expected, "{line}");
     }
+}
+
+#[test]
+fn reply_is_foreseen_once_all_groups_have_run_their_shares() {
+    let mut store = Store::new();
+    begin_all(&mut store, &[&["incr b:key", "incr c:key"]]);
+    // The reservations, their reports, and the shares.
+    assert!((0..6).all(|_| store.groups.deliver()));
+    let reports = Vec::from_iter(store.groups.in_flight.iter().map(|(_, it)| it.clone()));
+    let machine = KvMachine::from(store.groups.groups[0].machine.clone());
+    let foresee = |chosen: [usize; 2]| {
+        let foreseen = KvMachine::foresee(&machine, chosen.iter().map(|at| &reports[*at]));
+        Vec::from_iter(foreseen.into_iter().map(|(caller, reply)| (caller.client_id, reply)))
+    };
+    assert!(store.groups.completed.is_empty());
+    store.groups.deliver_all();
+    assert_eq!([foresee([0, 0]), foresee([1, 1])], [[], []]);
+    assert_eq!(foresee([0, 1]), [(10, store.groups.completed[&(10, 1)].clone())]);
+}
+
+#[test]
+fn store_without_a_sequencer_runs_no_share() {
+    let (transaction, division) = divided(&anchored(vec![op("set a:key 1")], 0, 1), false);
+    let mut store = quorate_kvserver::Store::new();
+    let Reply::Each(replies) = store.apply(&transaction) else { panic!("it is a transaction") };
+    assert_eq!((division.join(replies), store.len()), (None, 0));
+}
+
+#[test]
+fn full_disk_takes_only_shares_that_add_no_data() {
+    let frees_room = |line| {
+        let (transaction, _) = divided(&anchored(vec![op(line)], 0, 1), false);
+        KvMachine::frees_room(&transaction.into())
+    };
+    assert_eq!(["set b:key 1", "del b:key"].map(frees_room), [false, true]);
 }

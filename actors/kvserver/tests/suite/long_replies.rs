@@ -369,3 +369,14 @@ fn part_of_a_string_does_not_keep_the_whole_in_memory() {
     assert_eq!(part, whole[5..=9]);
     assert!(!whole.as_ptr_range().contains(&part.as_ptr()));
 }
+
+/// A session moves in one message.
+#[test]
+fn session_keeps_the_reply_of_a_borrowing_write_but_not_that_of_a_read() {
+    let mut store = Store::new();
+    for (op, kept) in [(op("sunion a:set b:set"), 0), (op("smove a:set b:set m"), 1)] {
+        assert!(matches!(store.run(op), Reply::Redis(_)));
+        let sessions = store.groups.group(1).scopes.get_mut(0).after(None);
+        assert_eq!(sessions.map(|(_, session)| session.replies().count()).sum::<usize>(), kept);
+    }
+}

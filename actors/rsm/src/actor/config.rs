@@ -54,31 +54,21 @@ pub struct Config {
 impl Config {
     /// Creates a config with the default limits.
     pub fn new(checkpoints: PathBuf) -> Self {
-        let Limits {
-            reads_in_log,
-            batches_in_flight_max,
-            bytes_in_flight_max,
-            gather_for,
-            batch_commands_max,
-            batch_bytes_max,
-            waiting_max,
-            propose_again,
-            supports,
-        } = Limits::default();
+        let limits = Limits::default();
         Config {
             checkpoints,
             log_bytes_max: 64 * 1024 * 1024,
             inline_bytes_max: 64 * 1024,
             image_bytes_max: 1024 * 1024,
-            reads_in_log,
-            batches_in_flight_max,
-            bytes_in_flight_max,
-            gather_for,
-            batch_commands_max,
-            batch_bytes_max,
-            waiting_max,
-            propose_again,
-            supports,
+            reads_in_log: limits.reads_in_log,
+            batches_in_flight_max: limits.batches_in_flight_max,
+            bytes_in_flight_max: limits.bytes_in_flight_max,
+            gather_for: limits.gather_for,
+            batch_commands_max: limits.batch_commands_max,
+            batch_bytes_max: limits.batch_bytes_max,
+            waiting_max: limits.waiting_max,
+            propose_again: limits.propose_again,
+            supports: limits.supports,
             stages: Arc::default(),
         }
     }

@@ -39,7 +39,7 @@ pub trait Policy<M: ReplicatedMachine> {
     /// Converts a command to the form that the log takes at the group's feature level.
     fn enter_log(_command: &mut M::Command, _level: FeatureLevel) {}
 
-    /// Leaves out of a command what the machine has already, before it enters the log.
+    /// Leaves out of a command what the machine has already, before it enters the log. It may get a command twice.
     fn abbreviate(_machine: &M, _command: &mut M::Command) {}
 
     /// Whether the machine still has what `abbreviate` has left out. Otherwise the clerk sends the command again.
@@ -80,6 +80,15 @@ pub trait Policy<M: ReplicatedMachine> {
     /// reply to [`Effects::completed`](super::Effects::completed).
     fn is_deferred(_reply: &M::Reply) -> bool {
         false
+    }
+
+    /// Returns the deferred commands that a batch will complete, if they have taken effect already. The rsm answers them
+    /// as it proposes the batch, so their replies must hold even if that is lost.
+    fn foresee<'a>(
+        _machine: &M,
+        _commands: impl Iterator<Item = &'a M::Command>,
+    ) -> Vec<(crate::Caller, M::Reply)> {
+        vec![]
     }
 }
 

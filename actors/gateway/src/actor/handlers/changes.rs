@@ -34,7 +34,10 @@ impl Gateway {
         }
         // Redirected clients subscribe at each group's leader themselves.
         let listens = self.caches.clients() > 0 || self.info.hears_key_events();
-        if listens && !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
+        if !listens {
+            // They are not renewed. The next listener must neither trust them nor hear of their end.
+            self.caches.feeds = Default::default();
+        } else if !self.info.redirects() && self.info.topology.has_groups_elsewhere() {
             self.config.others.send(ctx.name(), (None, Message::Listening(ctx.name().node)));
         }
     }

@@ -2,16 +2,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::operation::Origin;
-use crate::{
-    Op, Reply,
-    loans::{
-        dispatch::{Dispatch, Report, Reservation, Status},
-        messages::{Peer, Step},
-        turn::Turn,
-    },
+use crate::loans::{
+    dispatch::{Dispatch, Report, Reservation, Status},
+    messages::{Peer, Step},
+    shares::Share,
+    turn::Turn,
 };
 
 /// A group keeps its last replies. If they are longer, an empty dispatch frees them.
@@ -31,9 +30,9 @@ pub(super) struct Channel {
     has_long_replies: bool,
     /// What the present batch needs of the group.
     pub(super) wanted: Option<Reservation>,
-    /// The committed parts that the next dispatch takes.
-    parts: Vec<Op>,
-    /// One for each part that has no reply.
+    /// The committed shares that the next dispatch takes.
+    shares: Vec<Share>,
+    /// One for each share that has no reply.
     origins: Vec<Origin>,
 }
 
@@ -56,23 +55,27 @@ impl Channel {
         (!self.is_unanswered && self.asked_for == Some(batch)).then_some(&self.status)
     }
 
-    pub(super) fn push(&mut self, part: Op, origin: Origin) {
-        self.parts.push(part);
+    pub(super) fn push(&mut self, share: Share, origin: Origin) {
+        self.shares.push(share);
         self.origins.push(origin);
     }
 
-    /// Sends the parts, and makes the group hold the keys of `batch` or else none.
+    /// Sends the shares, and makes the group hold the keys of `batch` or else none.
     pub(super) fn send(&mut self, batch: Option<u64>, last_number: &mut u64, turn: &mut Turn<'_>) {
         let batch = batch.filter(|_| self.wanted.is_some());
         let is_due = self.asked_for != batch || batch.is_none() && self.has_long_replies;
         if self.is_unanswered || !is_due {
             return;
         }
-        debug_assert_eq!(self.parts.len(), self.origins.len(), "SEQUENCER-2: a part is still open");
+        debug_assert_eq!(
+            self.shares.len(),
+            self.origins.len(),
+            "SEQUENCER-2: a share is still open"
+        );
         *last_number += 1;
-        let (parts, reservation) =
-            (std::mem::take(&mut self.parts), batch.and(self.wanted.clone()));
-        self.sent = Arc::new(Dispatch { number: *last_number, parts, reservation });
+        let (shares, reservation) =
+            (std::mem::take(&mut self.shares), batch.and(self.wanted.clone()));
+        self.sent = Arc::new(Dispatch { number: *last_number, shares, reservation });
         (self.is_unanswered, self.asked_for) = (true, batch);
         turn.send(&self.peer, Step::Dispatch(self.sent.clone()));
     }
@@ -82,16 +85,21 @@ impl Channel {
         (self.is_unanswered || self.status.is_waiting()).then_some(&self.sent)
     }
 
-    /// Returns the replies that are new. A part lacks its reply only after a disaster.
-    pub(super) fn on_report(
-        &mut self,
-        report: Report,
-    ) -> Option<impl Iterator<Item = (Origin, Option<Reply>)> + use<>> {
-        let number = self.unsettled().map(|sent| sent.number).filter(|it| *it == report.number)?;
+    /// The replies of a report that are new. A share lacks them only after a disaster.
+    pub(super) fn news<'a>(
+        &'a self,
+        report: &'a Report,
+    ) -> Option<impl Iterator<Item = (Origin, Option<Bytes>)>> {
+        self.unsettled().filter(|sent| sent.number == report.number)?;
+        let mut replies = report.replies.iter().cloned();
+        Some(self.origins.iter().map(move |origin| (*origin, replies.next())))
+    }
+
+    /// Takes a report that has news.
+    pub(super) fn on_report(&mut self, report: Report) {
         self.has_long_replies = report.weight() > KEPT_BYTES_MAX;
         (self.is_unanswered, self.is_silent, self.status) = (false, false, report.status);
-        self.sent = Arc::new(Dispatch { number, ..Dispatch::default() });
-        let mut replies = Arc::unwrap_or_clone(report.replies).into_iter();
-        Some(std::mem::take(&mut self.origins).into_iter().map(move |it| (it, replies.next())))
+        self.sent = Arc::new(Dispatch { number: report.number, ..Dispatch::default() });
+        self.origins.clear();
     }
 }
