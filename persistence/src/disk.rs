@@ -11,9 +11,11 @@
 //!     a crash may keep the old or the new entry, never a mixture. Held by
 //!     `renames_and_removals_are_guaranteed_only_after_a_directory_sync`.
 //! DISK-3. A 512-byte sector is written atomically. Unwritten bytes read as zeros inside the file and do not exist
-//!     beyond its end. Held by `synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector`.
+//!     beyond its end. Held by `synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector` and
+//!     `unwritten_bytes_are_zeros_within_a_file_and_absent_beyond_it`.
 //! DISK-4. After a failed sync, the state of the bytes it covered is unknown, even after a later `Ok`. The caller must
-//!     stop using the file. Held by `failed_sync_poisons_the_journal_and_is_never_retried`.
+//!     stop using the file. Held by `failed_sync_poisons_the_journal_and_is_never_retried` and
+//!     `later_sync_does_not_recover_data_lost_by_a_failed_sync`.
 //! DISK-5. After a failed `sync_dir`, a crash may keep the old or the new entries, and the file system rejects all
 //!     changes until it is remounted. File systems that journal their metadata behave this way (ext4 aborts the
 //!     journal, XFS shuts down, btrfs turns read-only). A file system that loses a name and continues is unsupported.
@@ -21,7 +23,7 @@
 //! DISK-6. If opening a file fails for lack of file descriptors or memory, the disk retries for a few seconds before it
 //!     returns [`DiskError::Exhausted`]. Held by `open_is_retried_while_descriptors_are_exhausted`.
 //! DISK-7. An error or the end of the process cuts `write_sectors` only between two sectors, or beyond the former end
-//!     of the file. Held by `block_that_lacks_any_sector_is_torn_although_old_blocks_lie_there`.
+//!     of the file. Held by `segment::write`, `direct::write` and `write_to_a_full_disk_stores_the_part_that_fits`.
 
 use std::fmt;
 use std::io;

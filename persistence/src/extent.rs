@@ -15,7 +15,7 @@
 //!     segment's first block is durable, and shrinks before a segment is dropped. Held by
 //!     `crash_at_any_operation_loses_no_record_and_reports_no_missing_segment`.
 //! EXTENT-2. No block is reported durable before the range covers its segment. Held by
-//!     `missing_segment_is_a_fatal_error`.
+//!     `acknowledged_record_never_vanishes_unnoticed_with_the_last_segment`.
 //! EXTENT-3. A journal never reuses a sequence number, even after it was discarded. A directory's commit count
 //!     therefore never decreases. Held by `journal_discard_survives_a_crash_at_any_operation`.
 

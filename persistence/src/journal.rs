@@ -11,19 +11,22 @@
 //! ```
 //!
 //! # Invariants
-//! JOURNAL-1. Block sequence numbers start at 1 and increase by one over the journal's lifetime. Held by
-//!     `repeated_random_crashes_lose_nothing_committed`.
+//! JOURNAL-1. Block sequence numbers start at 1, or above those of a discarded journal (EXTENT-3), and increase by one.
+//!     Held by `blocks_are_numbered_from_one_across_restarts_and_trims`.
 //! JOURNAL-2. A block is written only after the previous one was synced. At most one block is unsynced. Held by
 //!     `journal::write`.
 //! JOURNAL-3. A block is written only over what reads as zeros, or past the end of the file. Nothing is appended to a
-//!     segment that existed at `open`. Held by `block_that_hits_a_full_disk_leaves_no_partial_data`.
+//!     segment that existed at `open`. Held by `block_that_hits_a_full_disk_leaves_no_partial_data`,
+//!     `an_idle_restart_writes_nothing_new` and `block_that_lacks_any_sector_is_torn_although_old_blocks_lie_there`.
 //! JOURNAL-4. A segment gets its name only after its header (and zero fill) is durable, and its first block only after
-//!     its name is durable. The name is that block's sequence number. Held by `crash_at_any_operation_loses_no_commit`.
+//!     its name is durable. The name is that block's sequence number. Held by `crash_at_any_operation_loses_no_commit`
+//!     and `blocks_are_numbered_from_one_across_restarts_and_trims`.
 //! JOURNAL-5. A segment is dropped only when a later one holds a synced block, whose first record is the preamble.
-//!     Segments are dropped one at a time, oldest first. Held by
-//!     `trimming_drops_whole_segments_from_the_front_but_never_the_last`.
+//!     Segments are dropped one at a time, oldest first. Held by `segment_stays_until_a_later_one_has_a_synced_block`
+//!     and `crash_at_any_operation_loses_no_commit`.
 //! JOURNAL-6. A file is used again only if it holds nothing but zeros and sealed sectors, and its old name is durably
-//!     gone. Held by `power_failure_while_a_file_is_reused_loses_no_commit`.
+//!     gone. Held by `power_failure_while_a_file_is_reused_loses_no_commit` and
+//!     `file_of_the_first_format_is_not_kept_for_reuse`.
 //!
 //! # Recovery
 //! `open` reads blocks in order. An invalid block has one of two causes:
@@ -65,7 +68,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::planted_bugs::{Bug, is_planted};
 
-use crate::disk::{Disk, DiskError, DiskFile};
+use crate::disk::{Disk, DiskError, DiskFile, SECTOR_BYTES};
 pub use error::JournalError;
 pub use look::{JournalSummary, Torn, commits, look};
 pub(crate) use reuse::is_kept;
@@ -239,10 +242,19 @@ impl Journal {
         Ok(())
     }
 
+    /// Makes room for records of these lengths. A buffer that doubles is copied, and faults in twice their pages.
+    pub(crate) fn reserve(&mut self, lengths: impl Iterator<Item = usize>) {
+        let bytes: usize = lengths.map(|length| FRAME_BYTES + length).sum();
+        self.buffer.reserve(bytes.min(COMMIT_BYTES_MAX) + SECTOR_BYTES as usize);
+    }
+
     /// Drops the records that were appended and not written.
     pub(crate) fn clear_buffer(&mut self) {
         self.buffer.truncate(HEADER_BYTES);
-        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+        if self.buffer.capacity() > BUFFER_BYTES_KEPT {
+            // The allocator can give it out again only if it is freed whole.
+            self.buffer = vec![0; HEADER_BYTES];
+        }
         self.buffer_mark = 0;
     }
 
@@ -274,10 +286,7 @@ impl Journal {
     /// If the previous block was not synced (JOURNAL-2).
     pub fn write(&mut self, preamble: &[u8]) -> Result<Committed, JournalError> {
         self.check()?;
-        assert!(
-            self.unsynced.is_none(),
-            "JOURNAL-2: a block is written before the former is synced"
-        );
+        assert!(self.unsynced.is_none(), "JOURNAL-2: the former block is not synced");
         let payload = self.buffer.len() - HEADER_BYTES;
         if payload == 0 {
             return Ok(Committed { bytes: 0 });
@@ -346,10 +355,7 @@ impl Journal {
     /// # Panics
     /// When a written block was not synced.
     pub fn roll(&mut self) {
-        assert!(
-            self.unsynced.is_none(),
-            "JOURNAL-2: the segment is left before its block is synced"
-        );
+        assert!(self.unsynced.is_none(), "JOURNAL-2: the last block is not synced");
         if self.segments.back().is_some_and(|segment| segment.live > 0) {
             self.current = None;
         }

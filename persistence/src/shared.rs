@@ -22,9 +22,9 @@
 //!     Held by `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
 //! SHARED-3. A group adds entries only after it has committed to its own journal since opening it. Before that, a block
 //!     from an earlier run whose sync failed could still appear under the block number that the entries refer to
-//!     (DISK-4). Held by `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
+//!     (DISK-4). Held by `first_commit_after_each_open_goes_to_the_groups_own_journal`.
 //! SHARED-4. The directory's identity format is raised before the first entry is written, which locks out older
-//!     versions. Held by `older_versions_can_read_a_directory_until_two_groups_share_a_commit`.
+//!     versions. Held by `no_record_is_lost_or_repeated_after_crashes_at_any_operation`.
 
 use std::{
     collections::BTreeMap,

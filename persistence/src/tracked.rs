@@ -104,10 +104,11 @@ impl TrackedJournal {
     /// changed.
     pub(crate) fn write<'a>(
         &mut self,
-        records: impl IntoIterator<Item = &'a Marked>,
+        records: impl IntoIterator<Item = &'a Marked> + Clone,
         preamble: &[u8],
     ) -> Result<u64, JournalError> {
         self.extent.begin()?;
+        self.journal.reserve(records.clone().into_iter().map(|(record, _)| record.len()));
         for (record, mark) in records {
             self.journal.append(record, *mark)?;
         }

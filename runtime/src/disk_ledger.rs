@@ -93,8 +93,10 @@ impl DiskLedger {
         let taken = self.sum(|it| it.changed_bytes + it.saving_bytes + it.merging_bytes);
         // A full disk takes few writes, so it needs less of its reserve. Otherwise, clients get half of the rest.
         let reserve = self.reserve_bytes.min(self.free_bytes()) / if self.is_full { 2 } else { 1 };
-        let room = self.free_bytes().saturating_sub(reserve + taken);
-        if self.is_full { room } else { room.min(step_bytes.max(room / 2)) }
+        let [free, room] = [0, reserve].map(|kept| self.free_bytes().saturating_sub(kept + taken));
+        // Only a rewrite frees a full disk, so one step may take nearly all that is left.
+        let step = step_bytes.min(free - free / 8);
+        if self.is_full { room.max(step) } else { room.min(step_bytes.max(room / 2)) }
     }
 }
 
@@ -155,6 +157,7 @@ mod tests {
         assert!(ledger.measured(24, 32, second));
         assert_eq!((ledger.room_for_moves(), ledger.holds_moves(second)), (8, false));
         ledger.measured(16, 32, second);
-        assert_eq!((ledger.holds_moves(second), ledger.room_bytes(16)), (true, 8));
+        assert_eq!((ledger.holds_moves(second), ledger.room_bytes(16)), (true, 14));
+        assert_eq!(ledger.room_bytes(4), 8, "short steps leave the journals their half");
     }
 }

@@ -608,7 +608,8 @@ fn every_invariant_names_what_holds_it() {
     let (mut tests, mut simulator) = (BTreeSet::new(), String::new());
     for path in files(&root(), ".rs").iter().map(|path| short(path)) {
         let source = text(&path);
-        for test in source.split("#[test]").skip(1) {
+        for test in ["#[test]", "#[tokio::test"].iter().flat_map(|mark| source.split(mark).skip(1))
+        {
             let name = test.split_once("fn ").and_then(|(_, rest)| rest.split_once('('));
             tests.extend(name.map(|(name, _)| name.to_string()));
         }

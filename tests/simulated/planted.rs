@@ -243,6 +243,29 @@ fn simulator_finds_no_violation_without_a_planted_bug() {
     }
 }
 
+/// Plays the run that exposes `bug` without it. So it fails if the product itself has that bug.
+fn assert_absent(bug: Bug) {
+    assert_clean(&search(bug).expect("the bug is found").0);
+}
+
+#[test]
+#[ignore = "long"]
+fn returning_replica_never_votes_under_its_former_id() {
+    assert_absent(Bug::ReturningReplicaVotes);
+}
+
+#[test]
+#[ignore = "long"]
+fn value_stays_in_memory_until_its_file_is_durable() {
+    assert_absent(Bug::DroppedBeforeDurable);
+}
+
+#[test]
+#[ignore = "long"]
+fn restarted_server_reuses_no_serial_of_its_session() {
+    assert_absent(Bug::SerialsReused);
+}
+
 #[test]
 #[ignore = "long"]
 fn simulator_finds_every_planted_bug() {

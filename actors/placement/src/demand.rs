@@ -24,7 +24,7 @@ const TIED_PART: u64 = 8;
 pub(crate) enum Demand {
     #[display("an operator has asked for groups")]
     Operator,
-    #[display("the keys take a quarter of a node's memory")]
+    #[display("the keys take a quarter of maxmemory or of a node's memory")]
     Memory,
     #[display("a disk has little room left")]
     Disk,

@@ -22,7 +22,9 @@
 //!     `revision_needs_the_newest_plan_and_a_whole_split`.
 //! PLACEMENT-2. A voter is removed only in exchange for a learner that has caught up, or when all planned nodes are
 //!     voters and a majority of them is responsive. This also applies to the voter of a lost node, since the node may
-//!     return. Held by `replacements-keep-the-voters`.
+//!     return. Held by `replacements-keep-the-voters`,
+//!     `voter_is_removed_only_after_its_successor_votes_and_a_majority_is_up` and
+//!     `one_change_swaps_a_voter_for_a_learner_that_has_the_state`.
 //! PLACEMENT-3. A group is deleted only when every group has adopted a configuration without it, no shard is in
 //!     transit, and no loan concerns it. Held by `core::invariants` and
 //!     `groups_are_created_moved_and_removed_under_faults`.
@@ -31,14 +33,15 @@
 //!     `dead_node_is_removed_only_if_a_majority_agrees_and_enough_nodes_remain`.
 //! PLACEMENT-5. A data directory is a founder of a group at most once. Each later replica epoch has a different
 //!     incarnation, so the directory never votes under a member id whose promises it has deleted. The node's `replicas`
-//!     file counts the epochs. Held by `groups_are_created_moved_and_removed_under_faults`.
+//!     file counts the epochs. Held by `returning_replica_never_votes_under_its_former_id`.
 //! PLACEMENT-6. A new group gets shards only when it may borrow keys. Until then, a script that touches a key of
 //!     another shard would fail halfway. Held by `new_group_gets_no_shard_before_it_can_borrow_keys`.
 //! PLACEMENT-7. A move begins only if it pushes no node above the memory limit. The exception is a cache that has lost
 //!     a node: it may evict keys to make room. The shards that move together fit on their nodes' disks. Held by
-//!     `full_store_spreads_to_new_nodes_within_the_memory_limit`.
+//!     `full_store_spreads_to_new_nodes_within_the_memory_limit` and `shards_that_move_together_fit_on_the_disks`.
 //! PLACEMENT-8. A group's replicas come to rest in as many zones as possible. No move for balance undoes that, and the
-//!     silence of a whole zone starts no move. Held by `replicas_spread_over_the_zones_in_any_order_of_joining`.
+//!     silence of a whole zone starts no move. Held by `replicas_spread_over_the_zones_in_any_order_of_joining` and
+//!     `silence_is_excused_only_while_a_whole_zone_is_silent`.
 
 #[cfg(feature = "actor")]
 mod actor;

@@ -321,6 +321,15 @@ fn dead_node_is_removed_only_if_a_majority_agrees_and_enough_nodes_remain() {
 }
 
 #[test]
+fn split_ends_only_when_every_group_has_adopted_it() {
+    let mut cluster = Cluster::of(4, |_| 1000);
+    (cluster.plan.is_splitting, cluster.configuration.number) = (true, 1000);
+    assert!(cluster.next().is_none());
+    cluster.report();
+    assert!(cluster.next().is_some_and(|step| !step.plan.is_splitting));
+}
+
+#[test]
 fn paused_planner_starts_no_move() {
     let mut cluster = Cluster::of(4, |_| 1000);
     cluster.plan.is_paused = true;

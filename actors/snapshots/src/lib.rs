@@ -30,13 +30,16 @@
 //!     of the file. Held by `core::invariants`.
 //! SNAPSHOTS-3. A transfer resumes after lost messages and after a restart of either actor or node. It continues at the
 //!     end of the incoming file's verified prefix. Images already received are not fetched again. Held by
-//!     `checkpoint_transfer_resumes_after_either_side_restarts`.
+//!     `checkpoint_transfer_resumes_after_either_side_restarts`,
+//!     `restarted_receiver_fetches_only_the_incomplete_chunk_again` and `only_missing_images_are_fetched`.
 //! SNAPSHOTS-4. Checkpoints older than the application's latest are kept only while they are fetched, one per fetching
 //!     node. Each is kept until that node is done, and at most two periods of [`Config::pin`] after its last request.
 //!     After a start, the second newest is kept for one period. An image is kept only while a retained checkpoint lists
-//!     it. Held by `source_deletes_a_superseded_checkpoint_once_its_transfer_ends`.
+//!     it. Held by `source_deletes_a_superseded_checkpoint_once_its_transfer_ends`,
+//!     `receiver_switches_to_a_newer_checkpoint_when_the_old_one_is_deleted`,
+//!     `second_newest_checkpoint_is_kept_for_one_period_after_a_start` and `only_missing_images_are_fetched`.
 //! SNAPSHOTS-5. Only a reply to the latest request counts. Late and duplicate replies have no effect. Held by
-//!     `checkpoint_arrives_intact_despite_network_faults`.
+//!     `late_and_duplicate_replies_have_no_effect`.
 //!
 //! # Deviations
 //! - Without deltas, a checkpoint has the same bytes on every node, so another source can

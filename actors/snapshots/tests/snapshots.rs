@@ -11,15 +11,18 @@ use std::{
 };
 
 use quorate_persistence::{
-    Disk, FilesActor, Head, Image, Numbered, SimDisk, Stamp, manifest_head, read_atomic,
+    Disk, FileEvent, FilesActor, Head, Image, Numbered, SimDisk, Stamp, manifest_head, read_atomic,
     remove_leftovers, stamp, write_atomic,
 };
-use quorate_protocol::{GroupId, Name, NodeId, Role, log::Index};
+use quorate_protocol::{Core, GroupId, Name, NodeId, Out, Role, log::Index};
 use quorate_runtime::{
     CrashMode, Envelope, Inbox, Limits, Mailbox, Node, Peers, PendingActor, Rng, Sender, Transport,
 };
 use quorate_sim::for_each_seed;
-use quorate_snapshots::{Config, Event, Message, SnapshotTransfer, SnapshotTransferActor, Wiring};
+use quorate_snapshots::{
+    Config, Event, Message, Outbound, Part, SnapshotTransfer, SnapshotTransferActor, Task, Timer,
+    Wiring,
+};
 use tokio::task::{AbortHandle, LocalSet};
 
 const DIR: &str = "/checkpoints";
@@ -499,6 +502,34 @@ fn checkpoint_arrives_intact_despite_network_faults() {
 }
 
 #[test]
+fn late_and_duplicate_replies_have_no_effect() {
+    let period = Duration::from_secs(1);
+    let config = Config { patience: period, pin: period, part_bytes: BYTES };
+    let mut core = SnapshotTransfer::new(N3, vec![N1, N2, N3], config, 0);
+    let tell = |core: &mut SnapshotTransfer, message| {
+        let mut out = Out::default();
+        core.on_message(Name::new(N1, GROUP, Role::Snapshots), message, &mut out);
+        out.sends
+    };
+    let part = |number| {
+        let (bytes, crc) = (vec![7].into(), crc32fast::hash(&[7]));
+        Message::Part(Part { number, index: Index(70), offset: 0, total: 9, sum: 0, crc, bytes })
+    };
+    tell(&mut core, Message::File(FileEvent::Listed(vec![])));
+    tell(&mut core, Message::Fetch { from: N1, index: Index(70) });
+    // Request 1 times out, and request 2 repeats it.
+    (0..2).for_each(|_| core.on_timer(Timer::Again, &mut Out::default()));
+    assert_eq!(tell(&mut core, part(1)), []);
+    assert_eq!(tell(&mut core, Message::Gone { number: 1 }), []);
+    let sends = tell(&mut core, part(2));
+    assert!(
+        matches!(sends[..], [Outbound::Files(Task::Write { .. }), Outbound::Peer(N1, _)]),
+        "{sends:?}"
+    );
+    assert_eq!(tell(&mut core, part(2)), []);
+}
+
+#[test]
 fn checkpoint_transfer_resumes_after_either_side_restarts() {
     for_each_seed("courier/restart", 8, |seed| {
         World::run(seed, async |world| {
@@ -713,6 +744,22 @@ fn source_deletes_a_superseded_checkpoint_once_its_transfer_ends() {
         assert_eq!(world.until_fetched(N1, 70).await, 70);
         world.sleep_ms(100).await;
         assert_eq!(world.files(N1), ["checkpoint-80"], "nobody needs the former");
+    });
+}
+
+#[test]
+fn second_newest_checkpoint_is_kept_for_one_period_after_a_start() {
+    World::run(1, async |world| {
+        world.kill(N1, false);
+        for index in [60, 70, 80] {
+            write_atomic(&world.disks[&N1], &path(index), b"state").unwrap();
+        }
+        world.start(N1);
+        world.tell(N1, Message::Kept { index: Index(80) });
+        world.sleep_ms(29_000).await;
+        assert_eq!(world.files(N1), ["checkpoint-70", "checkpoint-80"]);
+        world.sleep_ms(2000).await;
+        assert_eq!(world.files(N1), ["checkpoint-80"]);
     });
 }
 

@@ -174,7 +174,9 @@ impl SegmentHeader {
         match self.format {
             Format::Plain => file.write_at(offset as u64, content),
             Format::Sealed => {
-                file.write_sectors(offset as u64, &sectors::seal(content, self.first_sequence))
+                let offset = offset as u64;
+                assert!(offset.is_multiple_of(SECTOR_BYTES), "DISK-7: {offset} is within a sector");
+                file.write_sectors(offset, &sectors::seal(content, self.first_sequence))
             }
         }
     }

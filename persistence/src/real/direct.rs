@@ -27,6 +27,8 @@ impl Direct {
         let begin = buffer.as_ptr().addr().wrapping_neg() % ALIGNMENT;
         buffer.resize(begin, 0);
         buffer.extend_from_slice(sectors);
+        let address = buffer[begin..].as_ptr().addr();
+        debug_assert!(address.is_multiple_of(ALIGNMENT), "DISK-7: a page ends within a sector");
         match file.write_all_at(&buffer[begin..], offset) {
             Err(error) if self.is_on && error.kind() == io::ErrorKind::InvalidInput => {
                 self.is_refused = true;

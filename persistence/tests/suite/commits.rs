@@ -162,6 +162,30 @@ fn crash_at_any_operation_loses_no_record_and_reports_no_missing_segment() {
     assert!(points > 500 && trims > 50, "{points} pairs of crashes, {trims} with trims between");
 }
 
+/// Only the extent can tell that the last segment is gone.
+#[test]
+fn acknowledged_record_never_vanishes_unnoticed_with_the_last_segment() {
+    let mut noticed = 0;
+    for operations in 0.. {
+        let disk = SimDisk::new(operations);
+        disk.crash_after(operations);
+        let one = run_actor(&disk, 0, 1..=12);
+        if !disk.is_stopped() {
+            break;
+        }
+        disk.crash();
+        disk.restart();
+        let Some(last) = segments(&disk).pop() else { continue };
+        disk.remove(&last).unwrap();
+        let two = run_actor(&disk, 0, 21..=21);
+        match two.fatals.first() {
+            Some(fatal) => noticed += u64::from(fatal.contains("is missing")),
+            None => holds(&two, &[&one], &format!("a crash after {operations} operations")),
+        }
+    }
+    assert!(noticed > 10, "{noticed}");
+}
+
 #[test]
 fn missing_segment_is_a_fatal_error() {
     let disk = SimDisk::new(1);

@@ -146,6 +146,34 @@ fn a_missing_directory_is_made_by_the_first_commit() {
 }
 
 #[test]
+fn blocks_are_numbered_from_one_across_restarts_and_trims() {
+    let disk = SimDisk::new(1);
+    for first in [1, 4, 7] {
+        let (mut journal, _) = open(&disk).unwrap();
+        for number in first..first + 3 {
+            assert_eq!(journal.commits(), number - 1);
+            commit(&mut journal, b"record", number).unwrap();
+        }
+        journal.trim(u64::MAX).unwrap();
+        let [file] = &segments(&disk)[..] else { panic!("{:?}", disk.files()) };
+        assert_eq!(file.file_stem().unwrap().to_str().unwrap().parse(), Ok(first));
+    }
+}
+
+#[test]
+fn segment_stays_until_a_later_one_has_a_synced_block() {
+    let disk = SimDisk::new(1);
+    let (mut journal, _) = open(&disk).unwrap();
+    commit(&mut journal, b"first", 1).unwrap();
+    journal.roll();
+    journal.append(b"second", 2).unwrap();
+    journal.write(b"hard").unwrap();
+    assert_eq!((journal.trim(1).unwrap(), segments(&disk).len()), (0, 2));
+    journal.sync().unwrap();
+    assert_eq!((journal.trim(1).unwrap(), segments(&disk).len()), (1, 1));
+}
+
+#[test]
 fn trimming_drops_whole_segments_from_the_front_but_never_the_last() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = open(&disk).unwrap();
@@ -334,10 +362,12 @@ fn block_that_hits_a_full_disk_leaves_no_partial_data() {
         let disk = SimDisk::new(room);
         let (mut journal, _) = open(&disk).unwrap();
         commit(&mut journal, b"kept", 1).unwrap();
+        let before = disk.peek(&segments(&disk)[0]);
         disk.set_bytes_max(Some(disk.counters().bytes_stored + room));
         if commit(&mut journal, &[7; 600], 2).is_ok() {
             break;
         }
+        assert_eq!(disk.peek(&segments(&disk)[0]), before, "the next block must find no bytes");
         let copy = disk.fork();
         copy.crash();
         copy.restart();

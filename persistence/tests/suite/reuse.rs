@@ -195,6 +195,19 @@ fn changed_byte_is_damage_within_the_last_block_and_harmless_after_it() {
 }
 
 #[test]
+fn file_of_the_first_format_is_not_kept_for_reuse() {
+    let disk = SimDisk::new(1);
+    let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir(), REUSED).unwrap();
+    churn(&mut journal, 1..=14);
+    journal.allow_reuse();
+    churn(&mut journal, 15..=29);
+    assert!(journal.trim(12).unwrap() > 0);
+    assert_eq!(kept_files(&disk), 0);
+    journal.trim(28).unwrap();
+    assert!(kept_files(&disk) > 0, "files with sealed sectors are kept");
+}
+
+#[test]
 fn journal_writes_the_first_format_until_reuse_is_allowed() {
     let disk = SimDisk::new(1);
     let (mut journal, _) = Journal::open(Arc::new(disk.clone()), dir(), REUSED).unwrap();

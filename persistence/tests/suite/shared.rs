@@ -83,6 +83,20 @@ fn fifty_concurrent_group_commits_share_one_sync() {
 }
 
 #[test]
+fn first_commit_after_each_open_goes_to_the_groups_own_journal() {
+    let disk = new_disk(1);
+    for first in [1, 3] {
+        run(&disk, &GROUPS, async |journals| {
+            for (number, syncs) in [(first, 3), (first + 1, 1)] {
+                let before = journals.counters.syncs();
+                together(journals, &GROUPS, number..=number).await;
+                assert_eq!(journals.counters.syncs() - before, syncs, "record {number}");
+            }
+        });
+    }
+}
+
+#[test]
 fn large_records_are_written_twice_only_if_that_saves_slow_syncs() {
     let options = JournalOptions { segment_bytes: 1 << 20, ..OPTIONS };
     for (bytes, sync_ms, syncs) in

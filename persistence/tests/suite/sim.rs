@@ -50,6 +50,17 @@ fn synced_bytes_survive_and_unsynced_ones_survive_sector_by_sector() {
 }
 
 #[test]
+fn unwritten_bytes_are_zeros_within_a_file_and_absent_beyond_it() {
+    let disk = disk(1);
+    let mut file = disk.open_existing(&path("file")).unwrap();
+    file.truncate(1).unwrap();
+    file.write_at(3, b"b").unwrap();
+    file.sync_data().unwrap();
+    crash(&disk);
+    assert_eq!(disk.read_at(&path("file"), 0, 512).unwrap(), b"a\0\0b");
+}
+
+#[test]
 fn renames_and_removals_are_guaranteed_only_after_a_directory_sync() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..200 {

@@ -48,16 +48,18 @@
 //!
 //! # Invariants
 //! HISTORY-1. The verdict *linearizable* needs an order that was replayed on the actual bytes. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `equal_fingerprints_of_different_values_make_no_history_linearizable`.
 //! HISTORY-2. The verdict *violation* means that no order exists. Every operation of its window is from the history,
 //!     and each omission could only make an order easier to find. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories` and
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! HISTORY-3. An operation of unknown outcome may take effect at any time after its invocation, or never. Held by
 //!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
 //! HISTORY-4. The verdict depends on the history and the budget alone: no clock, no randomness. Held by
-//!     `violation_window_is_rendered_as_text`.
+//!     `same_history_and_budget_give_the_same_verdict`.
 //! HISTORY-5. Steps and memory are bounded by the budget. Beyond the budget the verdict is *unknown*, never a guess.
-//!     Held by `exhausted_step_budget_gives_an_unknown_verdict`.
+//!     Held by `exhausted_step_budget_gives_an_unknown_verdict` and
+//!     `exhausted_configuration_budget_gives_an_unknown_verdict`.
 //!
 //! # Complexity
 //! In general the question is NP-complete. It is easy if values and appended tokens are unique and
@@ -78,6 +80,9 @@
 //! - Weaker conditions (sequential consistency, session guarantees) and other objects (hashes,
 //!   streams).
 //! - Clocks and threads: the caller passes timestamps in, and may stop a check that takes too long.
+
+#[cfg(test)]
+extern crate self as quorate_history;
 
 pub mod check;
 pub mod collections;

@@ -18,10 +18,12 @@
 //!     stay a prefix of the read's value until the read takes effect. If the key has no appends, the state must equal
 //!     that value. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
 //! SEARCH-3. If the replies show which version a write produced, the write must produce that version. No other write
-//!     may produce it. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     may produce it. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories` and
+//!     `hot_key_histories_are_checked_within_a_small_budget`.
 //! SEARCH-4. If only one write can explain some reads, no overwrite or unobserved append can come between the write and
 //!     those reads. So such an operation must precede the write if its deadline is before the invocation of the last of
-//!     those reads. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     those reads. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories` and
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! SEARCH-5. A Put is dead if no remaining read can descend from it. An append is dead if no remaining read can contain
 //!     it. Dead writes take effect just before the next Put, which hides them. This rule applies only if all
 //!     observations are values read by Gets, and nothing is deleted. Held by

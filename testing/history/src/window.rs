@@ -5,19 +5,19 @@
 //! result implies one in the original history.
 //!
 //! WINDOW-1. The end is cut off. Operations that had not returned by then get an unknown outcome. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! WINDOW-2. The beginning is cut off at an operation that reveals the key's state. That state becomes the initial
 //!     state. Operations that returned before its invocation are removed. Concurrent operations may have come before or
 //!     after it, so their outcome becomes unknown. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! WINDOW-3. An operation that changed nothing is removed, since it only adds constraints. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! WINDOW-4. If the only observations are values read by Gets: a Put is removed with all Gets of values that begin with
 //!     its own; an Append with all Gets of values that contain its own; without appends, a Delete of unknown outcome
 //!     with all operations that found the key absent. Held by
-//!     `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 //! WINDOW-5. Replies are reduced to their values. This drops the versions that Gets saw, lengths, and whether a
-//!     successful Delete took place at all. Held by `checker_agrees_with_brute_force_on_ten_thousand_small_histories`.
+//!     successful Delete took place at all. Held by `no_shrinking_step_makes_a_violation_of_a_linearizable_history`.
 
 use crate::check::{Judgement, judge};
 use crate::draw;
@@ -280,3 +280,7 @@ fn may_see(read: &Operation, write: &Input) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+#[path = "../tests/shrinking/mod.rs"]
+mod tests;

@@ -1,10 +1,6 @@
 //! Clients of the store, as the labs' tests see them (2015 Lab 3B).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quorate_clerk::{
@@ -162,22 +158,15 @@ impl Client {
     /// Executes an operation. Returns `None` if the clerk crashed, in which case the outcome is
     /// unknown.
     pub async fn attempt(&self, op: Op) -> Option<Outcome> {
-        let (done, outcome) = oneshot::channel();
         if let Some(retrier) = &self.retrier {
+            let (done, outcome) = oneshot::channel();
             retrier.send((op, done)).ok()?;
             return outcome.await.ok();
         }
-        let done = Mutex::new(Some(done));
-        let reply = Sender::from_fn(move |_, outcomes: quorate_clerk::Outcomes| {
-            let done = done.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-            if let (Some(done), Some((_, outcome))) = (done, outcomes.into_iter().next()) {
-                // The receiver may be gone.
-                let _ = done.send(outcome);
-            }
-        });
-        let from = self.clerk.name();
-        self.clerk.send(from, ToClerk::Submit { ops: vec![(0, op)], reply });
-        outcome.await.ok()
+        let submit = |reply| ToClerk::Submit { ops: vec![(0, op)], reply };
+        let outcomes: quorate_clerk::Outcomes =
+            ask(|reply| self.clerk.send(self.clerk.name(), submit(reply))).await?;
+        outcomes.into_iter().next().map(|(_, outcome)| outcome)
     }
 
     /// Like [`Self::attempt`], as the only operation of a connection. So it may go to a sequencer.

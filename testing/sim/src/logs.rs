@@ -329,22 +329,10 @@ impl Logs {
     /// # Panics
     /// If its engine is not Raft.
     pub async fn status(&self, node: NodeId) -> Option<Status> {
-        let receiver = {
-            let running = self.running.borrow();
-            let peer = running.get(&node)?.engine.raft.clone();
-            let peer = peer.expect("only rows of Raft ask for terms");
-            let (sender, receiver) = oneshot::channel();
-            let sender = Mutex::new(Some(sender));
-            let reply = Sender::from_fn(move |_, status| {
-                if let Some(sender) = lock(&sender).take() {
-                    // The receiver may be gone.
-                    let _ = sender.send(status);
-                }
-            });
-            peer.inspect(quorate_raft::Peer::status, reply);
-            receiver
-        };
-        timeout(Duration::from_millis(100), receiver).await.ok()?.ok()
+        let peer = self.running.borrow().get(&node)?.engine.raft.clone();
+        let peer = peer.expect("only rows of Raft ask for terms");
+        let status = crate::world::ask(|reply| peer.inspect(quorate_raft::Peer::status, reply));
+        timeout(Duration::from_millis(100), status).await.ok()?
     }
 
     /// The leader according to `node`.

@@ -105,21 +105,10 @@ impl<M: ReplicatedMachine> Replicas<M> {
         let client_id = self.world.below(u64::MAX);
         let began = Instant::now();
         while began.elapsed() < CALL_MAX {
-            let request = Request {
-                client_id,
-                serial: 1,
-                acked_below: 1,
-                after: 0,
-                command: command.clone(),
-            };
-            let answers = self.ask(node, |reply: Sender<Answers<M::Reply>>| {
-                let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
-                Message::Submit(Submit { requests, placing, reply })
-            });
-            let outcome = timeout(RETRY_TIMEOUT, answers).await.ok().flatten();
-            match outcome.and_then(|answers| answers.into_iter().next()) {
-                Some((_, Outcome::Done(reply))) => return reply,
-                Some((_, Outcome::Forgotten)) => panic!("a pending reply was dropped"),
+            let outcome = self.request(node, client_id, command.clone(), Placing::UntilApplied);
+            match timeout(RETRY_TIMEOUT, outcome).await.ok().flatten() {
+                Some(Outcome::Done(reply)) => return reply,
+                Some(Outcome::Forgotten) => panic!("a pending reply was dropped"),
                 // The request was refused, or lost in a crash. Retry with the same serial.
                 Some(_) | None => {
                     tokio::time::sleep(PAUSE).await;
@@ -133,11 +122,19 @@ impl<M: ReplicatedMachine> Replicas<M> {
     /// if it is the leader. Returns `None` if the replica is gone; the command may still be
     /// executed.
     pub async fn submit(&self, node: NodeId, command: M::Command) -> Option<Outcome<M::Reply>> {
-        let client_id = self.world.below(u64::MAX);
+        self.request(node, self.world.below(u64::MAX), command, Placing::Once).await
+    }
+
+    async fn request(
+        &self,
+        node: NodeId,
+        client_id: u64,
+        command: M::Command,
+        placing: Placing,
+    ) -> Option<Outcome<M::Reply>> {
         let request = Request { client_id, serial: 1, acked_below: 1, after: 0, command };
         let answers = self.ask(node, |reply: Sender<Answers<M::Reply>>| {
-            let (requests, placing) = (vec![(0, request)], Placing::Once);
-            Message::Submit(Submit { requests, placing, reply })
+            Message::Submit(Submit { requests: vec![(0, request)], placing, reply })
         });
         answers.await?.into_iter().next().map(|(_, outcome)| outcome)
     }

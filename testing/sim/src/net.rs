@@ -1,8 +1,7 @@
 //! The simulated network. It connects machines, whatever the generations of their members.
 
 use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -37,31 +36,9 @@ const HELD_BOUND_MAX_MS: u64 = 2000;
 pub type Partition = Vec<Vec<NodeId>>;
 
 struct InFlight {
-    at: Instant,
-    seq: u64,
     /// The sender's hybrid clock, which a real link carries too.
     stamp_ms: u64,
     envelope: Envelope,
-}
-
-impl PartialEq for InFlight {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.seq) == (other.at, other.seq)
-    }
-}
-
-impl Eq for InFlight {}
-
-impl PartialOrd for InFlight {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for InFlight {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.seq).cmp(&(other.at, other.seq))
-    }
 }
 
 /// A hook that may change an envelope before it is sent.
@@ -71,7 +48,8 @@ struct State {
     rng: Rng,
     inboxes: BTreeMap<Name, Arc<dyn Inbox>>,
     servers: BTreeSet<NodeId>,
-    heap: BinaryHeap<Reverse<InFlight>>,
+    /// Ordered by the time of delivery, and then by `seq`.
+    in_flight: BTreeMap<(Instant, u64), InFlight>,
     seq: u64,
     delay: (Duration, Duration),
     unreliable: BTreeSet<NodeId>,
@@ -120,7 +98,7 @@ impl Net {
             rng: Rng::new(seed ^ 0x006e_6574),
             inboxes: BTreeMap::new(),
             servers: BTreeSet::new(),
-            heap: BinaryHeap::new(),
+            in_flight: BTreeMap::new(),
             seq: 0,
             delay: (Duration::ZERO, Duration::from_millis(1)),
             unreliable: BTreeSet::new(),
@@ -155,7 +133,7 @@ impl Net {
     /// Delivers envelopes until the simulation ends.
     pub(crate) async fn run(self) {
         loop {
-            let next = self.state().heap.peek().map(|Reverse(first)| first.at);
+            let next = self.state().earliest();
             match next {
                 None => self.wake.notified().await,
                 // An envelope with an earlier delivery time ends the wait.
@@ -172,8 +150,8 @@ impl Net {
     fn next_due(&self) -> Option<(Arc<dyn Inbox>, Envelope)> {
         let mut state = self.state();
         let now = Instant::now();
-        while state.heap.peek().is_some_and(|Reverse(first)| first.at <= now) {
-            let Reverse(InFlight { envelope, stamp_ms, .. }) = state.heap.pop()?;
+        while state.earliest().is_some_and(|at| at <= now) {
+            let (_, InFlight { envelope, stamp_ms }) = state.in_flight.pop_first()?;
             state.clocks.get(&envelope.to.node.machine()).inspect(|clock| clock.observe(stamp_ms));
             if let Some(inbox) = state.inboxes.get(&envelope.to).cloned() {
                 let server = |name: Name| state.servers.contains(&name.node.machine());
@@ -297,7 +275,7 @@ impl Net {
     pub(crate) fn set_refused(&self, links: BTreeSet<(NodeId, NodeId)>) {
         let mut state = self.state();
         // Envelopes in flight are lost with their connection.
-        state.heap.retain(|Reverse(InFlight { envelope, .. })| {
+        state.in_flight.retain(|_, InFlight { envelope, .. }| {
             !links.contains(&(envelope.from.node.machine(), envelope.to.node.machine()))
         });
         state.refused = links;
@@ -367,6 +345,10 @@ impl Net {
 }
 
 impl State {
+    fn earliest(&self) -> Option<Instant> {
+        self.in_flight.keys().next().map(|(at, _)| *at)
+    }
+
     fn lost(&mut self, envelope: &Envelope) -> bool {
         let (from, to) = (envelope.from.node.machine(), envelope.to.node.machine());
         let spoken = self.protocols.get(&to).copied().unwrap_or(Protocol::OLDEST);
@@ -466,7 +448,7 @@ impl Transport for Net {
         }
         let duplicates = state.duplicate_permille;
         let copies = if duplicates > 0 && state.rng.permille(duplicates) { 2 } else { 1 };
-        let earliest = state.heap.peek().map(|Reverse(first)| first.at);
+        let earliest = state.earliest();
         let stamp_ms =
             state.clocks.get(&envelope.from.node.machine()).map_or(0, |clock| clock.latest_ms());
         let mut wake = earliest.is_none();
@@ -475,7 +457,7 @@ impl Transport for Net {
             state.seq += 1;
             let seq = state.seq;
             wake |= earliest.is_some_and(|earliest| at < earliest);
-            state.heap.push(Reverse(InFlight { at, seq, stamp_ms, envelope: envelope.clone() }));
+            state.in_flight.insert((at, seq), InFlight { stamp_ms, envelope: envelope.clone() });
         }
         drop(state);
         if wake {

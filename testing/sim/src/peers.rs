@@ -9,10 +9,8 @@ use quorate_protocol::{
     Name, NodeId, Role,
     log::{Proposal, ProposalId},
 };
-use quorate_runtime::Sender;
-use tokio::sync::oneshot;
 
-use crate::world::World;
+use crate::world::{World, ask};
 
 /// How many of these peers know instance `seq` to be decided.
 ///
@@ -85,21 +83,9 @@ impl Peer {
     }
 
     async fn view(&self, seq: u64) -> View {
-        let (answer, answered) = oneshot::channel();
-        let answer = std::sync::Mutex::new(Some(answer));
-        let reply = Sender::from_fn(move |_, view: View| {
-            let answer = answer.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-            if let Some(answer) = answer {
-                // The receiver may be gone.
-                let _ = answer.send(view);
-            }
-        });
-        self.with_library(|library| {
-            library
-                .learner
-                .inspect(move |core: &quorate_learner::Learner| core.view(Slot(seq)), reply)
-        });
-        answered.await.expect("a learner answers from local knowledge, at once")
+        let read = move |core: &quorate_learner::Learner| core.view(Slot(seq));
+        let view = ask(|reply| self.with_library(|library| library.learner.inspect(read, reply)));
+        view.await.expect("a learner answers from local knowledge, at once")
     }
 
     /// status(seq): from local state only. `None` as a value is a no-op, which the library never

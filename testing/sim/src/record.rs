@@ -246,6 +246,13 @@ fn lowest(answer: &Value) -> Option<(Blob, i64)> {
     Some((member[..].into(), score))
 }
 
+fn output_of(found: Option<&Versioned>) -> Output {
+    found.map_or(Output::Absent, |Versioned { value, version }| Output::Value {
+        value: value[..].into(),
+        version: Some(version.0),
+    })
+}
+
 /// A client whose operations are recorded.
 #[derive(Clone)]
 pub struct Recorded {
@@ -259,13 +266,7 @@ impl Recorded {
     pub async fn get(&self, key: &str) -> Option<Versioned> {
         let op = self.record.invoke(self.name, key, &Input::Get);
         let found = self.client.get_versioned(key).await;
-        let output = match &found {
-            Some(Versioned { value, version }) => {
-                Output::Value { value: value[..].into(), version: Some(version.0) }
-            }
-            None => Output::Absent,
-        };
-        self.record.returned(self.name, op, &output);
+        self.record.returned(self.name, op, &output_of(found.as_ref()));
         found
     }
 
@@ -428,12 +429,7 @@ impl Recorded {
             }
             Some(ClerkOutcome::Done(Reply::Redis(Value::Simple(_)))) => Output::Done,
             Some(ClerkOutcome::Done(found @ Reply::Redis(Value::Array(_) | Value::NullArray))) => {
-                match versioned(found) {
-                    Some(Versioned { value, version }) => {
-                        Output::Value { value: value[..].into(), version: Some(version.0) }
-                    }
-                    None => Output::Absent,
-                }
+                output_of(versioned(found).as_ref())
             }
             // The outcome stays unknown.
             _ => return outcome,

@@ -96,14 +96,14 @@ impl World {
         *self.lost.borrow_mut().entry(node).or_default() += 1;
         lock(&self.left).remove(&node);
         self.trace.note(format_args!("wipe {node}"));
-        self.trace.on_wiped(node, self.incarnation(node));
+        self.trace.checkers(|checkers| checkers.on_wiped(node, self.incarnation(node)));
         let disk = self.new_disk(node);
         self.disks.borrow_mut().insert(node, disk);
     }
 
     /// Whether a server's disk holds everything that it has acknowledged as a voter of a group.
     pub fn is_intact(&self, node: NodeId, group: GroupId) -> bool {
-        self.trace.is_intact(node, group)
+        self.trace.checkers(|checkers| checkers.is_intact(node, group))
     }
 
     /// Whether every group keeps a majority of intact voters if a server loses its disk.

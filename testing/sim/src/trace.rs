@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_protocol::{GroupId, Incarnation, Name, NodeId, log::Index};
+use quorate_protocol::{GroupId, Name, NodeId, log::Index};
 use quorate_runtime::{Event, Observer, TraceBatch, Tracer};
 use tokio::{sync::Notify, time::Instant};
 
@@ -184,36 +184,15 @@ impl Trace {
         self.violated.notify_one();
     }
 
-    /// Records that all actors of a server recover from disk.
-    pub(crate) fn on_start(&self, node: NodeId) {
-        self.state().checkers.on_start(node);
+    /// Tells the checkers of an event that cannot break a rule, or asks them.
+    pub(crate) fn checkers<T>(&self, act: impl FnOnce(&mut Checkers) -> T) -> T {
+        act(&mut self.state().checkers)
     }
 
     /// Checks after a power loss that the server has discarded no entry above `saved`, the index of
     /// its newest checkpoint.
     pub(crate) fn on_power_lost(&self, node: NodeId, group: GroupId, saved: Index) {
         self.hold(|checkers| checkers.on_power_lost(node, group, saved));
-    }
-
-    /// Records that no more faults will occur.
-    pub(crate) fn on_healed(&self) {
-        self.state().checkers.on_healed();
-    }
-
-    /// Records that a server runs on an older copy of its disk until the next wipe.
-    pub(crate) fn on_outdated(&self, node: NodeId) {
-        self.state().checkers.on_outdated(node);
-    }
-
-    /// Records that a server's disk was swapped. Its earlier promises and votes are no longer
-    /// checked.
-    pub(crate) fn on_other_disk(&self, node: NodeId) {
-        self.state().checkers.on_other_disk(node);
-    }
-
-    /// A server has lost its disk, and gets an empty one in this incarnation.
-    pub(crate) fn on_wiped(&self, node: NodeId, incarnation: Incarnation) {
-        self.state().checkers.on_wiped(node, incarnation);
     }
 
     /// A server deletes its replica of a group.
@@ -225,11 +204,6 @@ impl Trace {
     /// The newest chosen members of each group that is not dissolved.
     pub(crate) fn members(&self) -> BTreeMap<GroupId, quorate_protocol::Configuration> {
         self.state().checkers.members()
-    }
-
-    /// Whether a server is a voter of a group in its present incarnation.
-    pub(crate) fn is_intact(&self, node: NodeId, group: GroupId) -> bool {
-        self.state().checkers.is_intact(node, group)
     }
 
     /// Whether a group has a voter or learner on another server whose disk is lost.

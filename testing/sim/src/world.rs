@@ -251,9 +251,13 @@ impl World {
 
     /// Up to three sets, each server in one of them: the labs' random partition.
     pub fn random_partition(&self) -> Partition {
-        let mut sets = vec![vec![], vec![], vec![]];
+        self.random_sets(3)
+    }
+
+    fn random_sets(&self, count: usize) -> Partition {
+        let mut sets = vec![vec![]; count];
         for node in self.servers() {
-            sets[self.below(3) as usize].push(node);
+            sets[self.below(count as u64) as usize].push(node);
         }
         sets
     }
@@ -269,11 +273,7 @@ impl World {
 
     /// Two sets, each server in one of them: the Raft labs' random partition.
     pub fn random_halves(&self) -> Partition {
-        let mut sets = vec![vec![], vec![]];
-        for node in self.servers() {
-            sets[self.below(2) as usize].push(node);
-        }
-        sets
+        self.random_sets(2)
     }
 
     /// Splits the servers into two random sets every 1000 to 1199 ms until `stop` is set, and then
@@ -401,7 +401,7 @@ impl World {
     /// Replaces a stopped server's disk with a copy of `content`.
     pub fn replace_disk(&self, node: NodeId, content: &SimDisk) {
         assert!(!self.runs(node), "{node} runs");
-        self.trace.on_other_disk(node);
+        self.trace.checkers(|checkers| checkers.on_other_disk(node));
         self.disks.borrow_mut().insert(node, content.fork());
     }
 
@@ -491,7 +491,7 @@ impl World {
     /// Records the start of a server.
     pub(crate) fn begin(&self, node: NodeId) {
         self.trace.note(format_args!("start {node}"));
-        self.trace.on_start(node);
+        self.trace.checkers(|checkers| checkers.on_start(node));
         lock(&self.excused).remove(&node);
     }
 

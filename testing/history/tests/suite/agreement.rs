@@ -1,35 +1,13 @@
 //! Compares the checker with a brute-force checker on small random histories.
 
-use crate::random::{Mix, Rng};
+use crate::random::{Mix, Rng, small_mix};
 use quorate_history::{
     Budget, History, Input, Operation, Outcome, Output, Verdict, Window, check, check_within,
 };
 
-fn mix(rng: &mut Rng) -> Mix {
-    let weights = match rng.below(8) {
-        0 => [4, 4, 0, 0, 0],
-        1 => [4, 0, 4, 0, 0],
-        2 => [4, 2, 4, 0, 0],
-        3 => [4, 3, 2, 2, 0],
-        4 => [4, 3, 0, 3, 0],
-        5 => [3, 0, 0, 0, 5],
-        6 => [3, 2, 1, 1, 4],
-        _ => [4, 2, 2, 1, 1],
-    };
-    Mix {
-        clients: 2 + rng.below(4),
-        ops: 3 + rng.below(6),
-        keys: 1 + rng.below(5) / 4,
-        weights,
-        values: [0, 1, 2, 3][rng.below(4) as usize],
-        unknown: [0, 0, 20, 50][rng.below(4) as usize],
-        tells_more: rng.below(3) == 0,
-    }
-}
-
 fn random_history(seed: u64) -> History {
     let mut rng = Rng::new(seed);
-    let mix = mix(&mut rng);
+    let mix = small_mix(&mut rng);
     let mut history = crate::random::linearizable(&mut rng, mix);
     if rng.below(40) > 0 {
         spoil(&mut rng, &mut history);
@@ -82,10 +60,26 @@ fn agree(seed: u64) -> bool {
         Verdict::Violation(window) => {
             assert!(!expected, "seed {seed}: false alarm\n{}", window.text());
             assert!(is_wrong(&window), "seed {seed}: no violation\n{}", window.text());
+            let is_recorded = |op: &Operation| history.ops.iter().any(|it| is_weaker(op, it));
+            assert!(window.ops.iter().all(is_recorded), "seed {seed}: invented\n{}", window.text());
         }
         verdict => panic!("seed {seed}: {verdict}"),
     }
     expected
+}
+
+/// Whether `shown` is `recorded`, with at most less known about its outcome.
+fn is_weaker(shown: &Operation, recorded: &Operation) -> bool {
+    let is_implied = match (shown.output(), recorded.output()) {
+        (None, _) | (Some(Output::Done), Some(Output::Length(_))) => true,
+        (Some(Output::Value { value, version: None }), Some(Output::Value { value: seen, .. })) => {
+            value == seen
+        }
+        (shown, recorded) => shown == recorded,
+    };
+    is_implied
+        && shown.returned().is_none_or(|at| Some(at) == recorded.returned())
+        && *shown == Operation { outcome: shown.outcome.clone(), ..recorded.clone() }
 }
 
 /// Whether a window is a violation by itself, after Puts that set up its initial state.
@@ -112,6 +106,18 @@ fn is_wrong(window: &Window) -> bool {
 fn checker_agrees_with_brute_force_on_ten_thousand_small_histories() {
     let good = (0..10_000).filter(|seed| agree(*seed)).count();
     assert!((3_000..=7_000).contains(&good), "{good} of 10000 are linearizable");
+}
+
+/// With so few steps, any chance in the order of the search would show in the verdict.
+#[test]
+fn same_history_and_budget_give_the_same_verdict() {
+    for seed in 0..500 {
+        let history = random_history(seed);
+        for steps in [2, 4, 8, 1000] {
+            let verdict = || check_within(&history, Budget { steps, configurations: 1000 });
+            assert_eq!(verdict(), verdict(), "seed {seed}, {steps} steps");
+        }
+    }
 }
 
 /// Highly concurrent histories of one key, too large for brute force. They are linearizable by

@@ -5,6 +5,9 @@
 mod fingerprint;
 
 use fingerprint::{Prefixes, Print, Suffix};
+use quorate_history::{Reason, Verdict, check};
+
+use crate::notation::history;
 
 #[test]
 fn fingerprint_of_a_concatenation_is_computed_from_its_parts() {
@@ -20,4 +23,13 @@ fn fingerprint_of_a_concatenation_is_computed_from_its_parts() {
         assert!(table.begins_with(&text, Print::of(head)), "prefix of {cut}");
         assert!(cut == 0 || !table.begins_with(&text, Print::of(&text[1..=cut])));
     }
+}
+
+#[test]
+fn equal_fingerprints_of_different_values_make_no_history_linearizable() {
+    // Lattice reduction has found this pair. Another base or modulus needs a new one.
+    let (written, read) = ("mmmmmmmmmmmmmmmm", "mvlsdgmhimpmlllm");
+    assert_eq!(Print::of(written.as_bytes()), Print::of(read.as_bytes()));
+    let verdict = check(&history(&format!("1: [put {written}] [get {read}]")));
+    assert!(matches!(verdict, Verdict::Unknown { reason: Reason::Collision, .. }), "{verdict}");
 }

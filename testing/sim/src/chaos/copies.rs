@@ -144,7 +144,7 @@ impl Copies {
     pub(super) fn put_back(&mut self, image: Image) {
         let (world, node) = (&self.world, image.member.node);
         world.trace.note(format_args!("put back {node}"));
-        world.trace.on_outdated(node);
+        world.trace.checkers(|checkers| checkers.on_outdated(node));
         world.disks.borrow_mut().insert(node, world.mount(node, image.disk));
         self.lineages.insert(image.member, image.lineage);
         self.outdated = Some(image.member);

@@ -2,15 +2,17 @@
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
+use derive_more::Display;
 use quorate_protocol::{FeatureLevel, NodeId, Role};
 use quorate_runtime::{CrashMode, Rng};
 use serde::{Deserialize, Serialize};
 
 /// One fault. Every fault ends by itself, after `ms` if it has that field.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     /// The network drops a fraction of the envelopes.
+    #[display("loss of {permille}‰ for {ms} ms")]
     Loss {
         /// The probability, in parts per thousand.
         permille: u64,
@@ -18,6 +20,7 @@ pub enum Fault {
         ms: u64,
     },
     /// The network delivers a fraction of the envelopes twice.
+    #[display("{permille}‰ twice for {ms} ms")]
     Duplicates {
         /// The probability, in parts per thousand.
         permille: u64,
@@ -25,6 +28,7 @@ pub enum Fault {
         ms: u64,
     },
     /// The network delays envelopes at random, which reorders them.
+    #[display("delays to {up_to_ms} ms for {ms} ms")]
     Delays {
         /// The maximum delay in milliseconds.
         up_to_ms: u64,
@@ -32,6 +36,7 @@ pub enum Fault {
         ms: u64,
     },
     /// One direction of a link has extra latency.
+    #[display("{from}→{to} slower by {by_ms} ms for {ms} ms")]
     SlowLink {
         /// The sender.
         from: NodeId,
@@ -43,6 +48,7 @@ pub enum Fault {
         ms: u64,
     },
     /// Servers in different sets cannot reach each other.
+    #[display("partition {} for {ms} ms", joined(sets.iter().map(|set| joined(set, ",")), " | "))]
     Partition {
         /// The sides of the partition. Each server is in one.
         sets: Vec<Vec<NodeId>>,
@@ -50,6 +56,7 @@ pub enum Fault {
         ms: u64,
     },
     /// A link drops all envelopes in one or both directions.
+    #[display("cut {from}{}{to} for {ms} ms", if *both { "↔" } else { "→" })]
     Cut {
         /// The sender.
         from: NodeId,
@@ -61,6 +68,7 @@ pub enum Fault {
         ms: u64,
     },
     /// An actor crashes and restarts from its durable state.
+    #[display("crash {node}'s {role} {mode:?}")]
     Crash {
         /// The affected server.
         node: NodeId,
@@ -70,6 +78,7 @@ pub enum Fault {
         mode: CrashMode,
     },
     /// Processes are killed. Their writes survive, synced or not.
+    #[display("kill {} for {down_ms} ms", joined(nodes, ","))]
     Kill {
         /// The affected servers.
         nodes: Vec<NodeId>,
@@ -77,6 +86,7 @@ pub enum Fault {
         down_ms: u64,
     },
     /// Servers lose power. Unsynced writes are lost, kept or torn.
+    #[display("no power on {} for {down_ms} ms", joined(nodes, ","))]
     Power {
         /// The affected servers.
         nodes: Vec<NodeId>,
@@ -85,6 +95,7 @@ pub enum Fault {
     },
     /// A server loses its disk and restarts with an empty one. Skipped if a group would lose its
     /// majority of intact voters.
+    #[display("wipe {node}'s disk, which is down for {down_ms} ms")]
     Wipe {
         /// The affected server.
         node: NodeId,
@@ -92,6 +103,7 @@ pub enum Fault {
         down_ms: u64,
     },
     /// A server loses power during a disk operation.
+    #[display("no power on {node} after {operations} operations of its disk, for {down_ms} ms")]
     PowerAt {
         /// The affected server.
         node: NodeId,
@@ -101,6 +113,7 @@ pub enum Fault {
         down_ms: u64,
     },
     /// A disk operation fails, and the server exits.
+    #[display("an error of {node}'s disk after {operations} operations")]
     DiskError {
         /// The affected server.
         node: NodeId,
@@ -108,6 +121,7 @@ pub enum Fault {
         operations: u64,
     },
     /// A sync fails and loses some of its writes.
+    #[display("a failed sync on {node} after {syncs} syncs")]
     SyncError {
         /// The affected server.
         node: NodeId,
@@ -115,6 +129,7 @@ pub enum Fault {
         syncs: u64,
     },
     /// A disk is nearly full.
+    #[display("{room} bytes of room on {node}'s disk for {ms} ms")]
     DiskFull {
         /// The affected server.
         node: NodeId,
@@ -124,6 +139,7 @@ pub enum Fault {
         ms: u64,
     },
     /// A disk syncs slowly.
+    #[display("syncs to {sync_ms} ms on {node} for {ms} ms")]
     SlowDisk {
         /// The affected server.
         node: NodeId,
@@ -133,6 +149,7 @@ pub enum Fault {
         ms: u64,
     },
     /// A process is suspended and later resumed.
+    #[display("pause {node} for {ms} ms")]
     Pause {
         /// The affected server.
         node: NodeId,
@@ -140,6 +157,7 @@ pub enum Fault {
         ms: u64,
     },
     /// The wall clock jumps.
+    #[display("clock of {node} by {by_ms} ms")]
     Clock {
         /// The affected server.
         node: NodeId,
@@ -147,17 +165,20 @@ pub enum Fault {
         by_ms: i64,
     },
     /// A client disappears during an operation, and a new client replaces it.
+    #[display("client {client} vanishes")]
     Vanish {
         /// The index of the client.
         client: usize,
     },
     /// A server takes a checkpoint. This is not a failure, but other faults may interrupt it.
+    #[display("checkpoint of {node}")]
     Checkpoint {
         /// The affected server.
         node: NodeId,
     },
     /// A server restarts with another version. A downgrade is skipped if the feature level may have
     /// risen.
+    #[display("{node} gets a version of level {level}, and is down for {down_ms} ms")]
     Upgrade {
         /// The affected server.
         node: NodeId,
@@ -168,6 +189,7 @@ pub enum Fault {
     },
     /// A server's disk is copied and later restored. The restore is skipped if another server
     /// cannot detect that the copy is stale, or if the cluster cannot afford to lose the disk.
+    #[display("copy {node}'s disk, to put back after {ms} ms")]
     OldCopy {
         /// The affected server.
         node: NodeId,
@@ -176,6 +198,7 @@ pub enum Fault {
     },
     /// Copies of all disks run elsewhere and contact one original server. That server's copy is
     /// then restored, as in `OldCopy`.
+    #[display("copies of all call {node} for {ms} ms")]
     CopyElsewhere {
         /// The affected server.
         node: NodeId,
@@ -183,6 +206,7 @@ pub enum Fault {
         ms: u64,
     },
     /// A client subscribes to key changes, so the replicas of one server track them.
+    #[display("subscribe at {node} for {ms} ms")]
     Subscribe {
         /// The server whose replicas track the changes.
         node: NodeId,
@@ -190,6 +214,7 @@ pub enum Fault {
         ms: u64,
     },
     /// A client is suspended during an operation.
+    #[display("client {client} pauses for {ms} ms")]
     PauseClient {
         /// The index of the client.
         client: usize,
@@ -343,12 +368,7 @@ impl fmt::Display for Profile {
         match self {
             Profile::Swarm => f.write_str("swarm"),
             Profile::Kinds(kinds) if kinds.is_empty() => f.write_str("none"),
-            Profile::Kinds(kinds) => {
-                for (i, kind) in kinds.iter().enumerate() {
-                    write!(f, "{}{kind}", if i == 0 { "" } else { "," })?;
-                }
-                Ok(())
-            }
+            Profile::Kinds(kinds) => f.write_str(&joined(kinds, ",")),
         }
     }
 }
@@ -488,71 +508,6 @@ pub(super) fn draw(rng: &mut Rng, kind: Kind, servers: &[NodeId], clients: usize
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        struct Nodes<'a>(&'a [NodeId]);
-        impl fmt::Display for Nodes<'_> {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                for (i, node) in self.0.iter().enumerate() {
-                    write!(f, "{}{node}", if i == 0 { "" } else { "," })?;
-                }
-                Ok(())
-            }
-        }
-        match self {
-            Fault::Loss { permille, ms } => write!(f, "loss of {permille}‰ for {ms} ms"),
-            Fault::Duplicates { permille, ms } => write!(f, "{permille}‰ twice for {ms} ms"),
-            Fault::Delays { up_to_ms, ms } => write!(f, "delays to {up_to_ms} ms for {ms} ms"),
-            Fault::SlowLink { from, to, by_ms, ms } => {
-                write!(f, "{from}→{to} slower by {by_ms} ms for {ms} ms")
-            }
-            Fault::Partition { sets, ms } => {
-                f.write_str("partition ")?;
-                for (i, set) in sets.iter().enumerate() {
-                    write!(f, "{}{}", if i == 0 { "" } else { " | " }, Nodes(set))?;
-                }
-                write!(f, " for {ms} ms")
-            }
-            Fault::Cut { from, to, both, ms } => {
-                write!(f, "cut {from}{}{to} for {ms} ms", if *both { "↔" } else { "→" })
-            }
-            Fault::Crash { node, role, mode } => write!(f, "crash {node}'s {role} {mode:?}"),
-            Fault::Kill { nodes, down_ms } => write!(f, "kill {} for {down_ms} ms", Nodes(nodes)),
-            Fault::Power { nodes, down_ms } => {
-                write!(f, "no power on {} for {down_ms} ms", Nodes(nodes))
-            }
-            Fault::Wipe { node, down_ms } => {
-                write!(f, "wipe {node}'s disk, which is down for {down_ms} ms")
-            }
-            Fault::PowerAt { node, operations, down_ms } => write!(
-                f,
-                "no power on {node} after {operations} operations of its disk, for {down_ms} ms"
-            ),
-            Fault::DiskError { node, operations } => {
-                write!(f, "an error of {node}'s disk after {operations} operations")
-            }
-            Fault::SyncError { node, syncs } => {
-                write!(f, "a failed sync on {node} after {syncs} syncs")
-            }
-            Fault::DiskFull { node, room, ms } => {
-                write!(f, "{room} bytes of room on {node}'s disk for {ms} ms")
-            }
-            Fault::SlowDisk { node, sync_ms, ms } => {
-                write!(f, "syncs to {sync_ms} ms on {node} for {ms} ms")
-            }
-            Fault::Pause { node, ms } => write!(f, "pause {node} for {ms} ms"),
-            Fault::Clock { node, by_ms } => write!(f, "clock of {node} by {by_ms} ms"),
-            Fault::Vanish { client } => write!(f, "client {client} vanishes"),
-            Fault::OldCopy { node, ms } => {
-                write!(f, "copy {node}'s disk, to put back after {ms} ms")
-            }
-            Fault::CopyElsewhere { node, ms } => write!(f, "copies of all call {node} for {ms} ms"),
-            Fault::Subscribe { node, ms } => write!(f, "subscribe at {node} for {ms} ms"),
-            Fault::PauseClient { client, ms } => write!(f, "client {client} pauses for {ms} ms"),
-            Fault::Checkpoint { node } => write!(f, "checkpoint of {node}"),
-            Fault::Upgrade { node, level, down_ms } => {
-                write!(f, "{node} gets a version of level {level}, and is down for {down_ms} ms")
-            }
-        }
-    }
+fn joined(items: impl IntoIterator<Item: ToString>, between: &str) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(between)
 }

@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use derive_more::Display;
-use quorate_kvserver::{Command as ToMachine, Reply as OfMachine, View};
+use quorate_kvserver::{Command as ToMachine, View};
 use quorate_protocol::{GroupId, Name, NodeId, Role};
-use quorate_rsm::{Answers, Message as ToRsm, Outcome, Placing, Request, Status, Submit};
+use quorate_rsm::{Message as ToRsm, Placing, Request, Status, Submit, machine::ReplicatedMachine};
+use quorate_runtime::Mailbox;
 use quorate_shardmaster::{Command, Configuration, Reply, ShardId};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
@@ -89,18 +90,11 @@ pub(super) async fn status(world: &World, node: NodeId, group: GroupId) -> Optio
     .await
 }
 
-/// The applied shard state of a group's replica on a server.
-async fn view(world: &World, node: NodeId, group: GroupId) -> Option<View> {
-    let running = world.node(node);
-    let rsm = running.groups().get(&group)?.group.rsm.clone();
-    let answers: Answers<OfMachine> = ask(|reply| {
-        rsm.send(rsm.name(), ToRsm::Peek { commands: vec![(0, ToMachine::View)], reply })
-    })
-    .await?;
-    match answers.into_iter().next() {
-        Some((_, Outcome::Done(OfMachine::View(view)))) => Some(view),
-        _ => None,
-    }
+/// Sends a read to a replica, and waits until it answers or crashes.
+async fn read<M: ReplicatedMachine>(rsm: &Mailbox<ToRsm<M>>, command: M::Command) {
+    let request = Request { client_id: 0, serial: 0, acked_below: 0, after: 0, command };
+    let (requests, placing) = (vec![(0, request)], Placing::UntilApplied);
+    ask(|reply| rsm.send(rsm.name(), ToRsm::Submit(Submit { requests, placing, reply }))).await;
 }
 
 /// Sends a read to every replica of every group, so that each learns all chosen entries.
@@ -111,27 +105,13 @@ async fn learn(world: &World) -> Result<(), Violation> {
         .flat_map(|node| world.groups_on(node).into_iter().map(move |group| (node, group)))
     {
         let running = world.node(node);
-        let request =
-            |command| Request { client_id: 0, serial: 0, acked_below: 0, after: 0, command };
-        let placing = Placing::UntilApplied;
         let asked = async {
             match (running.master(), running.groups().get(&group)) {
                 (Some(master), _) if group == MASTERS => {
-                    let requests = vec![(0, request(Command::Query { number: None }))];
-                    let read = |reply| Submit { requests, placing, reply };
-                    let rsm = &master.rsm;
-                    ask(|reply| rsm.send(rsm.name(), ToRsm::Submit(read(reply)))).await.is_some()
+                    read(&master.rsm, Command::Query { number: None }).await
                 }
-                (_, Some(replica)) => {
-                    let command = ToMachine::View;
-                    let (client_id, serial, acked_below, after) = (0, 0, 0, 0);
-                    let request = Request { client_id, serial, acked_below, after, command };
-                    let requests = vec![(0, request)];
-                    let rsm = &replica.group.rsm;
-                    let read = |reply| Submit { requests, placing, reply };
-                    ask(|reply| rsm.send(rsm.name(), ToRsm::Submit(read(reply)))).await.is_some()
-                }
-                _ => true,
+                (_, Some(replica)) => read(&replica.group.rsm, ToMachine::View).await,
+                _ => {}
             }
         };
         if timeout(CONVERGE_MAX, asked).await.is_err() {
@@ -171,7 +151,7 @@ pub(super) async fn settle(world: &World, admin: &Client) -> Result<(), Violatio
         let mut views: BTreeMap<GroupId, View> = BTreeMap::new();
         for group in &groups {
             for node in world.members(*group) {
-                if let Some(view) = view(world, node, *group).await {
+                if let Some(view) = world.view(node, *group).await {
                     let known = views.entry(*group).or_default();
                     if view.number >= known.number {
                         *known = view;

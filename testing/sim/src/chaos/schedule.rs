@@ -1,7 +1,6 @@
 //! All actions of a run, as data.
 
-use std::fmt;
-
+use derive_more::Display;
 use quorate_node::config::Engine;
 use quorate_protocol::NodeId;
 use quorate_runtime::Rng;
@@ -100,10 +99,11 @@ pub struct Ask {
 }
 
 /// The action of a step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
     /// A client sends a request.
+    #[display("client {}: {:?} k{} #{}", _0.client, _0.op, _0.key, _0.number)]
     Ask(Ask),
     /// A fault occurs.
     Fault(Fault),
@@ -150,7 +150,7 @@ pub struct Schedule {
     #[serde(default = "yes")]
     pub expects_loss: bool,
     /// Whether the servers run the newest version from the start, and not the first one.
-    #[serde(default, skip_serializing_if = "is_no")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub newest: bool,
     /// The maximum duration of a sync, in milliseconds.
     pub sync_ms_max: u64,
@@ -175,10 +175,6 @@ pub struct Schedule {
 
 fn yes() -> bool {
     true
-}
-
-fn is_no(value: &bool) -> bool {
-    !value
 }
 
 /// An error from parsing a schedule.
@@ -628,19 +624,6 @@ impl Fault {
             | Fault::SyncError { .. }
             | Fault::Vanish { .. }
             | Fault::Checkpoint { .. } => vec![],
-        }
-    }
-}
-
-impl fmt::Display for Action {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Action::Ask(Ask { client, key, op, number }) => {
-                write!(f, "client {client}: {op:?} k{key} #{number}")
-            }
-            Action::Fault(fault) => write!(f, "{fault}"),
-            Action::Change(change) => write!(f, "{change}"),
-            Action::Resize(resize) => write!(f, "{resize}"),
         }
     }
 }

@@ -28,13 +28,8 @@ pub(super) fn has_majority_or(
 
 /// For each testimony: its author, the lost voter, and the ballot or term above which the third
 /// voter may decide alone.
+#[derive(Default)]
 pub(super) struct Testimonies<T>(Vec<(NodeId, NodeId, T)>);
-
-impl<T> Default for Testimonies<T> {
-    fn default() -> Self {
-        Testimonies(vec![])
-    }
-}
 
 impl<T: Ord> Testimonies<T> {
     pub(super) fn on_testified(&mut self, by: NodeId, lost: NodeId, above: T) {

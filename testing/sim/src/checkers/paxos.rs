@@ -126,10 +126,8 @@ impl Checker {
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.observed.keys().copied().filter(|node| node.machine() == machine);
-        for node in here.collect::<Vec<_>>() {
-            self.on_restart(node);
-        }
+        let here = self.observed.iter_mut().filter(|(node, _)| node.machine() == machine);
+        here.for_each(|(_, observed)| observed.recovers = true);
     }
 
     /// A machine has lost its disk.

@@ -76,10 +76,8 @@ impl Checker {
 
     /// Records that a machine starts, in any generation.
     pub(super) fn on_start(&mut self, machine: NodeId) {
-        let here = self.observed.keys().copied().filter(|node| node.machine() == machine);
-        for node in here.collect::<Vec<_>>() {
-            self.on_restart(node);
-        }
+        let here = self.observed.iter_mut().filter(|(node, _)| node.machine() == machine);
+        here.for_each(|(_, it)| *it = Observation { recovers: true, ..Observation::default() });
     }
 
     /// A machine has lost its disk.
@@ -258,12 +256,8 @@ impl Checker {
                 (*term, to.first().filter(|_| *granted).copied())
             }
             Message::RequestVote { term, pre_vote: false, .. } => (*term, Some(node)),
-            Message::Appended { term, result, round } => {
-                let leader = to.first().copied().unwrap_or(node);
-                self.on_answer(node, leader, (*term, *round), *result)?;
-                (*term, None)
-            }
-            Message::Appeal(ReplyWithRequests { term, result, round, .. }) => {
+            Message::Appended { term, result, round }
+            | Message::Appeal(ReplyWithRequests { term, result, round, .. }) => {
                 let leader = to.first().copied().unwrap_or(node);
                 self.on_answer(node, leader, (*term, *round), *result)?;
                 (*term, None)

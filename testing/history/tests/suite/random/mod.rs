@@ -40,6 +40,29 @@ pub(crate) struct Mix {
     pub(crate) tells_more: bool,
 }
 
+/// Draws the parameters of a history that is small enough for brute force.
+pub(crate) fn small_mix(rng: &mut Rng) -> Mix {
+    let weights = match rng.below(8) {
+        0 => [4, 4, 0, 0, 0],
+        1 => [4, 0, 4, 0, 0],
+        2 => [4, 2, 4, 0, 0],
+        3 => [4, 3, 2, 2, 0],
+        4 => [4, 3, 0, 3, 0],
+        5 => [3, 0, 0, 0, 5],
+        6 => [3, 2, 1, 1, 4],
+        _ => [4, 2, 2, 1, 1],
+    };
+    Mix {
+        clients: 2 + rng.below(4),
+        ops: 3 + rng.below(6),
+        keys: 1 + rng.below(5) / 4,
+        weights,
+        values: [0, 1, 2, 3][rng.below(4) as usize],
+        unknown: [0, 0, 20, 50][rng.below(4) as usize],
+        tells_more: rng.below(3) == 0,
+    }
+}
+
 /// The state of a simulated client.
 enum Phase {
     Idle,

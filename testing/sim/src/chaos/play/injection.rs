@@ -357,7 +357,7 @@ impl Player {
         }
         self.stop_damaged();
         self.healed.set(true);
-        self.world.trace.on_healed();
+        self.world.trace.checkers(|checkers| checkers.on_healed());
         let down: Vec<NodeId> = self.down.borrow().iter().copied().collect();
         for node in down {
             self.start(node);
