@@ -1,7 +1,6 @@
 //! `quorate check`: is a recorded history linearizable?
 
-use std::fs::File;
-use std::io::{self, BufReader, IsTerminal, Read, Write as _};
+use std::io::{self, BufReader, IsTerminal, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -159,7 +158,7 @@ fn load(path: &Path) -> Result<History, Failure> {
         return Err(Failure::usage(format!("{name} is a directory; give the path of a history")));
     }
     let bar = bar(meta.len(), "reading");
-    let counted = ProgressReader { file, bar: bar.clone() };
+    let counted = bar.wrap_read(file);
     let history = read(BufReader::with_capacity(1 << 20, counted));
     bar.finish_and_clear();
     history.map_err(|error| Failure::usage(explain(&name.to_string(), &error)))
@@ -182,20 +181,6 @@ fn explain(name: &str, error: &ReadError) -> String {
         _ => format!(
             "{name} is damaged: {error} (docs/reference/history.md describes the format); nothing was judged"
         ),
-    }
-}
-
-/// A file reader that advances a progress bar.
-struct ProgressReader {
-    file: File,
-    bar: ProgressBar,
-}
-
-impl Read for ProgressReader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read(buffer)?;
-        self.bar.inc(count as u64);
-        Ok(count)
     }
 }
 

@@ -27,20 +27,17 @@ pub(crate) fn parts(kind: &str, answer: &Value) -> Option<Vec<(Json, String)>> {
             items.iter().map(|item| bulk(item).map(|item| (bytes(item), text(item)))).collect()
         }
         "hash" | "zset" => {
-            let part = |pair: &[Value]| {
-                let (name, value) = (bulk(pair.first()?)?, bulk(pair.get(1)?)?);
-                Some(match kind {
-                    "hash" => (
-                        json!({ "field": bytes(name), "value": bytes(value) }),
-                        format!("{}: {}", text(name), text(value)),
-                    ),
-                    _ => (
-                        json!({ "member": bytes(name), "score": bytes(value) }),
-                        format!("{} {}", text(value), text(name)),
-                    ),
-                })
+            let part = |(name, value)| match kind {
+                "hash" => (
+                    json!({ "field": bytes(name), "value": bytes(value) }),
+                    format!("{}: {}", text(name), text(value)),
+                ),
+                _ => (
+                    json!({ "member": bytes(name), "score": bytes(value) }),
+                    format!("{} {}", text(value), text(name)),
+                ),
             };
-            items.chunks(2).map(part).collect()
+            Some(hash(items)?.into_iter().map(part).collect())
         }
         "stream" => {
             let entry = |entry: &Value| {

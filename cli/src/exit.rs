@@ -24,7 +24,8 @@ pub(crate) const NODE_HELP: &str = "Exit codes: 0 stopped when asked to; 1 could
     71 no longer a member: the node was removed or replaced";
 
 /// The kind of a failure. The discriminants are the exit codes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
     /// An error reply: the request was definitely not executed.
     Refused = 1,
@@ -36,19 +37,6 @@ pub(crate) enum Kind {
     Unreachable = 4,
     /// The node is no longer a member. A restart would fail in the same way.
     Removed = 71,
-}
-
-impl Kind {
-    /// Returns the name used in JSON output.
-    fn word(self) -> &'static str {
-        match self {
-            Kind::Refused => "refused",
-            Kind::Usage => "usage",
-            Kind::Unknown => "unknown",
-            Kind::Unreachable => "unreachable",
-            Kind::Removed => "removed",
-        }
-    }
 }
 
 /// The error of a subcommand.
@@ -145,7 +133,7 @@ impl Failure {
                 let _ = writeln!(std::io::stderr(), "quorate: {self}");
             }
             OutputMode::Json => {
-                let line = json!({ "error": self.text, "kind": self.kind.word() });
+                let line = json!({ "error": self.text, "kind": self.kind });
                 let _ = say(&line.to_string());
             }
             OutputMode::Silent => {}

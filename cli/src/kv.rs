@@ -50,24 +50,12 @@ pub(crate) struct Get {
     target: Target,
 }
 
-/// `quorate put`.
+/// `quorate put` and `quorate append`.
 #[derive(Debug, Args)]
 pub(crate) struct Put {
     /// The key
     key: OsString,
     /// The value, any bytes; `-` reads it from standard input
-    #[arg(allow_negative_numbers = true)]
-    value: OsString,
-    #[command(flatten)]
-    target: Target,
-}
-
-/// `quorate append`.
-#[derive(Debug, Args)]
-pub(crate) struct Append {
-    /// The key
-    key: OsString,
-    /// The bytes to append; `-` reads them from standard input
     #[arg(allow_negative_numbers = true)]
     value: OsString,
     #[command(flatten)]
@@ -195,8 +183,8 @@ pub(crate) fn put(args: Put) -> Done {
 }
 
 /// Runs `quorate append`.
-pub(crate) fn append(args: Append) -> Done {
-    let Append { key, value, target } = args;
+pub(crate) fn append(args: Put) -> Done {
+    let Put { key, value, target } = args;
     let (key, value) = (key.into_vec(), input(value)?);
     match target.ask(&[b"APPEND", &key, &value], Effect::Write)? {
         Value::Integer(length) => {

@@ -98,7 +98,7 @@ enum Command {
     /// Store a value
     Put(kv::Put),
     /// Append to a value, creating it if absent
-    Append(kv::Append),
+    Append(kv::Put),
     /// Remove a key
     Delete(kv::Delete),
     /// Store a value only if the key is at a version (0: absent)

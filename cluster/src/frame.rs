@@ -19,9 +19,9 @@
 //!     `oversized_frame_length_is_rejected_without_allocating`.
 //! FRAME-2. The first byte, the magic and the version of a handshake frame, and all of `Refuse`, have the same layout
 //!     in every version, so nodes can detect a version mismatch. Held by
-//!     `handshake_is_compatible_with_protocol_6_in_both_directions`.
+//!     `handshake_is_compatible_with_protocol_6_in_both_directions` and `malformed_frames_get_specific_errors`.
 //! FRAME-3. Memory use grows with the bytes received, never with the announced length. Held by
-//!     `buffer_for_a_partial_frame_is_bounded`.
+//!     `oversized_frame_length_is_rejected_without_allocating`.
 
 use bytes::{Buf, BufMut, BytesMut, buf::Limit};
 use quorate_protocol::{GroupId, Member, Name, NodeId, Protocol, Role};

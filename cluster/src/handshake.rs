@@ -16,7 +16,8 @@
 //!
 //! # Invariants
 //! HANDSHAKE-1. A founder is accepted only with its pinned incarnation. No other directory's engine may send under the
-//!     node's plain number. Held by `non_founder_directory_may_send_only_under_its_assigned_id`.
+//!     node's plain number. Held by `non_founder_directory_may_send_only_under_its_assigned_id` and
+//!     `first_incarnation_seen_is_pinned_and_must_be_saved`.
 //! HANDSHAKE-2. A pin is durable before any handshake that depends on it completes. A node has one pin, which is never
 //!     withdrawn once its save has been requested. Held by `incarnation_pin_is_durable_before_the_handshake_completes`.
 //! HANDSHAKE-3. A refusal names both mismatched values and the remedy. Held by

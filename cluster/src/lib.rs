@@ -19,12 +19,15 @@
 //!     `two_nodes_exchange_envelopes_in_order`.
 //! CLUSTER-2. An envelope from a node comes from its pinned incarnation, whose pin is already durable ([`handshake`]).
 //!     It does not come from a copy of that directory ([`lineage`]). Held by
-//!     `incarnation_pin_is_durable_before_the_handshake_completes`.
+//!     `incarnation_pin_is_durable_before_the_handshake_completes`,
+//!     `dialler_checks_the_cluster_node_and_incarnation_of_its_peer` and
+//!     `copied_directory_running_elsewhere_never_mixes_with_its_original`.
 //! CLUSTER-3. An envelope's sender runs on the node whose connection delivered it. Held by
 //!     `peer_that_violates_the_protocol_is_disconnected_and_others_are_served`.
 //! CLUSTER-4. Every queue is bounded in bytes and in length ([`Bounds`]). The excess is dropped and counted
 //!     ([`Counters`]). A connection before its handshake holds a few KiB for a few seconds. Held by
-//!     `queue_to_a_peer_that_does_not_read_is_bounded`.
+//!     `queue_to_a_peer_that_does_not_read_is_bounded`, `while_a_link_is_down_only_the_newest_few_envelopes_are_kept`
+//!     and `half_open_handshake_times_out_without_affecting_other_peers`.
 //! CLUSTER-5. An actor crash loses the connections and their queued data, but never the port. Subscribers receive
 //!     `Down`, and then `Up` after the next handshake. Held by
 //!     `cluster_actor_keeps_its_address_and_message_order_across_50_crashes`.

@@ -15,7 +15,8 @@
 //! LINEAGE-1. A node accepts messages only from the process that last answered at a member's address. Held by
 //!     `directory_copy_running_at_another_address_is_rejected`.
 //! LINEAGE-2. A node exchanges no messages with a directory that lacks a commit which the node recorded for it. Held by
-//!     `stale_directory_copy_is_detected_after_any_number_of_restarts`.
+//!     `stale_directory_copy_is_detected_after_any_number_of_restarts` and
+//!     `stale_directory_copy_forms_no_majority_and_rejoins_like_a_lost_disk`.
 //! LINEAGE-3. Runs and commits are durable before they are reported, so a directory that was never copied is never
 //!     refused. Held by `only-copies-are-refused`.
 //! LINEAGE-4. Only a node connected to a majority tells another node to give up its directory. A stray copy therefore

@@ -88,9 +88,11 @@ impl Store {
         }
     }
 
-    /// Waits until the store has taken a tenth more, and the doctor agrees.
+    /// Waits until the store has taken more, and the doctor agrees.
     fn recovers(&mut self, is_queue: bool) {
-        let (begun, wanted) = (crate::common::now(), self.count + self.count / 10);
+        // On disks this small, the journals of further groups and the room for rewriting long lists take most of what one node adds.
+        let more = self.count / if self.queues > 1 { 20 } else { 10 };
+        let (begun, wanted) = (crate::common::now(), self.count + more);
         wait_until("writes are taken", || {
             while self.count <= wanted && self.write(is_queue) {}
             (self.count > wanted).then_some(())

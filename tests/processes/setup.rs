@@ -346,3 +346,15 @@ fn repeated_init_founds_no_second_cluster_beside_a_running_node() {
     assert!(code == Some(1) && said.contains("a node runs in quorate-node"), "{code:?}: {said}");
     assert!(!dir.path().join("quorate-node-2").exists());
 }
+
+#[test]
+fn node_that_joins_on_loopback_listens_at_the_address_that_it_advertises() {
+    let store = Store::found(&[]);
+    let mut machine = store.machine("second");
+    let log = fs::File::create(machine.dir.with_extension("log")).unwrap();
+    let join = ["join", &store.token, "--json", "--advertise", "127.97.0.2", "--dir"];
+    let child = quorate().args(join).arg(&machine.dir).stdout(log).spawn().unwrap();
+    machine.process = Some(NodeProcess { child });
+    assert!(machine.event("ready")["peer"].as_str().unwrap().starts_with("127.97.0.2:"));
+    machine.event("member");
+}

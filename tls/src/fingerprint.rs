@@ -2,17 +2,13 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
-use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-};
+use rustls::{ClientConfig, pki_types::CertificateDer};
 use sha2::{Digest, Sha256};
 
 use crate::{
     TlsError,
-    credentials::{certificates, provider, verify_by},
+    credentials::{certificates, provider},
+    trust::Trust,
 };
 
 /// The SHA-256 digest of a CA's certificate. Its text has 64 hexadecimal digits.
@@ -37,14 +33,11 @@ impl Fingerprint {
     /// # Errors
     /// The cryptography library supports no safe version of TLS.
     pub fn client_config(self) -> Result<Arc<ClientConfig>, TlsError> {
-        let provider = provider();
-        let verifier =
-            Verifier { ca: self, algorithms: provider.signature_verification_algorithms };
-        let config = ClientConfig::builder_with_provider(provider)
+        let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(TlsError::Protocols)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_custom_certificate_verifier(Arc::new(Trust::Ca(self)))
             .with_no_client_auth();
         Ok(Arc::new(config))
     }
@@ -63,49 +56,5 @@ impl FromStr for Fingerprint {
         let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
         let digits = digits.filter(|all| all.len() == 64).ok_or(TlsError::InvalidFingerprint)?;
         Ok(Fingerprint(std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8)))
-    }
-}
-
-#[derive(Debug)]
-struct Verifier {
-    ca: Fingerprint,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let other = "its CA does not have the fingerprint of the URL, so it is of another cluster";
-        let authority = between.iter().find(|one| Fingerprint::of(one) == self.ca);
-        verify_by(authority.ok_or(Error::General(other.into()))?, (own, between), name, now)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
     }
 }

@@ -18,7 +18,7 @@ mod error;
 mod fingerprint;
 mod handshakes;
 mod renaming;
-mod self_signed;
+mod trust;
 
 #[expect(deprecated, reason = "released paths")]
 pub use self::deprecated::{holds_until, names_host, of_client};
@@ -31,5 +31,5 @@ pub use self::{
     error::TlsError,
     fingerprint::Fingerprint,
     handshakes::Handshakes,
-    self_signed::client_config_with_self_signed,
+    trust::client_config_with_self_signed,
 };

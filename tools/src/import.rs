@@ -191,11 +191,10 @@ fn follow(
     orders: Option<&Receiver<Order>>,
 ) -> Result<(), Stop> {
     let keys = follower.compare_all()?;
-    let (source, target, report) = follower.parts();
-    prepare_for_programs(args, source, target, report)?;
+    prepare_for_programs(args, &mut follower.source, follower.target, follower.report)?;
     let next =
         if orders.is_some() { " Type `switch` and Enter to end writes at Redis." } else { "" };
-    follower.report().event(
+    follower.report.event(
         "ready",
         &format!("Compared {} keys. Quorate follows Redis.{next}", thousands(keys)),
         json!({ "keys": keys }),

@@ -55,44 +55,44 @@ pub struct Group {
 
 /// Parses a reply to MEMBERS LIST.
 pub fn read(answer: &Value) -> Option<Vec<Group>> {
-    let items = |value: &Value| match value {
-        Value::Array(items) => Some(items.clone()),
-        _ => None,
-    };
-    let integer = |value: &Value| match value {
-        Value::Integer(number) => Some(*number),
-        _ => None,
-    };
-    let text = |value: &Value| match value {
-        Value::Bytes(text) => String::from_utf8(text.to_vec()).ok(),
-        _ => None,
-    };
+    use Value::{Array, Bytes, Integer};
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
     let member = |value: &Value| {
-        let [number, generation, role, peer, client, reachable] = &items(value)?[..] else {
+        let Array(fields) = value else { return None };
+        let [
+            Integer(number),
+            Integer(generation),
+            Bytes(role),
+            Bytes(peer),
+            Bytes(client),
+            Integer(reachable),
+        ] = &fields[..]
+        else {
             return None;
         };
         Some(Member {
-            number: integer(number)?,
-            generation: integer(generation)?,
+            number: *number,
+            generation: *generation,
             role: text(role)?,
             peer: text(peer)?,
             client: text(client)?,
-            reachable: integer(reachable)? == 1,
+            reachable: *reachable == 1,
             applied: None,
             checksum: None,
         })
     };
     let group = |value: &Value| {
-        let [group, leader, node, applied, members] = &items(value)?[..] else { return None };
-        Some(Group {
-            group: integer(group)?,
-            leader: integer(leader)?,
-            node: integer(node)?,
-            applied: integer(applied)?,
-            members: items(members)?.iter().map(member).collect::<Option<_>>()?,
-        })
+        let Array(fields) = value else { return None };
+        let [Integer(group), Integer(leader), Integer(node), Integer(applied), Array(ref members)] =
+            fields[..]
+        else {
+            return None;
+        };
+        let members = members.iter().map(member).collect::<Option<_>>()?;
+        Some(Group { group, leader, node, applied, members })
     };
-    items(answer)?.iter().map(group).collect()
+    let Array(groups) = answer else { return None };
+    groups.iter().map(group).collect()
 }
 
 /// Queries each member for its applied index, and adds the groups that only other nodes host.

@@ -29,14 +29,7 @@ impl Progress {
     /// terminal.
     pub fn new(doing: &'static str, total: u64, json: bool) -> Progress {
         let is_terminal = io::stderr().is_terminal();
-        let bar = is_terminal.then(|| {
-            let bar = ProgressBar::new(total.max(1));
-            // An invalid template falls back to the default style.
-            if let Ok(style) = ProgressStyle::with_template("{bar:30} {msg}") {
-                bar.set_style(style);
-            }
-            bar
-        });
+        let bar = is_terminal.then(|| bar(total.max(1)));
         Progress {
             doing,
             bar,
@@ -83,6 +76,12 @@ impl Progress {
             }
         }
     }
+}
+
+/// A bar with a message beside it.
+pub(crate) fn bar(length: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{bar:30} {msg}");
+    ProgressBar::new(length).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
 impl Drop for Progress {

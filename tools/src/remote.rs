@@ -162,9 +162,7 @@ impl Client {
     }
 
     fn ask_here(&mut self, args: &[&[u8]]) -> Result<Value, RequestError> {
-        let mut request = vec![];
-        encode(args, &mut request);
-        match self.send(&request).and_then(|()| self.receive()) {
+        match self.send(&encoded(args)).and_then(|()| self.receive()) {
             Ok(answer) if answer.error_code() == Some(ErrorCode::NoAuth) => {
                 Ok(Value::Error(login::NEEDED.into()))
             }
@@ -231,6 +229,13 @@ async fn open(node: &str, timeout: Duration) -> Result<DirectConnection, Request
 /// Fails with `TimedOut` after `limit`. The timer starts at the first poll, inside the runtime.
 async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> io::Result<T> {
     Ok(tokio::time::timeout(limit, work).await?)
+}
+
+/// Encodes one command.
+pub(crate) fn encoded(args: &[&[u8]]) -> Vec<u8> {
+    let mut request = vec![];
+    encode(args, &mut request);
+    request
 }
 
 fn unreachable(node: &str, error: io::Error) -> RequestError {

@@ -37,7 +37,8 @@
 //! # What always holds
 //! DASHBOARD-1. A GET has no side effects. It reads counters, asks for a status, or inspects a core, which takes no
 //!     step. An idle group stays idle, on the network and on disk. A backup is an ordinary read: it requests one read
-//!     barrier. Held by `read_only_endpoints_send_actors_only_status_queries`.
+//!     barrier. Held by `read_only_endpoints_send_actors_only_status_queries` and
+//!     `checkpoint_endpoint_triggers_a_checkpoint_only_on_post`.
 //! DASHBOARD-2. At most one `AskStatus` and one `Look` are in flight, however many requests arrive. A stuck rsm has one
 //!     query in its mailbox, not one per scrape. No request waits longer than [`STATUS_TIMEOUT`] and [`LOOK_TIMEOUT`].
 //!     Held by `stuck_rsm_yields_503_and_is_queried_only_once`.
@@ -46,7 +47,9 @@
 //!     `crash_endpoint_restarts_the_actor_and_counts_the_restart`.
 //! DASHBOARD-4. Requests are bounded in size, time and number ([`CONNECTIONS_MAX`]). A backup lasts as long as its
 //!     client keeps reading. It is dropped after [`BACKUP_STALL`] without a read, and at most [`BACKUPS_MAX`] run at
-//!     once. Held by `concurrent_backups_are_limited_and_end_with_their_connections`.
+//!     once. Held by `concurrent_backups_are_limited_and_end_with_their_connections`,
+//!     `server_survives_malformed_http_requests`, `incomplete_request_times_out_with_408` and
+//!     `stalled_backup_is_released_and_its_stream_ends_with_an_error`.
 //! DASHBOARD-5. HTTP never runs on an actor's thread, so a stuck actor can be inspected. Held by
 //!     `mailbox_of_a_stuck_actor_can_be_inspected`.
 //! DASHBOARD-6. A request with a foreign host name reaches only the monitoring routes. So a web page whose name
@@ -54,16 +57,18 @@
 //!     `request_with_a_foreign_host_header_cannot_inspect_or_crash_actors`.
 //! DASHBOARD-7. If a token is set ([`Sources::token`]), a remote request without it learns only whether the node is
 //!     serving. A request that shows the marks of a proxy counts as remote. Held by
-//!     `remote_clients_without_the_token_reach_only_health_checks`.
+//!     `remote_clients_without_the_token_reach_only_health_checks` and
+//!     `a_request_through_a_local_proxy_needs_the_token`.
 //! DASHBOARD-8. Monitors contact each other only to answer a query, and do not keep asking an unresponsive node. They
 //!     never contact an older version that has no monitor. The same holds for the queries of `/debug/v1`. Held by
-//!     `monitor_polls_peers_only_on_request`.
+//!     `monitor_polls_peers_only_on_request`, `unresponsive_peer_delays_no_reply_and_is_polled_less_often` and
+//!     `monitor_lists_older_and_unreachable_peers_without_polling_them`.
 //! DASHBOARD-9. No actor waits for a reader of the trace. A stream has a bounded rate, and tells its reader how many
 //!     events it has left out. Nothing is recorded while nobody reads. Held by
 //!     `slow_trace_reader_gets_a_count_of_dropped_events`.
 //! DASHBOARD-10. On the client port, a request other than a health check needs a login. It may do only what its user
 //!     could do by commands, and its connection ends when that user is removed. Held by
-//!     `each_route_needs_the_right_of_a_similar_command`.
+//!     `each_route_needs_the_right_of_a_similar_command` and `tools_have_the_rights_of_their_user`.
 //!
 //! # Deviations
 //! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to

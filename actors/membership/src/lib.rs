@@ -31,18 +31,22 @@
 //! MEMBERSHIP-2. A directory that crashes before it saves its member id gets the same id again, and no other directory
 //!     ever gets that id. A join request names the latest generation that its sender knows, which it wants to replace.
 //!     A delayed request from a directory that has since been lost therefore replaces no member. A directory that has
-//!     an id never asks for a later one. Held by `a-life-is-given-once`.
+//!     an id never asks for a later one. Held by `a-life-is-given-once`,
+//!     `blank_node_persists_its_assigned_id_before_starting_its_replica` and
+//!     `delayed_join_request_from_a_lost_disk_replaces_no_member`.
 //! MEMBERSHIP-3. A member whose generation has ended is notified, and its node stops. The notice waits until the
 //!     removal is chosen and the configuration is no longer joint, since the member's vote may be needed until then. If
 //!     a machine is removed without a replacement, it and its operator also wait until a majority of the remaining
 //!     members confirms. A member confirms once it has persisted everything that was chosen with the machine's vote
 //!     (Paxos: LEARNER-7; Raft: a node that commits the removal has the log before it). Held by
-//!     `removed_member_runs_until_the_others_confirm_its_removal`.
+//!     `removed_member_runs_until_the_others_confirm_its_removal` and
+//!     `removal_completes_when_a_majority_of_remaining_members_confirms_it`.
 //! MEMBERSHIP-4. A machine that is not a member becomes one only if the log expects it. Held by
 //!     `expected_machine_is_admitted_when_it_asks_to_join`.
 //! MEMBERSHIP-5. A change is reported as done when a majority has agreed on it. It is reported as refused when it was
 //!     never proposed or is impossible. Otherwise its outcome is reported as unknown. Held by
-//!     `membership_change_is_reported_as_done_once_chosen_or_else_as_unknown`.
+//!     `membership_change_is_reported_as_done_once_chosen_or_else_as_unknown` and
+//!     `removal_of_an_unknown_last_or_quorum_critical_member_is_refused`.
 //!
 //! MEMBERSHIP-6. The feature level of the group is raised only to a level that every member has reported as supported
 //!     within the last few seconds: see `feature_level.rs`. A group that is created in a running cluster starts at the

@@ -21,9 +21,11 @@
 //!
 //! # Invariants
 //! MIGRATOR-1. A chunk is submitted to the log only if its checksum is valid and it matches the request. Held by
-//!     `migrator_retries_after_corrupt_replies`.
+//!     `mismatched_pull_reply_is_retried_at_another_node`.
 //! MIGRATOR-2. A shard is deleted only after a replica of the destination group has applied all of it, which proves
-//!     that it is chosen there. Held by `shard_is_not_confirmed_before_its_last_chunk_is_applied`.
+//!     that it is chosen there. Held by `shard_is_not_confirmed_before_its_last_chunk_is_applied`,
+//!     `destination_confirms_only_shards_that_it_has_applied` and
+//!     `source_deletes_a_shard_once_the_destination_confirms_it`.
 //! MIGRATOR-3. At most [`Config::transfers`] shards are pulled at once, each with a few chunks in flight. This bounds
 //!     memory, and the source group keeps serving the waiting shards. Held by `core::invariants`.
 //! MIGRATOR-4. A reply is accepted only if it matches the latest request for its shard. Held by

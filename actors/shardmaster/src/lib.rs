@@ -16,16 +16,18 @@
 //! call executes once. A request for the next configuration waits until it exists.
 //!
 //! # Invariants
-//! SHARDMASTER-1. Configurations are immutable, and numbered from 0 without gaps. Held by `sm_02_historical_queries`.
+//! SHARDMASTER-1. Configurations are immutable once the number of shards is set, and numbered from 0 without gaps. Held
+//!     by `sm_02_historical_queries`.
 //! SHARDMASTER-2. Every shard belongs to a group of the same configuration, or to group 0 if there are no groups. Held
 //!     by `sm_01_basic_leave_join`.
 //! SHARDMASTER-3. After a Join or a Leave, the groups' shard counts differ by at most one. As few shards move as this
 //!     balance allows. Held by `no_balanced_assignment_has_fewer_moves`.
 //! SHARDMASTER-4. The same commands in the same order produce the same configurations. Nothing depends on an unordered
-//!     map, time or randomness. Held by `test_the_next_leader_has_the_same_configuration`.
+//!     map, time or randomness. Held by `test_the_next_leader_has_the_same_configuration` and
+//!     `cores_and_messages_use_no_io_clock_or_randomness`.
 //! SHARDMASTER-5. The number of shards changes only by whole multiples. A clerk gets a configuration with more shards
 //!     only after every group has split, because groups keep their sessions by shard. Held by
-//!     `revision_needs_the_newest_plan_and_a_whole_split`.
+//!     `revision_needs_the_newest_plan_and_a_whole_split` and `split_ends_only_when_every_group_has_adopted_it`.
 //!
 //! # Deviations
 //! - An invalid change is refused and creates no configuration: a Join of a member or of a group

@@ -12,8 +12,11 @@ mod output;
 mod pace;
 #[path = "../../../tools/src/bench/plan.rs"]
 mod plan;
-#[path = "../../../tools/src/bench/progress.rs"]
+#[path = "../../../tools/src/progress.rs"]
+#[allow(dead_code)]
 mod progress;
+#[path = "../../../tools/src/bench/progress.rs"]
+mod rates;
 #[path = "../../../tools/src/bench/report.rs"]
 mod report;
 
@@ -104,7 +107,7 @@ fn measure(args: Args) -> Result<Report, LoadError> {
         let from = clock::now() + load.warmed();
         let until = from + load.measured();
         let tally = Rc::new(RefCell::new(Tally::new(from, until)));
-        let progress = tokio::task::spawn_local(progress::show(tally.clone(), load.clone()));
+        let progress = tokio::task::spawn_local(rates::show(tally.clone(), load.clone()));
         let mut clients = JoinSet::new();
         for number in 0..u64::from(load.clients) {
             let source = Source::new(&load, number);

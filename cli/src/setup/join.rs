@@ -103,7 +103,10 @@ pub(super) fn enroll(
     if ca.exists() {
         encryption::trust(Some(ca)).map_err(Failure::usage)?;
     }
-    let ip = own_address(via)?;
+    let reached = own_address(via)?;
+    // A node on loopback listens at one address only, which must be the one that it advertises.
+    let advertised = place.advertise.as_deref().and_then(|host| host.parse::<IpAddr>().ok());
+    let ip = advertised.filter(|it| it.is_loopback() && reached.is_loopback()).unwrap_or(reached);
     let (Joining { ticket, listens }, ports) = joining(home, place, listen(ip))?;
     let Listens { listen_resp, listen_peer, listen_debug } = listens;
     let [peer, client] = [listen_peer, listen_resp].map(|at| known_as(place, at, || Ok(ip)));

@@ -97,7 +97,8 @@ fn describe_standby(now: &Progress) -> String {
         (2..nodes).find(|groups| (groups * replicas).is_multiple_of(nodes)).unwrap_or(nodes);
     format!(
         "One group carries this store easily, and one is fastest. The other nodes serve clients, and stand by.\n\
-         It spreads when it takes a quarter of a node's memory, 4 GiB or much of a disk, or under lasting load on single keys.\n\
+         It spreads when it takes a quarter of maxmemory or of a node's memory, 4 GiB or much of a disk,\n\
+         or under lasting load on single keys.\n\
          `quorate shards set groups {groups}` spreads it now.\n"
     )
 }

@@ -42,19 +42,10 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Debug, Parser)]
-    struct Line {
-        #[command(flatten)]
-        load: Load,
-    }
+    use super::{super::plan::tests::load, *};
 
     fn pace(line: &str) -> Pace {
-        let load = Line::try_parse_from(line.split(' ')).unwrap().load;
-        Pace::new(&load, 0, 2)
+        Pace::new(&load(line).unwrap(), 0, 2)
     }
 
     #[tokio::test]

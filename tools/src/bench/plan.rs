@@ -209,7 +209,7 @@ impl Source {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use clap::Parser;
@@ -240,7 +240,7 @@ mod tests {
         assert!((78_000..82_000).contains(&uses[900..].iter().sum::<u32>()) && uses[10] > 0);
     }
 
-    fn load(line: &str) -> Result<Load, clap::Error> {
+    pub(crate) fn load(line: &str) -> Result<Load, clap::Error> {
         Line::try_parse_from(line.split(' ')).map(|line| line.load)
     }
 

@@ -5,8 +5,6 @@ use std::io::{self, IsTerminal, Write};
 use std::rc::Rc;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
-
 use super::plan::Load;
 use super::report::Tally;
 use crate::clock;
@@ -26,7 +24,7 @@ pub(crate) async fn show(tally: Rc<RefCell<Tally>>, load: Load) {
     }
     let begun = clock::now();
     let whole = load.warmed() + load.measured();
-    let bar = is_terminal.then(|| bar(whole));
+    let bar = is_terminal.then(|| crate::progress::bar(whole.as_millis() as u64));
     let (mut last, mut at) = (0, begun);
     loop {
         tokio::time::sleep(if bar.is_some() { BAR } else { LINE }).await;
@@ -53,13 +51,4 @@ pub(crate) async fn show(tally: Rc<RefCell<Tally>>, load: Load) {
             }
         }
     }
-}
-
-fn bar(whole: Duration) -> ProgressBar {
-    let bar = ProgressBar::new(whole.as_millis() as u64);
-    // An invalid template falls back to the default style.
-    if let Ok(style) = ProgressStyle::with_template("{bar:30} {msg}") {
-        bar.set_style(style);
-    }
-    bar
 }

@@ -248,19 +248,11 @@ fn millis(us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
-    use super::*;
+    use super::{super::plan::tests::load, *};
     use crate::clock;
 
-    #[derive(Debug, Parser)]
-    struct Line {
-        #[command(flatten)]
-        load: Load,
-    }
-
     fn report() -> Report {
-        let load = Line::try_parse_from(["bench", "--seconds", "1"]).unwrap().load;
+        let load = load("bench --seconds 1").unwrap();
         let ms = Duration::from_millis;
         let from = clock::now() + ms(100);
         let mut tally = Tally::new(from, from + ms(1000));

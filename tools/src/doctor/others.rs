@@ -168,7 +168,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
     let figure = |name: &str| field(name).and_then(|figure| figure.parse::<u64>().ok());
     let bytes = |name: &str| figure(name).unwrap_or_default();
     let counted = bytes("used_memory:").saturating_sub(bytes("mem_not_counted_for_evict:"));
-    // With values on disk, the limit does not count the process' memory.
+    // Older versions have this field only with values on disk.
     let counted = figure("maxmemory_used:").unwrap_or(counted);
     let is_strict = field("maxmemory_policy:") == Some("noeviction");
     Ok(Answer {

@@ -36,12 +36,13 @@ pub(super) struct Batch {
 impl Batch {
     /// One command in the first database.
     pub(super) fn of(mode: Mode, args: &[&[u8]]) -> Batch {
+        Batch::in_database(mode, Database::FIRST, args)
+    }
+
+    /// Like `of`, in any database.
+    pub(super) fn in_database(mode: Mode, database: Database, args: &[&[u8]]) -> Batch {
         let mut batch = Batch::default();
-        batch.push(
-            mode,
-            Database::FIRST,
-            args.iter().copied().map(Bytes::copy_from_slice).collect(),
-        );
+        batch.push(mode, database, args.iter().copied().map(Bytes::copy_from_slice).collect());
         batch
     }
 

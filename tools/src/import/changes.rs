@@ -77,6 +77,7 @@ struct Large {
     field_deadline_ms: u64,
 }
 
+#[derive(Default)]
 pub(super) struct Changes {
     positions: Vec<Position>,
     large: BTreeMap<Key, Large>,
@@ -87,12 +88,7 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn new(positions: Vec<Position>) -> Changes {
-        Changes {
-            positions,
-            large: BTreeMap::new(),
-            work: Work::default(),
-            unverified: BTreeSet::new(),
-        }
+        Changes { positions, ..Changes::default() }
     }
 
     pub(super) fn positions(&self) -> &[Position] {

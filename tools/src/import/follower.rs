@@ -38,11 +38,11 @@ use crate::{clock, output::thousands};
 const QUEUE_MAX: usize = 4096;
 
 pub(super) struct Follower<'a> {
-    source: Source,
-    target: &'a mut Target,
-    report: &'a mut Report,
+    pub(super) source: Source,
+    pub(super) target: &'a mut Target,
+    pub(super) report: &'a mut Report,
     changes: Changes,
-    evictions: Evictions,
+    pub(super) evictions: Evictions,
     events: Receiver<(usize, Event)>,
     /// The keys that `--skip` leaves out.
     omitted: BTreeSet<Key>,
@@ -110,22 +110,6 @@ impl<'a> Follower<'a> {
             follower.load()?;
         }
         follower.catch_up().map(|()| follower)
-    }
-
-    pub(super) fn source(&mut self) -> &mut Source {
-        &mut self.source
-    }
-
-    pub(super) fn report(&mut self) -> &mut Report {
-        self.report
-    }
-
-    pub(super) fn parts(&mut self) -> (&mut Source, &mut Target, &mut Report) {
-        (&mut self.source, self.target, self.report)
-    }
-
-    pub(super) fn evicted_keys(&self) -> Option<u64> {
-        self.evictions.total()
     }
 
     fn download(&mut self) -> Result<(BTreeMap<usize, File>, Vec<Position>), Stop> {
@@ -464,9 +448,5 @@ impl<'a> Follower<'a> {
         let progress = self.report.progress("compared", queues.len() as u64);
         let unmended = consumers::mend(&mut self.source, self.target, &queues, progress)?;
         self.copy(unmended)
-    }
-
-    pub(super) fn finish(&mut self) -> Done {
-        self.target.finish()
     }
 }

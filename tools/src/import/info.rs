@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use quorate_client::{Value, encode};
+use quorate_client::Value;
 
 use super::{
     error::{Fatal, Stop},
     replies::{array, text},
 };
-use crate::remote::Client;
+use crate::remote::{Client, encoded};
 
 /// The named fields of a reply.
 #[derive(Default)]
@@ -79,9 +79,7 @@ pub(super) fn address(host: &str, port: &str) -> String {
 
 /// Sends a command. An error reply is a failure.
 pub(super) fn ask(client: &mut Client, args: &[&[u8]]) -> Result<Value, Stop> {
-    let mut request = vec![];
-    encode(args, &mut request);
-    match client.ask_all(&request, 1)?.remove(0) {
+    match client.ask_all(&encoded(args), 1)?.remove(0) {
         Value::Error(error) => Err(Stop::of_reply(client.address(), &error)),
         reply => Ok(reply),
     }

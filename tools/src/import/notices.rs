@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
-use quorate_client::encode;
 use quorate_redis::Value;
 use quorate_redis::resp::client::AnswerDecoder;
 
@@ -11,10 +10,11 @@ use super::{
     error::{Interruption, Stop},
     login::TIMEOUT,
 };
-use crate::remote::Client;
+use crate::remote::{Client, encoded};
 
 /// How a server tells of its changes, from the least to the most complete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(super) enum Way {
     None,
     /// Keyspace events, which the server sends only if it is configured to.
@@ -23,14 +23,6 @@ pub(super) enum Way {
 }
 
 impl Way {
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Way::None => "none",
-            Way::Events => "events",
-            Way::Tracking => "tracking",
-        }
-    }
-
     pub(super) fn explanation(self) -> &'static str {
         match self {
             Way::None => {
@@ -75,13 +67,13 @@ impl Notices {
 
     /// Notices follow the reply, since they begin with this command.
     fn accepts(&mut self, args: &[&[u8]]) -> Result<bool, Stop> {
-        self.send(args)?;
+        self.client.send_all(&encoded(args))?;
         Ok(!matches!(self.receive()?, Value::Error(_)))
     }
 
     /// Adds all changes that the server acknowledged before this call.
     pub(super) fn drain(&mut self, changed: &mut Changed) -> Result<(), Stop> {
-        self.send(&[b"PING"])?;
+        self.client.send_all(&encoded(&[b"PING"]))?;
         while let Value::Push(notice) = self.receive()? {
             let keys = match &notice[..] {
                 [_, Value::Array(keys)] => keys,
@@ -99,12 +91,6 @@ impl Notices {
             }
         }
         Ok(())
-    }
-
-    fn send(&mut self, args: &[&[u8]]) -> Result<(), Stop> {
-        let mut request = vec![];
-        encode(args, &mut request);
-        Ok(self.client.send_all(&request)?)
     }
 
     fn receive(&mut self) -> Result<Value, Stop> {

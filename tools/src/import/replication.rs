@@ -8,7 +8,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use quorate_client::encode;
 use quorate_rdb::aof::read_command;
 
 use super::{
@@ -18,7 +17,10 @@ use super::{
     login::TIMEOUT,
     replies::bytes,
 };
-use crate::{clock, remote::Client};
+use crate::{
+    clock,
+    remote::{Client, encoded},
+};
 
 const ACK_EVERY: Duration = Duration::from_millis(200);
 
@@ -185,9 +187,7 @@ struct Link {
 
 impl Link {
     fn send(&mut self, args: &[&[u8]]) -> io::Result<()> {
-        let mut request = vec![];
-        encode(args, &mut request);
-        self.client.send(&request)
+        self.client.send(&encoded(args))
     }
 }
 

@@ -96,11 +96,7 @@ impl<'a> Scanner<'a> {
             source.addresses().iter().map(listen).collect::<Result<_, _>>()?;
         let way = notices.iter().map(|notices| notices.way).min().unwrap_or(Way::None);
         let text = format!("Scanning {}. {}", source.addresses().join(", "), way.explanation());
-        report.event(
-            "scanning",
-            &text,
-            json!({ "masters": source.addresses(), "follows": way.name() }),
-        );
+        report.event("scanning", &text, json!({ "masters": source.addresses(), "follows": way }));
         let evictions = Evictions::new(&mut source)?;
         let (databases, pending, resting) = Default::default();
         Ok(Scanner { source, target, report, notices, evictions, databases, pending, resting })

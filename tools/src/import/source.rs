@@ -22,7 +22,7 @@ use super::{
     replies::{array, is_gone, scanned, text},
     servers::{Servers, Survey, not_a_master},
 };
-use crate::remote::Client;
+use crate::remote::{Client, encoded};
 
 /// The number of keys that are read together.
 pub(super) const PAGE: usize = 1000;
@@ -40,8 +40,8 @@ impl Scan {
     pub(super) fn next_page(&mut self, source: &mut Source) -> Result<Option<BTreeSet<Key>>, Stop> {
         let Some((master, database)) = self.left.last().copied() else { return Ok(None) };
         let (cursor, count) = (self.cursor.take().unwrap_or("0".into()), PAGE.to_string());
-        let reply =
-            source.ask_in(master, database, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
+        source.ask(master, &[b"SELECT", database.number().to_string().as_bytes()])?;
+        let reply = source.ask(master, &[b"SCAN", &cursor, b"COUNT", count.as_bytes()])?;
         let (next, keys) = scanned(&reply, database)?;
         if next.is_none() {
             self.left.pop();
@@ -216,20 +216,7 @@ impl Source {
 
     /// Sends a command. An error reply is a failure.
     pub(super) fn ask(&mut self, master: usize, args: &[&[u8]]) -> Result<Value, Stop> {
-        let mut request = vec![];
-        encode(args, &mut request);
-        Ok(self.exchange(master, &request, 1)?.remove(0))
-    }
-
-    /// Sends a command in a database.
-    pub(super) fn ask_in(
-        &mut self,
-        master: usize,
-        database: Database,
-        args: &[&[u8]],
-    ) -> Result<Value, Stop> {
-        self.ask(master, &[b"SELECT", database.number().to_string().as_bytes()])?;
-        self.ask(master, args)
+        Ok(self.exchange(master, &encoded(args), 1)?.remove(0))
     }
 
     /// Sends each command to the master and database of its key. The replies are in the order of the commands.

@@ -55,7 +55,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
     );
     let servers: Vec<String> =
         fence.servers().map(|server| server.client.address().into()).collect();
-    follower.report().event(
+    follower.report.event(
         "switching",
         &format!(
             "Switching. To let Redis take writes again, run {undo} on {}.",
@@ -80,10 +80,10 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
             true => "The switch is cancelled, and Redis takes writes again.".into(),
             false => format!("The switch is cancelled. Run {undo} on {}.", stuck.join(", ")),
         };
-        follower.report().event("cancelled", &text, json!({ "not_restored": stuck }));
+        follower.report.event("cancelled", &text, json!({ "not_restored": stuck }));
     })?;
-    follower.finish().map_err(|failure| Fatal::MarkerStays(Box::new(failure)))?;
-    let (pause_ms, evicted) = (start.elapsed().as_millis() as u64, follower.evicted_keys());
+    follower.target.finish().map_err(|failure| Fatal::MarkerStays(Box::new(failure)))?;
+    let (pause_ms, evicted) = (start.elapsed().as_millis() as u64, follower.evictions.total());
     let mut text = format!(
         "Now: point your programs at Quorate. It has {} keys, and the switch took {pause_ms} ms.\nRedis takes no writes until it restarts.",
         thousands(keys)
@@ -99,7 +99,7 @@ pub(super) fn switch(follower: &mut Follower<'_>, login: &Login) -> Result<(), S
     let unfenced: Vec<&String> = fence.unfenced.iter().map(|(address, _)| address).collect();
     let fields =
         json!({ "keys": keys, "pause_ms": pause_ms, "evicted": evicted, "unfenced": unfenced });
-    follower.report().event("switched", &text, fields);
+    follower.report.event("switched", &text, fields);
     Ok(())
 }
 
@@ -107,7 +107,7 @@ impl Fence {
     /// Connects to all servers, and changes nothing. Fails if another server may take writes.
     fn prepare(follower: &mut Follower<'_>, login: &Login) -> Result<Fence, Stop> {
         let has_sentinels = await_sentinels(follower)?;
-        let source = follower.source();
+        let source = &mut follower.source;
         let (attached, survey) = (source.replicas()?, source.survey(login)?);
         if has_sentinels && !survey.is_confirmed {
             return Err(Fatal::Unconfirmed(
@@ -159,7 +159,7 @@ impl Fence {
             }
             stop => stop,
         })?;
-        let is_redis_7 = follower.source().is_redis_7();
+        let is_redis_7 = follower.source.is_redis_7();
         for server in self.servers() {
             for (name, value) in FENCE {
                 ask(&mut server.client, &[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()])?;
@@ -169,7 +169,7 @@ impl Fence {
             }
         }
         // The first pause may have ended early, so only these checks prove that nothing is missing.
-        self.check_replicas(follower.source())?;
+        self.check_replicas(&mut follower.source)?;
         let keys = follower.conclude()?;
         follower.mend_queues()?;
         for master in self.masters.iter_mut().filter(|_| is_redis_7) {
@@ -193,9 +193,9 @@ impl Fence {
 
 /// Follows until the master's Sentinels have announced their addresses. Returns whether it has any.
 fn await_sentinels(follower: &mut Follower<'_>) -> Result<bool, Stop> {
-    let (ids, start) = (follower.source().sentinels()?, clock::now());
+    let (ids, start) = (follower.source.sentinels()?, clock::now());
     while start.elapsed() < ANNOUNCEMENT_TIMEOUT
-        && !ids.iter().all(|id| follower.source().servers().knows_sentinel(id))
+        && !ids.iter().all(|id| follower.source.servers().knows_sentinel(id))
     {
         clock::pause(ROUND);
         follower.follow()?;

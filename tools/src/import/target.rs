@@ -75,14 +75,10 @@ impl Target {
             is_unfinished: false,
         };
         target.check_node()?;
-        let mut probe = Batch::default();
         // Probe for feature level 2, which the import needs. VGET outside the first database fails
         // below that level.
-        probe.push_key(
-            Mode::Plain,
-            "VGET",
-            &(Database::all().last().unwrap_or_default(), MARKER.into()),
-        );
+        let last = Database::all().last().unwrap_or_default();
+        let probe = Batch::in_database(Mode::Plain, last, &[b"VGET", MARKER]);
         target.run(&probe).map(|_| target)
     }
 
@@ -137,12 +133,8 @@ impl Target {
         database: Database,
         cursor: &Bytes,
     ) -> Result<(Option<Bytes>, Vec<Key>), Fatal> {
-        let mut batch = Batch::default();
-        batch.push(
-            Mode::Plain,
-            database,
-            vec!["SCAN".into(), cursor.clone(), "COUNT".into(), "1000".into()],
-        );
+        let batch =
+            Batch::in_database(Mode::Plain, database, &[b"SCAN", cursor, b"COUNT", b"1000"]);
         let (next, mut keys) = scanned(&self.run(&batch)?.remove(0), database)?;
         keys.retain(|key| (key.0, &key.1[..]) != (Database::FIRST, MARKER));
         Ok((next, keys))
@@ -233,9 +225,7 @@ impl Target {
     }
 
     pub(super) fn flush(&mut self, database: Database) -> Done {
-        let mut batch = Batch::default();
-        batch.push(Mode::Write, database, vec!["FLUSHDB".into()]);
-        self.run_with_marker(batch)
+        self.run_with_marker(Batch::in_database(Mode::Write, database, &[b"FLUSHDB"]))
     }
 
     pub(super) fn save(&mut self, positions: Vec<Position>) -> Done {
