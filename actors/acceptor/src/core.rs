@@ -26,6 +26,8 @@ const VOTE_BYTES: u64 = 48;
 pub struct Acceptor {
     promised: Ballot,
     votes: BTreeMap<Slot, Vote>,
+    /// Chosen values that the local learner got from a peer. They are no votes: only that learner recalls them.
+    learned: BTreeMap<Slot, Value>,
     /// For each ballot that still has votes here, the round through which all rounds are chosen.
     marks: BTreeMap<Ballot, Round>,
     /// Votes below this slot are discarded. This node's durable state covers those slots.
@@ -149,7 +151,7 @@ impl Acceptor {
                 self.stand(promised, marks, forgotten);
             }
             Record::Promised(ballot) => self.promised = self.promised.max(ballot),
-            Record::Voted { ballot: Ballot::NONE, .. } => {}
+            Record::Voted { ballot: Ballot::NONE, entries, .. } => self.learned.extend(entries),
             Record::Voted { ballot, round, entries, through } => {
                 self.promised = self.promised.max(ballot);
                 self.mark(ballot, through);
@@ -345,14 +347,15 @@ impl Acceptor {
         out.send(Outbound::Report(Report::Voted { ballot, round, entries, progress }));
     }
 
-    /// Records the chosen values that the journal lacks. They are no votes, so the acceptor does not keep them.
-    fn on_learned(&self, mut entries: Vec<Entry>, out: &mut Out<Self>) {
+    /// Records the chosen values that the journal lacks.
+    fn on_learned(&mut self, mut entries: Vec<Entry>, out: &mut Out<Self>) {
         let id = |value: &Value| value.as_ref().map(|proposal| proposal.id);
         entries.retain(|(slot, value)| {
             *slot >= self.forgotten
                 && self.votes.get(slot).is_none_or(|vote| id(&vote.value) != id(value))
         });
         if !entries.is_empty() {
+            self.learned.extend(entries.iter().cloned());
             let (ballot, round, through) = (Ballot::NONE, Round(0), Round(0));
             out.persist(Record::Voted { ballot, round, entries, through });
         }
@@ -402,7 +405,12 @@ impl Acceptor {
     }
 
     fn recall(&self, out: &mut Out<Self>) {
-        let votes = self.votes.iter().map(|(slot, vote)| (*slot, vote.clone())).collect();
+        let mut votes = self.votes.clone();
+        // Round 0 of each ballot counts as chosen.
+        let chosen =
+            |value: &Value| Vote { ballot: Ballot::NONE, round: Round(0), value: value.clone() };
+        votes.extend(self.learned.iter().map(|(slot, value)| (*slot, chosen(value))));
+        let votes = votes.into_iter().collect();
         let marks = self.marks.iter().map(|(ballot, round)| (*ballot, *round)).collect();
         let forgotten = self.forgotten;
         out.send(Outbound::Report(Report::Recalled { votes, marks, forgotten }));
@@ -410,6 +418,7 @@ impl Acceptor {
 
     fn forget(&mut self, below: Slot) {
         self.forgotten = self.forgotten.max(below);
+        self.learned = self.learned.split_off(&self.forgotten);
         let kept = self.votes.split_off(&self.forgotten);
         let gone = std::mem::replace(&mut self.votes, kept);
         self.bytes -= gone.values().map(vote_bytes).sum::<u64>();

@@ -52,8 +52,8 @@
 //! - One Accept carries many slots under one round number. Accepted names only the round.
 //! - An Accept also reports which rounds are chosen. The acceptor persists this with the vote, so a
 //!   restarted node need not ask for it.
-//! - The journal also gets the chosen values that the node missed and learned later, under the null ballot. Only the
-//!   recovery from a lost majority reads them, so nothing waits for that write.
+//! - The journal also gets the chosen values that the node missed and learned later, under the null ballot. A restarted
+//!   learner gets them back, so that it can go on as a sole survivor. Nothing waits for that write.
 
 #[cfg(feature = "actor")]
 mod actor;

@@ -288,7 +288,7 @@ pub enum Report {
     /// All votes, in reply to the learner's Recall at startup.
     #[display("Recalled votes={} forgotten={forgotten}", votes.len())]
     Recalled {
-        /// The retained votes.
+        /// The retained votes. Those in the null ballot are chosen values that were learned from a peer.
         votes: Vec<(Slot, Vote)>,
         /// For each ballot, the round through which all rounds are chosen.
         marks: Vec<(Ballot, Round)>,

@@ -2,7 +2,7 @@
 //! promise before it replies.
 
 use quorate_acceptor::{
-    Acceptor, Answer, Ballot, Entry, Message, Outbound, Progress, Record, Round, Slot,
+    Acceptor, Answer, Ballot, Entry, Message, Outbound, Progress, Record, Report, Round, Slot,
 };
 use quorate_protocol::{
     Core, GroupId, Incarnation, Member, Name, NodeId, Out, Role,
@@ -110,6 +110,26 @@ fn missed_values_are_recorded_but_are_no_votes() {
     for acceptor in [&node.acceptor, &Acceptor::recover(node.disk.clone())] {
         assert_eq!(Vec::from_iter(acceptor.votes().keys()), [&Slot(2)]);
     }
+}
+
+#[test]
+fn restarted_acceptor_recalls_missed_values_until_they_are_forgotten() {
+    let mut node = Node::default();
+    node.hear(N1, accept(ballot(1, N1), 1, 2..=2));
+    node.hear(N1, accept(Ballot::NONE, 0, 1..=3));
+    let recalled = |node: &mut Node| {
+        node.acceptor = Acceptor::recover(node.disk.clone());
+        let mut out = Out::default();
+        let learner = Name::new(N1, GroupId(1), Role::Learner);
+        node.acceptor.on_message(learner, Message::Recall, &mut out);
+        let [Outbound::Report(Report::Recalled { votes, .. })] = &out.sends[..] else {
+            panic!("nothing is recalled");
+        };
+        Vec::from_iter(votes.iter().map(|(slot, vote)| (slot.0, vote.ballot)))
+    };
+    assert_eq!(recalled(&mut node), [(1, Ballot::NONE), (2, ballot(1, N1)), (3, Ballot::NONE)]);
+    node.hear(N1, Message::Forget { below: Slot(3) });
+    assert_eq!(recalled(&mut node), [(3, Ballot::NONE)]);
 }
 
 /// Testifying raises the promised round. At the maximum round, it would lower the promise instead.
