@@ -16,7 +16,7 @@ jobs:
     # The tests compare with Debian's redis-server, and make network namespaces of their own.
     container:
       # The version that .ci/conventions pins for the lints.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
@@ -51,7 +51,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"

@@ -88,7 +88,7 @@ impl Drop for Permit {
 impl Backups {
     fn enter(&self) -> Option<Permit> {
         let more = |count: usize| (count < BACKUPS_MAX).then_some(count + 1);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Permit(self.0.clone()))
     }
 

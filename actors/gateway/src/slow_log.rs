@@ -51,7 +51,7 @@ pub(crate) struct CommandStart {
     /// In microseconds since 1970.
     at_us: u64,
     /// Its name and its first arguments.
-    shown: SmallVec<[Bytes; 3]>,
+    shown: SmallVec<Bytes, 3>,
     /// How many arguments it has, its name included.
     args: usize,
 }

@@ -248,7 +248,7 @@ impl DeltaRestore {
     fn splice(&mut self, mut body: &[u8]) -> Option<()> {
         let (sequence, at) = (body.try_get_u8().ok()?, body.try_get_u32_le().ok()? as usize);
         let removed = at..at.checked_add(body.try_get_u32_le().ok()? as usize)?;
-        let mut items = smallvec::SmallVec::<[&[u8]; 4]>::new();
+        let mut items = smallvec::SmallVec::<&[u8], 4>::new();
         while !body.is_empty() {
             items.push(take_sized(&mut body)?);
         }

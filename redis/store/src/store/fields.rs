@@ -50,10 +50,10 @@ pub(crate) struct Fields {
 }
 
 /// Returns the item prefix that uniquely identifies `field`.
-fn head(field: &[u8]) -> SmallVec<[u8; 64]> {
+fn head(field: &[u8]) -> SmallVec<u8, 64> {
     let mut head = SmallVec::with_capacity(HEAD_BYTES + field.len());
-    head.extend_from_slice(&hash_and_length(field));
-    head.extend_from_slice(field);
+    head.extend(hash_and_length(field));
+    head.extend(field);
     head
 }
 

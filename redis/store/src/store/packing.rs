@@ -18,7 +18,7 @@ use crate::canonical_i64;
 const HEAD_BYTES: usize = 4;
 
 /// The bytes of a collection that is being packed.
-pub(super) type Buffer = SmallVec<[u8; 256]>;
+pub(super) type Buffer = SmallVec<u8, 256>;
 
 /// A packed collection.
 #[derive(Clone, Copy)]
@@ -41,7 +41,7 @@ fn put_part(out: &mut Buffer, part: &[u8]) {
 
 fn put_bytes(out: &mut Buffer, part: &[u8]) {
     put_varint(out, 2 * part.len() as u64);
-    out.extend_from_slice(part);
+    out.extend(part);
 }
 
 fn put_score(out: &mut Buffer, key: [u8; SCORE_BYTES]) {
@@ -115,7 +115,7 @@ pub(super) fn pack(collection: &Collection) -> Option<Buffer> {
     };
     (is_plain && !items.is_empty() && fits(items)).then_some(())?;
     let [low, high] = (collection.bytes() as u16).to_le_bytes();
-    let mut out = Buffer::from_slice(&[collection.form(), items.len() as u8, low, high]);
+    let mut out = Buffer::from([collection.form(), items.len() as u8, low, high]);
     match collection {
         Collection::Hash(hash) => {
             out.push(hash.deadlines_len() as u8);

@@ -30,7 +30,7 @@ const FLUSHED_KEYS_MAX: u64 = 16;
 #[derive(Clone, Debug, Default)]
 pub struct Slot {
     /// In the order of their databases. None is empty.
-    tables: SmallVec<[Table; 1]>,
+    tables: SmallVec<Table, 1>,
     /// The highest version of any removed key in this slot. New keys start above it.
     pub(crate) lost: Version,
     /// The slot's deleted keys. Their highest version equals `lost`.
@@ -310,7 +310,7 @@ impl Slot {
 fn merged<'a>(
     tables: impl Iterator<Item: Iterator<Item = &'a Row>>,
 ) -> impl Iterator<Item = &'a Row> {
-    let mut tables: SmallVec<[_; 1]> = tables.map(Iterator::peekable).collect();
+    let mut tables: SmallVec<_, 1> = tables.map(Iterator::peekable).collect();
     iter::from_fn(move || {
         let firsts = tables.iter_mut().filter_map(|rows| Some((rows.peek()?.hash, rows)));
         firsts.min_by_key(|(hash, _)| *hash)?.1.next()

@@ -299,7 +299,7 @@ impl Stream {
     }
 
     fn set(&mut self, key: &[u8], value: &[&[u8]]) {
-        let item: SmallVec<[&[u8]; 4]> = [key].iter().chain(value).copied().collect();
+        let item: SmallVec<&[u8], 4> = [key].iter().chain(value).copied().collect();
         self.0.put(Key::Beginning(key), &item);
     }
 

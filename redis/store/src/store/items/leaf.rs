@@ -20,7 +20,7 @@ const FEW_ENDS: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leaf {
     /// The end offset of each item.
-    pub(super) ends: SmallVec<[u32; FEW_ENDS]>,
+    pub(super) ends: SmallVec<u32, FEW_ENDS>,
     pub(super) bytes: Vec<u8>,
 }
 
@@ -97,7 +97,7 @@ pub(super) fn search(
 
 impl Leaf {
     pub(super) const fn new() -> Leaf {
-        Leaf { ends: SmallVec::new_const(), bytes: Vec::new() }
+        Leaf { ends: SmallVec::new(), bytes: Vec::new() }
     }
 
     /// Creates a leaf with room for these items, and for one more like them.

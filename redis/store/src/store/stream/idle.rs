@@ -96,7 +96,7 @@ impl Stream {
             return change(self);
         }
         let rank = |stream: &Stream, id: &Id| Some(stream.pending(group, *id)?.rank());
-        let before: SmallVec<[_; 4]> = ids.iter().map(|id| rank(self, id)).collect();
+        let before: SmallVec<_, 4> = ids.iter().map(|id| rank(self, id)).collect();
         let answer = change(self);
         for (id, before) in ids.iter().zip(before) {
             let after = rank(self, id);
