@@ -187,6 +187,7 @@ pub(crate) fn run(args: Args) -> Done {
     }
     sender.send_ahead(batch, 0, &mut conflicts)?;
     drop(progress);
+    sender.restore_indexes(&decoder.settings().users)?;
     // A memory limit could evict keys, and a password could end the restore, so they come last.
     sender.restore_settings(decoder.settings())?;
     let users =

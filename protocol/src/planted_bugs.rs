@@ -440,6 +440,10 @@ pub(crate) mod flaws {
         PartsRunTwice,
         /// Other commands get their replies while only some parts have run.
         KeysNotHeld,
+        /// An index keeps a document whose key was removed.
+        IndexStale,
+        /// A group gives its part of a search without checking what has changed since the first round.
+        SearchReadOnce,
         /// A group drops the element of a waiter whose node does not take it.
         ParcelDropped,
         /// A group keeps an element for its waiter after the node has taken it.

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 /// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
+/// | 22 | unreleased | no message; its nodes support feature level 10 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -35,7 +36,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(21);
+    pub const NEWEST: Protocol = Protocol(22);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -75,6 +76,7 @@ impl Protocol {
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
+/// | 10 | unreleased | JSON documents; indexes and searches |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -87,7 +89,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(9);
+    pub const NEWEST: FeatureLevel = FeatureLevel(10);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -100,6 +102,8 @@ impl FeatureLevel {
     pub const SEQUENCER: FeatureLevel = FeatureLevel(8);
     /// The first level at which blocked clients, subscribers and caches are those of the whole store.
     pub const CONNECTIONS: FeatureLevel = FeatureLevel(9);
+    /// The first level with JSON documents and indexes.
+    pub const DOCUMENTS: FeatureLevel = FeatureLevel(10);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
-    Form, HASH_SLOT_COUNT, HashSlot, KvError, Op, RedisCall, Reply, Store, Watched,
-    internal::{Division, are_divisible, divide},
+    Form, HASH_SLOT_COUNT, HashSlot, KvError, Op, RedisCall, Reply, Store, Value, Watched,
+    internal::{Division, Probing, Progress, are_divisible, divide},
 };
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
@@ -41,6 +41,8 @@ enum Method {
     Sequenced(bool, Division),
     Gather(Box<Gather>),
     Compare(Comparison),
+    /// The parts probe the groups for a search. Their outcomes are collected here.
+    Search(Probing, Vec<Option<Outcome>>),
 }
 
 /// An operation whose parts are under way.
@@ -155,6 +157,36 @@ fn in_parts(op: Op, shards: u16) -> Next {
     Next::Send(Round { op, shards, method, anchor: None }.into(), parts)
 }
 
+fn probe(op: Op, shards: u16, probing: Probing, probes: Vec<RedisCall>) -> Next {
+    let method = Method::Search(probing, vec![None; probes.len()]);
+    Next::Send(
+        Round { op, shards, method, anchor: None }.into(),
+        probes.into_iter().map(Op::Redis).collect(),
+    )
+}
+
+/// Takes the next step of a search, once all groups have answered.
+fn search_on(
+    op: Op,
+    (routes, shards): (&Routes, u16),
+    mut probing: Probing,
+    outcomes: Vec<Option<Outcome>>,
+) -> Next {
+    let mut answers = vec![];
+    for outcome in outcomes.into_iter().flatten() {
+        match outcome {
+            Outcome::Done(Reply::Redis(answer)) => answers.push(answer),
+            Outcome::Done(Reply::Error(KvError::CrossShard)) => answers.push(Value::Null),
+            failure => return Next::Finish(op, failure),
+        }
+    }
+    match op.call().map(|call| probing.take(call, answers)) {
+        Some(Progress::Probe(probes)) => probe(op, shards, probing, probes),
+        Some(Progress::Reply(reply)) => Next::Finish(op, Outcome::Done(Reply::Redis(reply))),
+        _ => whole(op, (routes, shards), None),
+    }
+}
+
 pub(crate) fn fetch(
     op: Op,
     shards: u16,
@@ -173,6 +205,12 @@ impl Spanning {
         anchor: Option<Watched>,
         (routes, shards): (&Routes, u16),
     ) -> Next {
+        if let Some(call) = op.call().filter(|call| call.is_search()) {
+            let first_slot = |shard: ShardId| (routes.group(shard), *shard.slots(shards).start());
+            let slots = BTreeMap::from_iter((0..shards).rev().map(ShardId).map(first_slot));
+            let (probing, probes) = Probing::new(call, slots.into_values().collect());
+            return probe(op, shards, probing, probes);
+        }
         if op.call().is_some_and(|call| !call.slots.is_empty()) {
             let is_atomic = op.changes_all_keys() || op.changes_shared_state();
             return if is_atomic {
@@ -272,6 +310,10 @@ impl Spanning {
                 _ if gather.has_mixed_epochs() => Step::Check,
                 outcome => Step::Finish(outcome),
             },
+            Method::Search(_, outcomes) => {
+                outcomes[part] = Some(outcome);
+                outcomes.iter().all(Option::is_some).then_some(Step::Check)?
+            }
             Method::Compare(comparison) => {
                 comparison.take(part, outcome, &round.op, self.scratch.get_or_insert_default())?
             }
@@ -280,7 +322,7 @@ impl Spanning {
         self.sequenced -= usize::from(matches!(method, Method::Sequenced(true, _)));
         Some(match (step, method) {
             (Step::Finish(Outcome::Done(Reply::Error(KvError::CrossShard))), Method::Whole)
-                if gather::is_divisible(&op) =>
+                if gather::is_divisible(&op) && op.call().is_none_or(|call| !call.is_search()) =>
             {
                 // Changing the shared state needs a higher feature level than loans do.
                 if !op.changes_shared_state() {
@@ -301,6 +343,9 @@ impl Spanning {
                 Next::Finish(op, outcome)
             }
             (Step::Check, Method::Compare(comparison)) => fetch(op, shards, comparison, anchor),
+            (Step::Check, Method::Search(probing, outcomes)) => {
+                search_on(op, (routes, shards), probing, outcomes)
+            }
             (Step::Check, Method::Gather(_)) => in_parts(op, shards),
             (Step::Check | Step::Borrow, _) => whole(op, (routes, shards), anchor),
         })

@@ -137,4 +137,5 @@ pub mod internal {
         Attachment, EventClasses, Mark, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting,
         take_reads, waiters,
     };
+    pub use quorate_redis::internal::{Probing, Progress};
 }

@@ -61,6 +61,7 @@ use crate::{
     core::{Inbound, RsmCore, Timer},
     credit::LOW,
     machine::ReplicatedMachine,
+    machine::{Effects, Input},
     messages::Status,
 };
 
@@ -470,7 +471,13 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> Actor for RsmActor<M, Q> {
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
+        if self.driver.core().machine().signals().has_chores {
+            self.driver.core_mut().state_mut().0.notify(Input::Chore, &mut Effects::default());
+        }
         self.step(ctx, RsmCore::on_drained);
+        if self.driver.core().machine().signals().has_chores {
+            ctx.request_flush();
+        }
         if self.shell.checkpoints.is_unloading() {
             self.unload(ctx);
             self.watch_files(ctx);

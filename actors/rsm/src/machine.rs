@@ -177,6 +177,8 @@ pub struct Signals {
     pub changes: u64,
     /// Counts the changes that may unblock a read ([`Answer::Blocked`]).
     pub fulfilled: u64,
+    /// While this is set, the rsm gives the machine an [`Input::Chore`] between its messages.
+    pub has_chores: bool,
 }
 
 /// A machine's part of the [`Status`](crate::Status).
@@ -192,7 +194,7 @@ pub struct Statistics {
 impl Signals {
     /// Creates signals from their fields.
     pub fn new(due: Option<u64>, changes: u64, fulfilled: u64) -> Self {
-        Signals { due, changes, fulfilled }
+        Signals { due, changes, fulfilled, has_chores: false }
     }
 }
 

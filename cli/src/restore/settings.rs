@@ -64,6 +64,22 @@ impl Sender {
         Ok(())
     }
 
+    /// Defines the indexes and aliases. An index that the cluster has already keeps its own definition.
+    pub(super) fn restore_indexes(&mut self, saved: &Users) -> Result<(), Failure> {
+        for command in saved.index_commands() {
+            match self.ask(&Vec::from_iter(command.iter().map(|word| &word[..])))? {
+                Value::Error(text) if text != "Index already exists" => {
+                    warn(&format!(
+                        "the index {} cannot be restored: {text}",
+                        command[1].escape_ascii()
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Restores `maxmemory`, its policy, `cluster-commands` and the limits of scripts.
     pub(super) fn restore_settings(
         &mut self,

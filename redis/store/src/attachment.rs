@@ -88,6 +88,24 @@ pub struct Attachment {
     pub tells_reads: bool,
     /// For a script.
     pub subscribers: Subscribers,
+    /// For a command on JSON or indexes. Requires feature level 10.
+    #[serde(default, skip_serializing_if = "ForModule::is_unused")]
+    pub module: ForModule,
+}
+
+/// What the commands need that Redis has in modules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForModule {
+    /// Some of their replies have another shape in RESP3.
+    pub is_resp3: bool,
+    pub(crate) probe: Option<crate::probing::Probe>,
+}
+
+impl ForModule {
+    fn is_unused(&self) -> bool {
+        *self == ForModule::default()
+    }
 }
 
 fn name_len(call: &RedisCall) -> usize {

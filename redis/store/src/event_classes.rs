@@ -83,6 +83,7 @@ fn class(event: &[u8]) -> char {
         }
         b"restore" | b"rename_from" | b"rename_to" => 'g',
         b"sortstore" | [b'l' | b'r', ..] => 'l',
+        [b'j', ..] => 'd',
         [b's', ..] => 's',
         [b'h', ..] => 'h',
         [b'z' | b'g', ..] => 'z',

@@ -35,9 +35,12 @@
 //! STORE-8. A value is dropped from memory only if a durable file or the pager holds it, and its key has not changed
 //!     since. Held by `cold_values_give_the_replies_and_snapshots_of_values_in_memory` and
 //!     `value_stays_in_memory_until_its_file_is_durable`.
+//! STORE-9. A search gives what a scan of the keys would, however far its replica had built the index. Held by
+//!     `random_queries_equal_a_plain_scan`.
 
 mod attachment;
 mod call;
+mod catalog;
 pub mod commands;
 mod delta;
 mod deprecated;
@@ -50,6 +53,7 @@ mod numbering;
 mod object;
 mod offline;
 mod pair;
+mod probing;
 pub mod resp;
 mod server;
 mod settings;
@@ -92,6 +96,7 @@ pub mod internal {
         attachment::{Attachment, Owner, RosterId, Subscribers, Ticket, Tracker, Waiting},
         commands::waiters,
         event_classes::{EventClassError, EventClasses},
+        probing::{Probing, Progress},
         store::{
             PREFETCH_KEYS_MAX,
             changes::{Mark, Touched},

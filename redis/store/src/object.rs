@@ -93,7 +93,7 @@ impl Object {
         let part = pair.extras.part.filter(|part| !part.has_deadlines(&pair.value))?;
         let collection =
             Collection::begin(CollectionPart { from: 0, is_last: true, ..part }, &pair.value, 0)?;
-        if [Kind::String, Kind::Stream].contains(&collection.kind()) {
+        if [Kind::String, Kind::Stream].contains(&collection.kind()) || part.is_of_json() {
             return None;
         }
         let (count, mut head, mut bytes) = (collection.items().len(), vec![0], vec![]);
@@ -111,6 +111,11 @@ impl Object {
     /// The value's type.
     pub fn kind(&self) -> Kind {
         self.collection().map_or(Kind::String, Collection::kind)
+    }
+
+    /// Whether it is a JSON document, whose [`Object::kind`] is that of a list.
+    pub fn is_json(&self) -> bool {
+        matches!(self.collection(), Some(Collection::Json(_)))
     }
 
     /// The approximate size in memory.
@@ -168,6 +173,7 @@ impl Object {
         let content = match self.collection() {
             None => sum(self.as_string()),
             Some(Collection::Rope(rope)) => sum([&rope.to_vec()[..]]),
+            Some(Collection::Json(json)) => sum([("json", json.text())]),
             Some(Collection::List(list)) => sum(list.0.iter().enumerate()),
             Some(Collection::Set(set)) => sum(set.0.iter()),
             // Adding zero makes -0 equal to 0. Redis keeps the sign in only some encodings.

@@ -1,6 +1,10 @@
 //! The settings of the whole store, other than its memory limit. They travel with the users, as lines of text.
 
-use crate::{Database, Numbering, event_classes::EventClasses, users::CLUSTER_COMMANDS};
+use std::sync::Arc;
+
+use crate::{
+    Database, Numbering, catalog::Catalog, event_classes::EventClasses, users::CLUSTER_COMMANDS,
+};
 
 /// The name of the line that has the [`Numbering`].
 const SWAPPED: &str = "swapped";
@@ -43,6 +47,7 @@ pub(crate) struct Settings {
     /// `None` until a client sets them. Requires feature level 9, like the next field.
     pub(crate) event_classes: Option<EventClasses>,
     pub(crate) idle_s_max: u64,
+    pub(crate) catalog: Arc<Catalog>,
 }
 
 impl Default for Settings {
@@ -53,6 +58,7 @@ impl Default for Settings {
             numbering: Numbering::default(),
             event_classes: None,
             idle_s_max: 0,
+            catalog: Arc::default(),
         }
     }
 }
@@ -81,6 +87,9 @@ impl Settings {
         match std::str::from_utf8(line).ok()?.split_once(' ')? {
             (CLUSTER_COMMANDS, "no") => self.hides_cluster = true,
             (SWAPPED, text) => self.numbering = Numbering::from_text(text)?,
+            (kind @ ("index" | "alias"), rest) => {
+                Arc::make_mut(&mut self.catalog).read(kind, rest)?
+            }
             (TIMEOUT, text) => self.idle_s_max = text.parse().ok()?,
             (EventClasses::SETTING, text) => {
                 self.event_classes = Some(EventClasses::parse(text.as_bytes()).ok()?)

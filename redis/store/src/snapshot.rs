@@ -14,8 +14,8 @@
 //! whether there is a deadline (bit 4), and the type (bits 5 to 7; 0 is a string). For a
 //! collection, the value length is the item count, and the value is `form u8` followed by `length
 //! u32   item` for each item; see `store::collection`. Format 3 is used if hash slots remember deleted keys
-//! (`store::deletions`). Its `lost` then covers only the deletions that are not listed. Format 4 is used for ropes (type 6) and
-//! for databases from 16 on. Each key then has its database in a byte of its own.
+//! (`store::deletions`). Its `lost` then covers only the deletions that are not listed. Format 4 is used for ropes (type 6),
+//! for JSON documents (a list with a form of its own) and for databases from 16 on. Each key then has its database in a byte of its own.
 //!
 //! Equal states give equal bytes. Chunks have no checksums; the code that stores or sends them adds
 //! those. The decoder still validates everything that the machine relies on.

@@ -370,6 +370,7 @@ impl Restore {
                     let collection = Collection::of_form(value[0]);
                     let collection = collection.filter(|found| match found {
                         Collection::Rope(_) => format > 3 && flags >> TYPE_SHIFT == ROPE_TYPE,
+                        Collection::Json(_) if format <= 3 => false,
                         _ => found.kind() as u8 == flags >> TYPE_SHIFT,
                     });
                     let collection = collection.ok_or(DecodeError::Flags { found: flags })?;

@@ -2,7 +2,15 @@
 
 /// Each reason, and its commands. A name that ends with a dot stands for all commands of a module.
 pub(super) const ABSENT: &[(&str, &str)] = &[
-    ("Quorate has no modules", "module bf. cf. cms. ft. json. tdigest. topk. ts."),
+    (
+        "of the modules, Quorate has only JSON and search",
+        "module|load module|loadex module|unload bf. cf. cms. tdigest. topk. ts.",
+    ),
+    (
+        "Quorate's search has only the commands that `COMMAND LIST FILTERBY ACLCAT search` names",
+        "ft.config ft.dictadd ft.dictdel ft.dictdump ft.explain ft.explaincli ft.hybrid ft.profile ft.spellcheck ft.sugadd \
+         ft.sugdel ft.sugget ft.suglen ft.syndump ft.synupdate",
+    ),
     (
         "Quorate has no vector sets",
         "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim",
@@ -38,7 +46,7 @@ pub(super) const ABSENT: &[(&str, &str)] = &[
     ("it is about the inside of Redis", "debug lolwut pfdebug pfselftest"),
 ];
 
-/// The ACL categories of those commands.
+/// The ACL categories of those commands, and of the modules that Quorate has.
 pub(super) const CATEGORIES: [&str; 9] =
     ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 

@@ -169,7 +169,7 @@ fn hello(call: &mut Call<'_>) -> ParseResult {
         ("id", Value::count(call.session.id)),
         ("mode", Value::bulk(call.session.mode(call.node))),
         ("role", Value::bulk("master")),
-        ("modules", Value::Array(Vec::new())),
+        ("modules", super::server::modules()),
     ];
     // A sentinel has no role.
     let pairs = pairs.into_iter().filter(|(key, _)| *key != "role" || !call.session.is_at_sentinel);

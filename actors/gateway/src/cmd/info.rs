@@ -27,6 +27,7 @@ const SECTIONS: &[Section] = &[
     ("Replication", replication),
     ("Sentinel", sentinel),
     ("CPU", processor),
+    ("Modules", modules),
     ("Errorstats", error_stats),
     ("Cluster", cluster),
     ("Keyspace", keyspace),
@@ -63,6 +64,12 @@ fn info(call: &mut Call<'_>) -> ParseResult {
         }
     }
     Ok(Action::Answer(Value::Verbatim(text.into())))
+}
+
+fn modules(_: &Call<'_>) -> Vec<(&'static str, String)> {
+    super::server::MODULES
+        .map(|(name, version)| ("module", format!("name={name},ver={version},api=1,filters=0")))
+        .into()
 }
 
 fn server(Call { node, session, .. }: &Call<'_>) -> Vec<(&'static str, String)> {

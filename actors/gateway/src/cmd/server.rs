@@ -1,4 +1,4 @@
-//! The node's clock, and WAIT.
+//! The node's clock, its modules, and WAIT.
 
 use super::spec::{Call, Spec};
 use super::{Action, action::ParseResult, error};
@@ -16,7 +16,35 @@ pub(super) const COMMANDS: &[Spec] = &[
         "numlocal numreplicas timeout",
         "Returns how many nodes have each acknowledged write on disk",
     ),
+    Spec::new("module", -2, "server", |_| {
+        Err(quorate_kvserver::commands::errors::wrong_arity("module"))
+    })
+    .since("4.0.0")
+    .subcommands(&[
+        Spec::new("module|list", 2, "server", |_| Ok(Action::Answer(modules())))
+            .flags("admin noscript")
+            .since("4.0.0")
+            .says("", "Returns the modules of Redis whose commands are built in"),
+        Spec::help("module|help", "server").since("5.0.0"),
+    ])
+    .says("", "Shows the modules"),
 ];
+
+/// The modules whose commands Quorate has, with the versions that they match. Libraries choose their commands by these.
+pub(super) const MODULES: [(&str, i64); 2] = [("ReJSON", 20_803), ("search", 21_005)];
+
+pub(super) fn modules() -> Value {
+    let module = |(name, version)| {
+        let fields = [
+            ("name", Value::bulk(name)),
+            ("ver", Value::Integer(version)),
+            ("path", Value::bulk("")),
+            ("args", Value::Array(vec![])),
+        ];
+        Value::Map(fields.map(|(name, value)| (Value::bulk(name), value)).into())
+    };
+    Value::Array(MODULES.map(module).into())
+}
 
 fn time(call: &mut Call<'_>) -> ParseResult {
     let (seconds, rest) = (call.node.clock_us / 1_000_000, call.node.clock_us % 1_000_000);

@@ -91,7 +91,9 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let is_read = command.is_some_and(|command| command.only_reads(&call.args));
     let is_whole = command.is_some_and(|command| command.keys.first == 0);
     // All groups share this data, so any group can answer.
-    let is_alike = command.is_some_and(|command| is_read && command.group == "scripting");
+    let is_alike = command.is_some_and(|command| {
+        is_read && (command.group == "scripting" || command.name == "ft._list")
+    });
     let mut slots = match (is_whole, is_alike && call.node.is_sharded()) {
         (true, false) => own_slots(call.node, is_read),
         (true, true) => vec![(0, 0)],
@@ -123,11 +125,30 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let args = std::mem::take(&mut call.args);
     // The store checks a script's permissions, because its commands are known only at run time.
     let is_script = !is_read && call.spec.group == "scripting";
-    let user = if is_script { call.session.identity.limited() } else { Bytes::new() };
+    // So it does for an index, whose keys a command does not name.
+    let user = if is_script || call.spec.group == "search" {
+        call.session.identity.limited()
+    } else {
+        Bytes::new()
+    };
     let form = Form::default();
     let mut forwarded = RedisCall { args, is_read, database, unix_us, slots, user, form, row };
     if is_script {
         crate::attachments::add_subscribers(&mut forwarded, call.node);
+    }
+    if call.spec.group == "search" && call.node.is_sharded() && forwarded.is_about_keyspace() {
+        forwarded.slots = vec![ALL_SLOTS];
+    }
+    let has_two_shapes = || {
+        forwarded.is_search()
+            || call.spec.name == "json.type"
+            || call.spec.name.starts_with("json.num")
+    };
+    if matches!(call.spec.group, "json" | "search")
+        && call.session.protocol.number() == 3
+        && has_two_shapes()
+    {
+        quorate_redis::internal::Attachment::change(&mut forwarded, |it| it.module.is_resp3 = true);
     }
     Ok(Action::Operate { op: Op::Redis(forwarded), shape: Shape::Whole })
 }

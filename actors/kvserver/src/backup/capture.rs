@@ -56,7 +56,8 @@ impl Capture {
 
     /// Returns a copy without the users, for a reader who may not see them.
     pub fn without_users(&self) -> Capture {
-        let settings = Settings { users: Arc::default(), ..self.settings.clone() };
+        let settings =
+            Settings { users: self.settings.users.only_indexes().into(), ..self.settings.clone() };
         Capture { settings, ..self.clone() }
     }
 

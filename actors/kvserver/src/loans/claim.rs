@@ -102,6 +102,9 @@ pub(super) struct Claim {
     /// What the lenders list instead of all keys. Requires feature level 7.
     #[serde(default)]
     pub(super) stretches: Option<Stretches>,
+    /// Whether it is for one search, so that other searches can ignore its lock. Requires feature level 10.
+    #[serde(default)]
+    pub(super) only_searches: bool,
 }
 
 serialize_used!(Claim {
@@ -112,6 +115,7 @@ serialize_used!(Claim {
     pinned if *epoch > 0 || pinned.is_some(),
     grant_bytes_max if *grant_bytes_max > 0,
     stretches if stretches.is_some(),
+    only_searches if *only_searches,
 });
 
 impl Claim {
@@ -119,7 +123,8 @@ impl Claim {
     pub(super) fn of(op: &Op, span: Span) -> Claim {
         let unix_us = op.calls().map(|call| call.unix_us).max().unwrap_or_default();
         let keys = op.keys().map(|key| (key.clone(), Need::Version)).collect();
-        let mut claim = Claim { keys, span, unix_us, ..Claim::default() };
+        let only_searches = op.call().is_some_and(RedisCall::is_search);
+        let mut claim = Claim { keys, span, unix_us, only_searches, ..Claim::default() };
         for call in op.calls() {
             let read = call.key_uses().into_iter().filter(|(_, needs_value)| *needs_value);
             read.for_each(|(key, _)| claim.add(key, Need::Small));

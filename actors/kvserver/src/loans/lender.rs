@@ -98,6 +98,13 @@ impl Lender {
         self.loans.len()
     }
 
+    /// Whether some keys are locked for an operation that may change them.
+    pub(super) fn has_writers(&self) -> bool {
+        self.locks
+            .holders()
+            .any(|id| self.loans.get(&id).is_none_or(|loan| !loan.claim.only_searches))
+    }
+
     pub(super) fn coordinators(&self) -> impl Iterator<Item = GroupId> {
         self.loans.keys().map(|(group, _)| *group)
     }

@@ -75,6 +75,11 @@ impl<O: Copy> Locks<O> {
         self.requests.values().map(|request| request.owner)
     }
 
+    /// The owners of the granted requests.
+    pub(super) fn holders(&self) -> impl Iterator<Item = O> {
+        self.requests.values().filter(|request| request.is_granted).map(|request| request.owner)
+    }
+
     /// Adds a request. Returns its ticket, and whether it is granted at once.
     pub(super) fn request<'a>(
         &mut self,

@@ -267,6 +267,9 @@ impl LoanMessage {
 
     /// The feature level that its receiver must have.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
+        if self.needs_level_10() {
+            return FeatureLevel::DOCUMENTS;
+        }
         if self.needs_level_7() {
             return FeatureLevel::LOW_COSTS;
         }
@@ -297,6 +300,35 @@ impl LoanMessage {
             _ => false,
         };
         if is_new { FeatureLevel::ONE_STORE } else { Op::LOANS }
+    }
+
+    fn needs_level_10(&self) -> bool {
+        let is_new = |changes: &Copies, shared: &Option<SharedState>| {
+            changes.need_level_10()
+                || shared.as_ref().is_some_and(|it| it.users.index_commands().next().is_some())
+        };
+        let is_new_job =
+            |job: &Job| job.op().is_some_and(|op| op.feature_level() >= FeatureLevel::DOCUMENTS);
+        let asks = |stretches: &Option<Stretches>, calls: &RemoteCalls| {
+            calls.need_level_10() || stretches.as_ref().is_some_and(Stretches::need_level_10)
+        };
+        match &self.0 {
+            Step::Lend { claim, .. } => claim.only_searches || asks(&claim.stretches, &claim.calls),
+            Step::Lent { grant, .. } => grant.copies.iter().any(|copies| copies.need_level_10()),
+            Step::Execute { order, .. } => {
+                is_new_job(&order.job) || order.copies.iter().any(|it| it.need_level_10())
+            }
+            Step::Executed { result, .. } => match &**result {
+                Execution::Done { changes, shared, .. } => is_new(changes, shared),
+                Execution::Incomplete(needs) => asks(&needs.stretches, &needs.calls),
+                Execution::TooLarge => false,
+            },
+            Step::Return { effect, .. } => {
+                is_new(&effect.changes, &effect.shared)
+                    || effect.job.as_ref().is_some_and(is_new_job)
+            }
+            _ => false,
+        }
     }
 
     fn needs_level_7(&self) -> bool {

@@ -348,6 +348,11 @@ impl Loans {
         !locks.is_empty() && locks.holds(self.sharing.families(), key, None)
     }
 
+    /// Whether another group may have applied an operation that this one has not.
+    pub(crate) fn has_writers(&self) -> bool {
+        self.lender.has_writers()
+    }
+
     /// Whether the group serves all keys that an operation names, and has lent none of them. The
     /// caller has checked that the group serves the first key.
     pub(crate) fn reaches(&self, op: &Op, table: &Table) -> bool {

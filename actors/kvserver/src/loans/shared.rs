@@ -174,7 +174,8 @@ impl Sharing {
     pub(super) fn changed(&self, before: &SharedState, store: &Store) -> Option<SharedState> {
         let after = self.state(store);
         // Copies without a version may differ.
-        (after != *before || self.version == 0)
+        // A flush drops the indexes in each group, so the same ones may be defined anew.
+        (after != *before || self.version == 0 || after.users.has_touched_indexes(&before.users))
             .then(|| SharedState { version: self.version + 1, ..after })
     }
 

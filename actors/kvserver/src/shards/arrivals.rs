@@ -29,6 +29,11 @@ fn needs_level_7(Pair { extras, .. }: &Pair) -> bool {
     extras.part.is_some_and(|part| part.is_of_string()) || !extras.database.is_of_first_sixteen()
 }
 
+fn needs_level_10(chunk: &Chunk) -> bool {
+    chunk.extras.users.index_commands().next().is_some()
+        || chunk.pairs.iter().any(|pair| pair.extras.part.is_some_and(|part| part.is_of_json()))
+}
+
 impl Machine {
     pub(super) fn receive(
         &mut self,
@@ -108,6 +113,7 @@ impl Machine {
             && (chunk.extras.shared_version == 0 && chunk.extras.deleted.is_empty() || level >= FeatureLevel::ONE_STORE)
             && (level >= FeatureLevel::ONE_STORE || !chunk.pairs.iter().any(has_edits) && !chunk.ends_within_value())
             && (level >= FeatureLevel::LOW_COSTS || !chunk.extras.users.need_level_7() && !chunk.pairs.iter().any(needs_level_7))
+            && (level >= FeatureLevel::DOCUMENTS || !needs_level_10(chunk))
             && chunk.extras.lost.iter().all(|(slot, _)| slots.contains(slot))
             && !chunk.pairs.iter().any(is_foreign)
             && fits()

@@ -64,6 +64,11 @@ impl Machine {
                     table.serves_key(key).then(|| !is_lent(key))
                 })
             }
+            (Op::Redis(call), Some(table)) if call.is_probe() => {
+                let slots = table.served().map(|shard| shard.slots(table.shards()).into_inner());
+                let is_locked = self.loans.has_writers() && !is_planted(Bug::LentKeyRead);
+                Reply::Redis(self.store.sight(call, (table.group.0, slots.collect()), is_locked))
+            }
             _ => self.store.query_at(op, time_ms),
         }
     }
@@ -74,7 +79,8 @@ impl Machine {
             self.table.as_ref().filter(|_| self.loans.is_enabled() && !self.is_glance(read));
         // A poll only tells the client when to retry, so a wrong result is harmless.
         let is_poll = || read.is_poll() || self.waiting_of(read).is_some();
-        table.is_some_and(|table| !self.loans.reaches(read, table) && !is_poll())
+        let is_probe = || read.call().is_some_and(RedisCall::is_probe);
+        table.is_some_and(|table| !self.loans.reaches(read, table) && !is_poll() && !is_probe())
     }
 
     pub(super) fn apply_op(&mut self, caller: Caller, op: Op, scopes: &mut Scopes<Reply>) -> Reply {

@@ -75,6 +75,9 @@ impl ReplicatedMachine for KvMachine {
                 effects.completed = std::mem::take(&mut machine.outputs.completed);
                 effects.garbage = machine.take_garbage();
             }
+            Input::Chore => {
+                machine.store.build_indexes_further();
+            }
             Input::Listener(is_present) => machine.store.note_changes(is_present),
             Input::Report => effects.changes = machine.store.take_changes(),
             Input::Flush => effects.outbox = machine.take_envelopes(),
@@ -84,7 +87,9 @@ impl ReplicatedMachine for KvMachine {
     }
 
     fn signals(&self) -> Signals {
-        self.0.signals()
+        let mut signals = self.0.signals();
+        signals.has_chores = self.0.store.has_unbuilt_indexes();
+        signals
     }
 
     fn statistics(&self) -> Statistics {
@@ -195,6 +200,9 @@ impl Policy<Self> for KvMachine {
     }
 
     fn read(machine: &Self, at: At, command: &Command) -> Answer<Reply> {
+        if matches!(command, Command::Op(Op::Redis(call)) if machine.0.store.awaits_index(call)) {
+            return Answer::Blocked(Reply::SCANNING);
+        }
         match machine.0.read(at, command) {
             Some(reply) if is_awaited(command, &reply) => Answer::Blocked(reply),
             Some(reply) => Answer::Ready(reply),
@@ -228,15 +236,18 @@ impl Machine {
     }
 
     pub(super) fn take_garbage(&mut self) -> Option<Garbage> {
-        let flushed = self.store.take_garbage();
+        let (flushed, indexes) = (self.store.take_garbage(), self.store.end_entry());
         let unsaved = self.store.take_unsaved_memory(UNSAVED_STEP_BYTES) / UNSAVED_PART
             + self.store.take_script_steps(UNSAVED_STEP_BYTES * STEPS_PER_BYTE) / STEPS_PER_BYTE;
-        if self.garbage.is_none() && flushed.is_empty() && unsaved == 0 {
+        if self.garbage.is_none() && flushed.is_empty() && unsaved == 0 && indexes.is_none() {
             return None;
         }
         let (slots, bytes) = self.garbage.take().unwrap_or_default();
         let flushed_bytes = flushed.iter().map(|slot| slot.totals().bytes).sum::<u64>();
-        Some(Garbage { what: Box::new((slots, flushed)), bytes: bytes + flushed_bytes + unsaved })
+        Some(Garbage {
+            what: Box::new((slots, flushed, indexes)),
+            bytes: bytes + flushed_bytes + unsaved,
+        })
     }
 
     pub(super) fn figures(&self) -> Vec<(&'static str, u64)> {

@@ -48,6 +48,8 @@ pub enum Input {
     Report,
     /// The new entries are applied, or a snapshot is installed. The rsm takes `outbox` next.
     Flush,
+    /// The machine may take a short step of work that changes no replicated state: see `Signals::has_chores`.
+    Chore,
     /// This replica leads, and no earlier proposal is pending. The rsm takes `proposal` next.
     Initiative {
         /// A random number, which differs each time.

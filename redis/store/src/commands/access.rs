@@ -44,7 +44,10 @@ impl RedisCall {
 
     /// Whether the command reads or changes all keys of some hash slots.
     pub fn is_about_keyspace(&self) -> bool {
-        self.command().is_some_and(|command| command.keys.first == 0 && command.group == "generic")
+        self.command().is_some_and(|command| {
+            command.keys.first == 0
+                && (command.group == "generic" || self.is_search() || self.drops_documents())
+        })
     }
 
     /// Whether the command covers the keyspace, or changes state that all groups share.

@@ -23,6 +23,7 @@ pub(crate) type Answer = Result<Value, Value>;
 /// The execution context of a read-only command.
 pub(crate) struct Reader<'a> {
     pub(super) store: &'a Store,
+    pub(super) call: &'a crate::RedisCall,
     /// As it is stored.
     pub(super) database: Database,
     /// The time of execution.

@@ -106,7 +106,7 @@ fn read(store: &Store, call: &RedisCall, time_ms: u64, is_alone: bool) -> Value 
     let (database, unix_us) = (store.numbering().stored(call.database), call.unix_us);
     let now = store.now_for_reply(call, time_ms, !is_alone);
     let (slots, loads) = (slots_of(call), Loads::default());
-    let reader = Reader { store, database, now, unix_us, slots, is_alone, loads };
+    let reader = Reader { store, call, database, now, unix_us, slots, is_alone, loads };
     match command_of(call).map(|command| command.run) {
         Ok(Run::Read(run)) => run(&reader, &call.args).unwrap_or_else(|error| error),
         Ok(run) => {

@@ -31,6 +31,7 @@ pub(super) fn name(command: &'static str) -> &'static str {
         "xgroup|delconsumer" => "xgroup-delconsumer",
         "xgroup|destroy" => "xgroup-destroy",
         "xgroup|setid" => "xgroup-setid",
+        "json.forget" => "json.del",
         "swapdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup" => "",
         "xcfgset" | "xidmprecord" | "xnack" => "",
         name => name,

@@ -127,7 +127,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
         .since("3.2.1")
         .says("key...", "Counts how many of the given keys exist"),
     read("type", 2, |r, args| {
-        Ok(Value::simple(r.entry(&args[1]).map_or("none", |entry| entry.kind().name())))
+        Ok(Value::simple(r.entry(&args[1]).map_or("none", |entry| entry.type_name())))
     })
     .uses(&["RO"])
     .says("key", "Returns the type of a key's value"),
@@ -312,7 +312,7 @@ fn encoding(reader: &Reader<'_>, entry: &Entry) -> Answer {
         Collection::SortedSet(set) if reader.is_small(set) => "listpack",
         Collection::SortedSet(_) => "skiplist",
         Collection::Stream(_) => "stream",
-        Collection::Rope(_) => "raw",
+        Collection::Rope(_) | Collection::Json(_) => "raw",
     }))
 }
 
@@ -437,7 +437,7 @@ fn scan(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         }
         (seen, last) = (seen + 1, Some(place));
         let fits = pattern.is_none_or(|pattern| glob::fits(pattern, entry.key(), false));
-        if fits && kind.is_none_or(|kind| is(kind, entry.kind().name())) {
+        if fits && kind.is_none_or(|kind| is(kind, entry.type_name())) {
             bytes += 8 + entry.key().len();
             found.push(Value::bulk(Bytes::copy_from_slice(entry.key())));
         }

@@ -28,6 +28,12 @@ pub(super) const NAMES: &[&str] = &[
     "zrevrangebyscore", "zrevrank", "zscan", "zscore", "zunion", "zunionstore",
     "delex", "digest", "hgetdel", "hgetex", "hsetex", "increx", "msetex", "xackdel", "xcfgset", "xdelex",
     "xidmprecord", "xnack", "evalsha", "evalsha_ro",
+    "ft._list", "ft.aggregate", "ft.aliasadd", "ft.aliasdel", "ft.aliasupdate", "ft.alter", "ft.create",
+    "ft.cursor", "ft.drop", "ft.dropindex", "ft.info", "ft.search", "ft.tagvals", "json.arrappend",
+    "json.arrindex", "json.arrinsert", "json.arrlen", "json.arrpop", "json.arrtrim", "json.clear",
+    "json.debug", "json.del", "json.forget", "json.get", "json.merge", "json.mget", "json.mset",
+    "json.numincrby", "json.nummultby", "json.numpowby", "json.objkeys", "json.objlen", "json.resp",
+    "json.set", "json.strappend", "json.strlen", "json.toggle", "json.type",
 ];
 
 /// The number of a command.

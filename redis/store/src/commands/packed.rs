@@ -23,6 +23,10 @@ use super::{
 };
 use crate::store::{CORRECTIONS, Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
 
+/// A JSON document is the value of a module: its type, the module's name and version as a number, and the mark of one string.
+/// A zero follows that string.
+const JSON_HEAD: [u8; 11] = [7, 0x81, 0x45, 0xe2, 0x52, 0x38, 0xdf, 0x91, 0x2c, 0x03, 5];
+
 /// Appends a collection's type byte and content.
 pub(super) fn put_collection(
     bytes: &mut Vec<u8>,
@@ -39,6 +43,11 @@ pub(super) fn put_collection(
     if let Collection::Rope(rope) = collection {
         bytes.push(0);
         return put_text(bytes, &rope.to_vec());
+    }
+    if let Collection::Json(json) = collection {
+        bytes.extend(JSON_HEAD);
+        put_text(bytes, &json.text());
+        return bytes.push(0);
     }
     if let Collection::Stream(stream) = collection {
         bytes.push(layout.kind);
@@ -69,7 +78,7 @@ pub(crate) fn put_elements(bytes: &mut Vec<u8>, collection: &Collection) {
             put_text(bytes, member);
             bytes.put_f64_le(score);
         }),
-        Collection::Stream(_) | Collection::Rope(_) => {}
+        Collection::Stream(_) | Collection::Rope(_) | Collection::Json(_) => {}
     }
 }
 
@@ -125,6 +134,15 @@ pub(super) fn take_collection(
     level: FeatureLevel,
 ) -> Result<Collection, &'static str> {
     let may_pad = level >= CORRECTIONS;
+    if let Some(rest) = value
+        .strip_prefix(&JSON_HEAD[1..])
+        .filter(|_| kind == JSON_HEAD[0] && level >= FeatureLevel::DOCUMENTS)
+    {
+        *value = rest;
+        let text =
+            quorate_json::compact(&take_text(value)?).ok().filter(|_| value.try_get_u8() == Ok(0));
+        return Ok(Collection::Json(crate::store::Json::of_text(&text.ok_or(BAD)?)));
+    }
     if packed_hashes::READ.contains(&kind) {
         return packed_hashes::take_hash(kind, value, unix, may_pad).map(Hash::into_collection);
     }

@@ -88,6 +88,7 @@ impl<'a> Reach<'a> {
             (_, Collection::SortedSet(set)) => reach.sorted_set(set),
             (_, Collection::Stream(stream)) => reach.stream(stream),
             (_, Collection::Rope(rope)) => reach.rope(rope),
+            (_, Collection::Json(json)) => _ = reach.want(&json.0, 0..usize::MAX),
         }
         reach
     }

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use super::{
     bits, blocking, by_name::ByName, command::StoreCommand, conditions, config, counters, dump,
-    expiry, field_access, field_expiry, geo, hashes, hyperloglog, keys, lists, numbers, scripts,
-    sets, sort, sorted_sets, stream_acks, stream_groups, stream_info, stream_producers, streams,
-    strings, users, versions,
+    expiry, field_access, field_expiry, geo, hashes, hyperloglog, json, json_types, keys, lists,
+    numbers, scripts, search, sets, sort, sorted_sets, stream_acks, stream_groups, stream_info,
+    stream_producers, streams, strings, users, versions,
 };
 
 static TABLE: LazyLock<ByName<StoreCommand>> = LazyLock::new(|| {
@@ -38,6 +38,9 @@ static TABLE: LazyLock<ByName<StoreCommand>> = LazyLock::new(|| {
         config::COMMANDS,
         dump::COMMANDS,
         users::COMMANDS,
+        json::COMMANDS,
+        json_types::COMMANDS,
+        search::COMMANDS,
     ];
     let rows = families.into_iter().flatten().map(|command| {
         let (number, may_wait) = (numbers::of(command.name), command.flags.contains("blocking"));

@@ -111,6 +111,12 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if part.is_some_and(|part| part.is_of_string()) && !writer.has_ropes() {
         return Err(Value::error(errors::STRING_TOO_LONG));
     }
+    if part.is_some_and(|part| part.is_of_json()) && writer.store.level() < FeatureLevel::DOCUMENTS
+    {
+        return Err(Value::error(
+            "TRYAGAIN JSON needs feature level 10: run the newest version on all nodes",
+        ));
+    }
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
 }
 

@@ -97,7 +97,8 @@ impl Store {
         self.keep_undo();
         self.access = Some(access);
         let reply = operation(self);
-        let access = self.access.take().unwrap_or_default();
+        let mut access = self.access.take().unwrap_or_default();
+        access.listing.close();
         let calls = access.caller.as_ref().map(|caller| caller.made.writes()).unwrap_or_default();
         let changes = self.changes(&access, borrowed).map(|changes| Copies { calls, ..changes });
         let attempt = Attempt { reply, access, changes };

@@ -320,12 +320,12 @@ impl Store {
     /// An estimate of the memory that the keys and the other values take.
     pub fn resident_bytes(&self) -> u64 {
         let (totals, cold) = (&self.totals, self.totals.cold);
-        totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.directory
+        totals.bytes - cold.bytes + totals.keys * ENTRY_BYTES + cold.directory + self.index_bytes()
     }
 
-    /// The part of it that is not in large collections. Only a checkpoint lowers it.
+    /// The part of it that is not in large collections or indexes. Only a checkpoint lowers it.
     pub fn unpaged_bytes(&self) -> u64 {
-        self.resident_bytes().saturating_sub(self.totals.cold.warm)
+        self.resident_bytes().saturating_sub(self.totals.cold.warm + self.index_bytes())
     }
 
     /// The statistics that are not 0.

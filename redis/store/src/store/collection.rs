@@ -7,6 +7,7 @@ use super::{
     fields::{Fields, Order},
     hash::Hash,
     items::Items,
+    json::Json,
     rope::Rope,
     sorted_set::SortedSet,
     stream::Stream,
@@ -35,9 +36,10 @@ pub(crate) enum Collection {
     SortedSet(SortedSet),
     Stream(Stream),
     Rope(Rope),
+    Json(Json),
 }
 
-/// The Redis type of a value.
+/// The Redis type of a value. A JSON document counts as a list, because its pieces are stored and moved like one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Bytes.
@@ -92,6 +94,7 @@ impl Kind {
 /// One of the types of a [`Collection`].
 pub(crate) trait Typed: Default + 'static {
     const KIND: Kind;
+    const IS_JSON: bool;
 
     /// Returns a shared empty value.
     fn none() -> &'static Self;
@@ -104,6 +107,7 @@ macro_rules! typed {
     ($type:ident, $kind:ident, $none:expr) => {
         impl Typed for $type {
             const KIND: Kind = Kind::$kind;
+            const IS_JSON: bool = matches!(stringify!($type).as_bytes(), b"Json");
 
             fn none() -> &'static Self {
                 static NONE: $type = $none;
@@ -137,12 +141,15 @@ typed!(Set, Set, Set(Fields::new(Order::Integers)));
 typed!(SortedSet, SortedSet, SortedSet::new());
 typed!(Stream, Stream, Stream::new());
 typed!(Rope, String, Rope::new());
+typed!(Json, List, Json(Items::new()));
 
 /// The field orders, indexed by the upper bits of a collection's form byte.
 const ORDERS: [Order; 3] = [Order::Arrival, Order::Integers, Order::Hashes];
 const ORDER_SHIFT: u32 = 4;
 /// The form of a rope. That of a flat string is 0.
 pub(crate) const ROPE_FORM: u8 = 1 << ORDER_SHIFT;
+/// The form of a JSON document.
+pub(crate) const JSON_FORM: u8 = Kind::List as u8 | 1 << ORDER_SHIFT;
 
 impl Order {
     pub(super) fn of_form(form: u8) -> Option<Order> {
@@ -154,7 +161,7 @@ impl Collection {
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Collection::Hash(_) => Kind::Hash,
-            Collection::List(_) => Kind::List,
+            Collection::List(_) | Collection::Json(_) => Kind::List,
             Collection::Set(_) => Kind::Set,
             Collection::SortedSet(_) => Kind::SortedSet,
             Collection::Stream(_) => Kind::Stream,
@@ -166,7 +173,7 @@ impl Collection {
         match self {
             Collection::Hash(hash) => hash.fields().items(),
             Collection::Set(Set(members)) => members.items(),
-            Collection::List(List(items)) => items,
+            Collection::List(List(items)) | Collection::Json(Json(items)) => items,
             Collection::SortedSet(set) => set.items(),
             Collection::Stream(stream) => stream.items(),
             Collection::Rope(rope) => rope.items(),
@@ -203,6 +210,7 @@ impl Collection {
             Collection::Hash(hash) => hash.fields().order(),
             Collection::Set(Set(members)) => members.order(),
             Collection::Rope(_) => return ROPE_FORM,
+            Collection::Json(_) => return JSON_FORM,
             _ => Order::Arrival,
         };
         self.kind() as u8 | (order as u8) << ORDER_SHIFT
@@ -215,6 +223,7 @@ impl Collection {
             Kind::String => Collection::Rope(Rope::new()),
             Kind::Hash if order == Order::Integers => return None,
             Kind::Hash => Collection::Hash(Hash::new(order)),
+            Kind::List if form == JSON_FORM => Collection::Json(Json::default()),
             Kind::List => Collection::List(List::default()),
             Kind::Set => Collection::Set(Set(Fields::new(order))),
             Kind::SortedSet => Collection::SortedSet(SortedSet::new()),
@@ -230,7 +239,7 @@ impl Collection {
             Collection::Set(Set(fields)) => {
                 fields.push_item(item) && fields.at(fields.len() - 1).1.is_empty()
             }
-            Collection::List(List(items)) => {
+            Collection::List(List(items)) | Collection::Json(Json(items)) => {
                 items.push(&[item]);
                 true
             }
@@ -260,7 +269,9 @@ impl Collection {
             (Collection::Hash(hash), 0) => hash.splice(range, items),
             (Collection::Hash(hash), 1) => hash.splice_deadlines(range, items),
             (Collection::Set(Set(members)), 0) => members.splice(range, items, false),
-            (Collection::List(List(list)), 0) => list.splice(range, items, false),
+            (Collection::List(List(list)) | Collection::Json(Json(list)), 0) => {
+                list.splice(range, items, false)
+            }
             (Collection::SortedSet(set), 0) => set.splice(range, items),
             (Collection::Stream(stream), 0) => stream.splice(range, items),
             (Collection::Rope(rope), 0) => rope.splice(range, items),
@@ -310,6 +321,6 @@ mod tests {
             assert!(copy.complete());
             assert_eq!(copy, collection);
         }
-        assert_eq!((0..=u8::MAX).filter(|form| Collection::of_form(*form).is_some()).count(), 9);
+        assert_eq!((0..=u8::MAX).filter(|form| Collection::of_form(*form).is_some()).count(), 10);
     }
 }

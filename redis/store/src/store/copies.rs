@@ -187,6 +187,19 @@ impl Copies {
         self.highest.is_some() || !self.unlisted.is_empty() || self.entries.iter().any(is_rope)
     }
 
+    /// Whether the copies include JSON or searches, which only groups at feature level 10 can read.
+    #[doc(hidden)]
+    pub fn need_level_10(&self) -> bool {
+        let is_json = |copy: &EntryCopy| match &copy.value {
+            ValueCopy::Omitted { form, .. } => *form == super::JSON_FORM,
+            ValueCopy::Collection(parts) => parts.iter().any(|(part, _)| part.is_of_json()),
+            ValueCopy::Absent | ValueCopy::String(_) => false,
+        };
+        !self.unlisted.answers.is_empty()
+            || self.calls.need_level_10()
+            || self.entries.iter().any(is_json)
+    }
+
     /// Whether no key has changed between two copies of the same keys. Comparing versions suffices,
     /// because they are never reused. A key that was created and deleted in between raises its
     /// slot's highest deleted version.
@@ -338,6 +351,8 @@ impl<'a> Copier<'a> {
         keys.filter(|key| known.insert(key)).for_each(|key| self.add(key, None, need));
         let copied = self.copies.entries.iter().filter(|it| it.value != ValueCopy::Absent);
         self.copies.unlisted = self.store.unlisted(shards, &listed, copied.map(EntryCopy::address));
+        let answer = |question: &Bytes| (question.clone(), self.store.answer(question, shards));
+        self.copies.unlisted.answers = stretches.questions.iter().map(answer).collect();
         true
     }
 

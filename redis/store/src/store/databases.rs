@@ -66,7 +66,7 @@ impl Databases {
     }
 
     /// Those of these hash slots in which a database has keys.
-    fn slots(
+    pub(super) fn slots(
         &self,
         Database(database): Database,
         slots: RangeInclusive<u16>,
@@ -214,6 +214,9 @@ impl Store {
     /// Removes the keys of one or all stored databases in these hash slots. They are kept for `take_garbage`.
     pub(crate) fn flush(&mut self, database: Option<Database>, slots: RangeInclusive<u16>) {
         self.flush_unlisted(database, &slots);
+        if database.is_none_or(|it| it == self.numbering().stored(Database::FIRST)) {
+            self.drop_indexes();
+        }
         let databases = self.databases.used().filter(|one| database.is_none_or(|it| it == *one));
         let mut slots =
             Vec::from_iter(databases.flat_map(|one| self.databases.slots(one, slots.clone())));

@@ -16,7 +16,7 @@ use triomphe::{Arc, ArcUnion, ThinArc};
 use super::{
     CollectionPart, Deadline, Earliest, Loaded, Now, Text,
     cold::{ColdFile, Stub},
-    collection::{Collection, Kind, ROPE_FORM},
+    collection::{Collection, JSON_FORM, Kind, ROPE_FORM},
     packing::{self, Packed},
 };
 use crate::{Database, Version};
@@ -337,6 +337,15 @@ impl Entry {
 
     pub(crate) fn is_rope(&self) -> bool {
         self.form() == ROPE_FORM
+    }
+
+    pub(crate) fn is_json(&self) -> bool {
+        self.form() == JSON_FORM
+    }
+
+    /// The name that TYPE reports.
+    pub(crate) fn type_name(&self) -> &'static str {
+        if self.is_json() { "ReJSON-RL" } else { self.kind().name() }
     }
 
     /// The number of items of a collection; 1 for a string that is stored in one piece.

@@ -75,7 +75,11 @@ impl Store {
         };
         // Keyless reads such as SCAN would list keys that expired while the nodes were down.
         let is_behind = || now.unix != self.unix && read.keys().next().is_none();
-        self.due.earliest().has_passed(now) && (is_behind() || read.keys().any(seems_due))
+        let has_documents = || {
+            read.is_search() && read.args.get(1).is_some_and(|it| self.has_due_documents(it, now))
+        };
+        self.due.earliest().has_passed(now)
+            && (is_behind() || has_documents() || read.keys().any(seems_due))
     }
 
     /// Whether a key or field in these hash slots has a Unix-time deadline.

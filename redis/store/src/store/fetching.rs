@@ -177,7 +177,8 @@ impl Store {
     /// Returns a store that gives the same reply to a read, and shares only the hash slots of its keys with this one. Returns
     /// `None` if the read may use further keys.
     pub fn excerpt(&self, read: &RedisCall) -> Option<Store> {
-        read.command().filter(|command| !command.name.starts_with("sort"))?;
+        read.command()
+            .filter(|command| !command.name.starts_with("sort") && command.group != "search")?;
         let Store { level, index, time_ms, unix, is_on_disk, .. } = *self;
         let (families, users) = (self.families.clone(), self.users.clone());
         let mut excerpt =

@@ -2,9 +2,15 @@
 //!
 //! Each lender describes the keys that it has not copied: how many there are, and where. That answers `DBSIZE`. A flush is
 //! passed on to the lenders. A command that walks over keys asks for the stretch that it would see, for the next attempt.
+//! So does a search, for what each lender finds.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Store, hash};
@@ -39,6 +45,9 @@ pub struct Stretches {
     /// How often they have been extended.
     rounds: u32,
     swaps: bool,
+    /// The searches that each lender answers. Requires feature level 10.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) questions: BTreeSet<Bytes>,
 }
 
 impl Stretches {
@@ -47,8 +56,15 @@ impl Stretches {
         self.swaps
     }
 
+    /// Whether they have searches, which only groups at feature level 10 can read.
+    #[doc(hidden)]
+    pub fn need_level_10(&self) -> bool {
+        !self.questions.is_empty()
+    }
+
     /// Adds what an attempt has lacked.
     pub fn extend(&mut self, lacking: &Stretches) {
+        self.questions.extend(lacking.questions.iter().cloned());
         let times = STRETCH_GROWTH.saturating_pow(self.rounds);
         self.rounds += u32::from(!lacking.keys.is_empty());
         lacking.keys.iter().for_each(|(at, keys)| self.add(*at, keys.saturating_mul(times)));
@@ -61,7 +77,7 @@ impl Stretches {
 
     /// The approximate size in a message.
     pub fn weight(&self) -> usize {
-        24 * self.keys.len()
+        24 * self.keys.len() + self.questions.iter().map(Bytes::len).sum::<usize>()
     }
 }
 
@@ -74,21 +90,35 @@ pub(super) struct Unlisted {
     gaps: BTreeMap<(Database, Position), Position>,
     /// To a lender: what to flush before it stores the changes. `None` means all databases.
     pub(super) flushed: Vec<(Option<Database>, Span)>,
+    /// From a lender: each search that it was asked, and its answer. Requires feature level 10.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) answers: Vec<(Bytes, Bytes)>,
 }
 
 impl Unlisted {
     pub(super) fn is_empty(&self) -> bool {
-        self.counts.is_empty() && self.flushed.is_empty()
+        self.counts.is_empty() && self.flushed.is_empty() && self.answers.is_empty()
+    }
+
+    /// Whether the lenders are to flush a database.
+    pub(super) fn has_flushed(&self, database: Database) -> bool {
+        self.flushed.iter().any(|it| it.0.is_none_or(|one| one == database))
     }
 
     pub(super) fn weight(&self) -> usize {
         24 * (self.counts.len() + self.gaps.len() + self.flushed.len())
+            + self
+                .answers
+                .iter()
+                .map(|(question, answer)| question.len() + answer.len())
+                .sum::<usize>()
     }
 
     /// Adds those of another lender.
     pub(super) fn extend(&mut self, other: &Unlisted) {
         self.counts.extend(&other.counts);
         self.gaps.extend(&other.gaps);
+        self.answers.extend_from_slice(&other.answers);
     }
 
     /// The first position from `from` on that may have such a key.
@@ -128,9 +158,37 @@ pub(super) struct Listing {
     pub(super) listed: Listed,
     pub(super) unlisted: Unlisted,
     pub(super) lacking: Option<Stretches>,
+    /// The searches that have had no answers. A search is a read, so it cannot change `lacking` itself.
+    unanswered: OnceLock<Arc<Mutex<BTreeSet<Bytes>>>>,
 }
 
 impl Listing {
+    /// Returns the answer of each lender to a search, or else notes it.
+    pub(super) fn ask(&self, question: Bytes) -> Option<Vec<Bytes>> {
+        let answers = Vec::from_iter(
+            self.unlisted.answers.iter().filter(|it| it.0 == question).map(|it| it.1.clone()),
+        );
+        if answers.is_empty() {
+            self.unanswered
+                .get_or_init(Arc::default)
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(question);
+            return None;
+        }
+        Some(answers)
+    }
+
+    /// Ends an attempt.
+    pub(super) fn close(&mut self) {
+        if let Some(questions) = self.unanswered.take() {
+            self.lacking
+                .get_or_insert_default()
+                .questions
+                .append(&mut questions.lock().unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
     pub(super) fn has_stretches(&self) -> bool {
         matches!(self.listed, Listed::Stretches | Listed::StretchesAndSharedState)
     }

@@ -30,7 +30,9 @@ mod forecast;
 mod frozen;
 mod functions;
 mod hash;
+mod indexes;
 mod items;
+mod json;
 pub(crate) mod key_hash;
 mod limit;
 mod listing;
@@ -42,6 +44,7 @@ mod part;
 mod put_back;
 mod remote;
 mod rope;
+mod searching;
 mod slot;
 mod sorted_set;
 mod spilling;
@@ -90,10 +93,10 @@ pub use self::{
 };
 use self::{
     changes::ChangeTracker, cold::ColdState, databases::Databases, due::DeadlineTree,
-    limit::AccessClock, unsaved::UnsavedRegions,
+    indexes::Indexes, limit::AccessClock, unsaved::UnsavedRegions,
 };
 pub(crate) use self::{
-    collection::{Collection, List, ROPE_FORM, Set, Typed},
+    collection::{Collection, JSON_FORM, List, ROPE_FORM, Set, Typed},
     deadline::{Earliest, Now},
     deletions::Deletion,
     entry::Content,
@@ -101,6 +104,7 @@ pub(crate) use self::{
     functions::Collision,
     hash::Hash,
     items::{Item, Items, Splice, Wanted},
+    json::Json,
     loaded::{Loaded, Loads, View},
     put_back::PutBackError,
     rope::Rope,
@@ -153,6 +157,7 @@ pub struct Store {
     dirty: Vec<Option<DirtySlot>>,
     unsaved: UnsavedRegions,
     cold: ColdState,
+    indexes: Indexes,
     allows_edit_lists: bool,
     edit_budget: editing::EditBudget,
     /// Whether the running command is recorded in its key's edit list.
@@ -239,6 +244,7 @@ impl Store {
             dirty: vec![],
             unsaved: UnsavedRegions::default(),
             cold: ColdState::default(),
+            indexes: Indexes::default(),
             allows_edit_lists: false,
             edit_budget: Default::default(),
             is_editing: false,
@@ -370,7 +376,14 @@ impl Store {
 
     /// Statistics, under Redis' names where it has them.
     pub fn figures(&self) -> Vec<(&'static str, u64)> {
-        let kinds = Kind::ALL.iter().map(|kind| (kind.plural(), self.totals.kinds[*kind as usize]));
+        let documents = self.totals.documents;
+        let count = |kind| {
+            self.totals.kinds[kind as usize] - if kind == Kind::List { documents } else { 0 }
+        };
+        let newer = [("documents", documents), ("index_bytes", self.index_bytes())]
+            .into_iter()
+            .filter(|it| it.1 > 0);
+        let kinds = Kind::ALL.iter().map(|kind| (kind.plural(), count(*kind))).chain(newer);
         let others = [
             ("expires", self.totals.deadlines),
             ("expired_keys", self.expired),
@@ -513,7 +526,8 @@ impl Store {
         let at = self.slot_of(address.key).index();
         let found = self.slots[at].as_ref().and_then(|slot| {
             let (place, entry) = slot.place(address)?;
-            let is_of_type = entry.kind() == C::KIND && entry.is_collection();
+            let is_of_type =
+                entry.kind() == C::KIND && entry.is_collection() && entry.is_json() == C::IS_JSON;
             (!entry.has_expired(self.now())).then(|| (place, self.shown_version(entry), is_of_type))
         });
         let Some((place, version, is_of_type)) = found else {
@@ -712,6 +726,7 @@ impl Store {
             self.suspended[at] = false;
             let slot = self.slots[at].take()?;
             self.unsaved.note_removed(at, &slot, true);
+            self.indexes.note_slot(at);
             self.changed[unit_of(at)] = self.index;
             self.totals.subtract(&slot.totals());
             self.databases.subtract(at, &slot);

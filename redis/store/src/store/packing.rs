@@ -10,7 +10,8 @@
 use smallvec::SmallVec;
 
 use super::{
-    Collection, Earliest, Fields, Hash, Items, Kind, List, Order, Set, SortedSet, fields, hash,
+    Collection, Earliest, Fields, Hash, Items, JSON_FORM, Json, Kind, List, Order, Set, SortedSet,
+    fields, hash,
     sorted_set::{self, SCORE_BYTES},
 };
 use crate::canonical_i64;
@@ -109,7 +110,7 @@ pub(super) fn pack(collection: &Collection) -> Option<Buffer> {
         Collection::Hash(hash) => {
             hash.deadlines().is_none_or(|it| it.is_small() && fits(it.items()))
         }
-        Collection::List(_) | Collection::Set(_) => true,
+        Collection::List(_) | Collection::Set(_) | Collection::Json(_) => true,
         Collection::SortedSet(set) => set.is_small(),
         Collection::Stream(_) | Collection::Rope(_) => false,
     };
@@ -194,6 +195,7 @@ impl Packed<'_> {
                 Collection::Hash(Hash::of_parts(Fields::of_items(items, order), deadlines))
             }
             Kind::Set => Collection::Set(Set(Fields::of_items(items, order))),
+            _ if self.form() == JSON_FORM => Collection::Json(Json(items)),
             _ => Collection::List(List(items)),
         }
     }

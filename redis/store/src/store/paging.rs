@@ -7,7 +7,9 @@ use std::{ops::Range, sync::Arc};
 
 use quorate_protocol::cold::Pager;
 
-use super::{Address, Collection, Entry, Items, Kind, List, Set, Store, cold::is_large, hash};
+use super::{
+    Address, Collection, Entry, Items, Json, Kind, List, Set, Store, cold::is_large, hash,
+};
 use crate::Key;
 
 /// The number of keys that the hand passes for one command, unless memory is short.
@@ -24,7 +26,7 @@ impl Collection {
     fn trees_mut(&mut self) -> impl Iterator<Item = &mut Items> {
         let trees = match self {
             Collection::Hash(hash) => [Some(hash.tree_mut()), None],
-            Collection::List(List(items)) => [Some(items), None],
+            Collection::List(List(items)) | Collection::Json(Json(items)) => [Some(items), None],
             Collection::Set(Set(members)) => [Some(members.tree_mut()), None],
             Collection::SortedSet(set) => set.trees_mut(),
             Collection::Stream(stream) => [Some(stream.tree_mut()), None],

@@ -30,6 +30,12 @@ impl CollectionPart {
         self.form == ROPE_FORM
     }
 
+    /// Whether it belongs to a JSON document. Such a part requires feature level 10.
+    #[doc(hidden)]
+    pub fn is_of_json(&self) -> bool {
+        self.form == super::JSON_FORM
+    }
+
     pub(crate) fn has_deadlines(&self, items: &[u8]) -> bool {
         are_deadlines(*self, items)
     }

@@ -30,6 +30,7 @@ impl Store {
     /// Stops the last recording, and rolls its changes back if `is_undone` is set.
     pub(crate) fn end_undo(&mut self, is_undone: bool) {
         let Some(Undo { slots, events, users, edits }) = self.undo.pop() else { return };
+        self.indexes.end_undo(is_undone);
         let former = if is_undone { slots.clone() } else { BTreeMap::new() };
         match self.undo.last_mut() {
             Some(outer) if outer.slots.is_empty() => outer.slots = slots,

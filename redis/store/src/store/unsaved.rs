@@ -191,6 +191,7 @@ impl Store {
     /// STORE-6. Records a key of hash slot `at` before it changes, or after it was removed.
     #[inline]
     pub(super) fn note_unsaved(&mut self, at: usize, key: &[u8]) {
+        self.indexes.note(at, key);
         // No checkpoint has borrowed copies.
         let slot = self.slots[at].as_deref().filter(|_| !self.borrows(at));
         let Some(region) = self.unsaved.of(at) else { return };

@@ -22,6 +22,7 @@ pub use self::{
 use crate::Value;
 use crate::{
     Database, Numbering,
+    catalog::Catalog,
     event_classes::EventClasses,
     settings::{NUMBERS, Settings, TIMEOUT},
 };
@@ -141,6 +142,13 @@ impl User {
     pub fn may_read_all(&self, command: CommandTraits<'_>) -> bool {
         let mut selectors = std::iter::once(&self.root).chain(&self.others);
         selectors.any(|selector| selector.reads_all() && selector.check(command, &[], &[]).is_ok())
+    }
+
+    /// Whether the user may read all keys with a prefix, and if `writes` change them too.
+    pub(crate) fn may_use_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        std::iter::once(&self.root)
+            .chain(&self.others)
+            .any(|selector| selector.allows_prefix(prefix, writes))
     }
 
     /// Whether the user may access a channel or a channel pattern.
@@ -398,7 +406,7 @@ impl Users {
             .map(|(name, user)| [b"user ", &**name, b" ", &*user.text()].concat().into())
     }
 
-    /// Returns all that [`Users::from_lines`] needs, except the numbering, which only the store uses.
+    /// Returns all that [`Users::from_lines`] needs, except the numbering and the indexes, which only the store uses.
     pub(crate) fn all_lines(&self) -> impl Iterator<Item = Bytes> {
         self.lines().chain(self.settings.lines().map(Bytes::from))
     }
@@ -448,13 +456,39 @@ impl Users {
     /// A copy for a backup, whose keys have the databases that clients see.
     #[must_use]
     pub fn without_numbering(&self) -> Users {
-        let settings = Settings { numbering: Numbering::default(), ..self.settings };
+        let settings = Settings { numbering: Numbering::default(), ..self.settings.clone() };
         Users { by_name: self.by_name.clone(), settings }
     }
 
     /// Whether only a group at feature level 7 can read the settings.
     pub fn need_level_7(&self) -> bool {
         self.settings != Settings { hides_cluster: self.hides_cluster(), ..Settings::default() }
+    }
+
+    pub(crate) fn catalog(&self) -> &Arc<Catalog> {
+        &self.settings.catalog
+    }
+
+    /// The commands that define the store's indexes and their aliases. Only a group at feature level 10 can read any.
+    #[doc(hidden)]
+    pub fn index_commands(&self) -> impl Iterator<Item = Vec<Bytes>> {
+        self.catalog().commands()
+    }
+
+    /// Whether the indexes were defined or dropped since `earlier` was copied, even if they are the same again.
+    #[doc(hidden)]
+    pub fn has_touched_indexes(&self, earlier: &Users) -> bool {
+        !Arc::ptr_eq(self.catalog(), earlier.catalog())
+    }
+
+    /// A copy with only the indexes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn only_indexes(&self) -> Users {
+        Users {
+            settings: Settings { catalog: self.catalog().clone(), ..Settings::default() },
+            ..Users::default()
+        }
     }
 
     /// Parses `ACL LIST` lines. The `default` user exists even if no line names it.
@@ -478,7 +512,8 @@ impl Users {
 
     /// Returns a checksum of all users, or 0 for the default state.
     pub fn fingerprint(&self) -> u64 {
-        let users = self.without_numbering();
+        let mut users = self.without_numbering();
+        users.settings.catalog = Arc::default();
         if users.is_none() {
             return 0;
         }
@@ -490,6 +525,7 @@ impl Users {
 impl From<Users> for Bytes {
     fn from(users: Users) -> Bytes {
         let lines = users.all_lines().chain(users.settings.numbering_line().map(Bytes::from));
+        let lines = lines.chain(users.catalog().lines());
         lines.flat_map(|line| [line, Bytes::from_static(b"\n")]).flatten().collect()
     }
 }

@@ -166,6 +166,17 @@ impl Selector {
         self.keys.iter().any(KeyPattern::reads_all)
     }
 
+    /// A pattern that ends with a star, and matches a prefix, matches all that begins with it.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], writes: bool) -> bool {
+        let is_open = |pattern: &[u8]| {
+            let rest = pattern.strip_suffix(b"*").filter(|rest| !rest.ends_with(b"\\"));
+            rest.is_some_and(|rest| {
+                !rest.contains(&b'[') && (rest.is_empty() || glob::fits(pattern, prefix, false))
+            })
+        };
+        self.keys.iter().any(|it| it.reads && (it.writes || !writes) && is_open(&it.pattern))
+    }
+
     /// Checks whether a request is allowed.
     pub(super) fn check(
         &self,

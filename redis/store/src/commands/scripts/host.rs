@@ -253,6 +253,8 @@ impl<'a, 'w> Redis<'a, 'w> {
             args,
             database,
             unix_us,
+            // An index has keys that the command does not name.
+            user: if command.group == "search" { self.writer.user.clone() } else { Bytes::new() },
             ..RedisCall::default()
         };
         let reply = commands::apply_at_once(self.writer.store, &call);
@@ -266,7 +268,10 @@ impl<'a, 'w> Redis<'a, 'w> {
     /// implement.
     fn may_run(&self, args: &[Bytes]) -> Result<bool, Value> {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
-        let command = own_command(&args[0]).map(|command| command.part(args));
+        let is_known = |it: &&commands::StoreCommand| {
+            it.level < FeatureLevel::DOCUMENTS || it.is_known_at(self.writer.store.level())
+        };
+        let command = own_command(&args[0]).filter(is_known).map(|command| command.part(args));
         let traits = command.map_or_else(|| elsewhere(&name), |command| Some(command.traits()));
         let traits = traits
             .ok_or_else(|| Value::error("ERR Invalid command passed to redis.acl_check_cmd()"))?;

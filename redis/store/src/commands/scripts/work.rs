@@ -38,6 +38,10 @@ pub(super) fn of(store: &Store, command: &StoreCommand, call: &RedisCall, reply:
         "sinter" | "sintercard" | "zinter" | "zintercard" if !has("LIMIT") => {
             items().min().unwrap_or(0) * UNITS_PER_MEMBER
         }
+        _ if command.group == "json" => bytes().sum::<usize>() / BYTES_PER_UNIT,
+        "ft.search" | "ft.aggregate" | "ft.tagvals" => {
+            store.key_count(crate::Database::FIRST) as usize
+        }
         "keys" => store.key_count(database) as usize * UNITS_PER_MEMBER,
         _ => 0,
     }

@@ -19,6 +19,8 @@ pub struct Totals {
     pub(crate) elsewhere: u64,
     /// Entries that need the formats of feature level 7: ropes, and those beyond the first sixteen databases.
     pub(crate) newer: u64,
+    /// JSON documents. They also count as lists.
+    pub(crate) documents: u64,
     /// Entries of each type, in the order of [`Kind::ALL`].
     pub(crate) kinds: [u64; Kind::ALL.len()],
     /// Number of slots that record a deleted version.
@@ -36,7 +38,18 @@ impl Totals {
         let mut kinds = [0; Kind::ALL.len()];
         kinds[entry.kind() as usize] = 1;
         let (bytes, cold) = (entry.weight(), ColdTotals::of(entry));
-        Totals { keys: 1, bytes, deadlines, elsewhere, newer, kinds, lost: 0, deletions: 0, cold }
+        Totals {
+            keys: 1,
+            bytes,
+            deadlines,
+            elsewhere,
+            newer,
+            documents: entry.is_json().into(),
+            kinds,
+            lost: 0,
+            deletions: 0,
+            cold,
+        }
     }
 
     /// Whether some entries may be other than flat strings.
@@ -44,9 +57,9 @@ impl Totals {
         self.keys > self.kinds[Kind::String as usize] || self.newer > 0
     }
 
-    /// Whether some entries need the formats of feature level 7.
+    /// Whether some entries need the formats of feature level 7. JSON documents use them too.
     pub fn need_level_7(&self) -> bool {
-        self.newer > 0
+        self.newer > 0 || self.documents > 0
     }
 
     /// Replaces the contribution `before` with `after`.
@@ -61,6 +74,7 @@ impl Totals {
         self.deadlines += other.deadlines;
         self.elsewhere += other.elsewhere;
         self.newer += other.newer;
+        self.documents += other.documents;
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, more)| *kind += more);
         self.lost += other.lost;
         self.deletions += other.deletions;
@@ -73,6 +87,7 @@ impl Totals {
         self.deadlines -= other.deadlines;
         self.elsewhere -= other.elsewhere;
         self.newer -= other.newer;
+        self.documents -= other.documents;
         self.kinds.iter_mut().zip(other.kinds).for_each(|(kind, less)| *kind -= less);
         self.lost -= other.lost;
         self.deletions -= other.deletions;

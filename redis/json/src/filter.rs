@@ -1,0 +1,163 @@
+//! The conditions of paths, such as `[?(@.price < 10 && @.name =~ "^a")]`.
+
+use std::cmp::Ordering::{self, Equal, Greater, Less};
+
+use regex_lite::{Regex, RegexBuilder};
+
+use crate::{
+    DEPTH_MAX, Error, Node, compact,
+    path::{Parser, Step, Walk},
+    put_string,
+};
+
+/// The size of a compiled regular expression, and their number in one path.
+const REGEX_BYTES_MAX: usize = 64 * 1024;
+const PATTERNS_MAX: usize = 64;
+
+const COMPARISONS: [(&str, &[Ordering]); 5] = [
+    ("==", &[Equal]),
+    ("<=", &[Less, Equal]),
+    (">=", &[Greater, Equal]),
+    ("<", &[Less]),
+    (">", &[Greater]),
+];
+
+#[derive(Clone, Debug)]
+pub(crate) enum Filter {
+    Any(Vec<Filter>),
+    All(Vec<Filter>),
+    Not(Box<Filter>),
+    Exists(Operand),
+    Compare(Operand, &'static [Ordering], Operand),
+    /// The expression is compiled in advance, unless the document has it.
+    Matches(Operand, Operand, Option<Regex>),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Operand {
+    /// A compact text.
+    Literal(Vec<u8>),
+    Relative(Vec<Step>),
+    Absolute(Vec<Step>),
+}
+
+fn regex(pattern: Node<'_>) -> Option<Regex> {
+    RegexBuilder::new(str::from_utf8(&pattern.string()?).ok()?)
+        .size_limit(REGEX_BYTES_MAX)
+        .build()
+        .ok()
+}
+
+impl Operand {
+    fn values<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<Vec<Node<'a>>, Error> {
+        match self {
+            Operand::Literal(text) => walk.spend(text.len()).map(|()| vec![Node::of(text)]),
+            Operand::Relative(steps) => walk.select(steps, node),
+            Operand::Absolute(steps) => walk.select(steps, walk.root),
+        }
+    }
+
+    /// Its value, if it has exactly one.
+    fn value<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<Option<Node<'a>>, Error> {
+        let values = self.values(node, walk)?;
+        let only = values.first().copied().filter(|_| values.len() == 1);
+        walk.spend(only.map_or(0, |it| it.text().len())).map(|()| only)
+    }
+}
+
+impl Filter {
+    pub(crate) fn holds<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<bool, Error> {
+        walk.spend(64)?;
+        let both = |one: &'a Operand, other: &'a Operand| {
+            Ok(one.value(node, walk)?.zip(other.value(node, walk)?))
+        };
+        let finds = |all: &'a [Filter], wanted: bool| {
+            all.iter().try_fold(false, |found, it| Ok(found || it.holds(node, walk)? == wanted))
+        };
+        Ok(match self {
+            Filter::Any(all) => finds(all, true)?,
+            Filter::All(all) => !finds(all, false)?,
+            Filter::Not(filter) => !filter.holds(node, walk)?,
+            Filter::Exists(operand) => !operand.values(node, walk)?.is_empty(),
+            Filter::Compare(one, wanted, other) => both(one, other)?.is_some_and(|(one, other)| {
+                let order = one.compare(other).or_else(|| one.is_same(other).then_some(Equal));
+                order.is_some_and(|order| wanted.contains(&order))
+            }),
+            Filter::Matches(one, other, compiled) => {
+                let Some((text, pattern)) = both(one, other)? else { return Ok(false) };
+                let compiling = if compiled.is_some() { 0 } else { REGEX_BYTES_MAX };
+                walk.spend(compiling + 8 * text.text().len().saturating_mul(pattern.text().len()))?;
+                let own = compiled.is_none().then(|| regex(pattern)).flatten();
+                let pair = compiled.as_ref().or(own.as_ref()).zip(text.string());
+                pair.is_some_and(|(regex, text)| regex.is_match(&String::from_utf8_lossy(&text)))
+            }
+        })
+    }
+}
+
+impl Parser<'_> {
+    pub(crate) fn filter(&mut self) -> Result<Filter, Error> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(Error::TooDeep);
+        }
+        let mut any = vec![];
+        while any.is_empty() || self.takes("||") {
+            let mut all = vec![self.condition()?];
+            while self.takes("&&") {
+                all.push(self.condition()?);
+            }
+            any.push(Filter::All(all));
+        }
+        self.depth -= 1;
+        Ok(Filter::Any(any))
+    }
+
+    fn condition(&mut self) -> Result<Filter, Error> {
+        let is_negated = self.takes("!");
+        let filter = match self.takes("(") {
+            true => self.filter().and_then(|filter| self.expect(")").map(|()| filter))?,
+            false => self.comparison()?,
+        };
+        Ok(if is_negated { Filter::Not(filter.into()) } else { filter })
+    }
+
+    fn comparison(&mut self) -> Result<Filter, Error> {
+        let one = self.operand()?;
+        if self.takes("=~") {
+            self.patterns += 1;
+            let other = self.operand()?;
+            let compiled = match &other {
+                _ if self.patterns > PATTERNS_MAX => return Err(Error::TooManySteps),
+                Operand::Literal(text) => Some(regex(Node::of(text)).ok_or_else(|| self.error())?),
+                _ => None,
+            };
+            return Ok(Filter::Matches(one, other, compiled));
+        }
+        if self.takes("!=") {
+            return Ok(Filter::Not(Filter::Compare(one, &[Equal], self.operand()?).into()));
+        }
+        Ok(match COMPARISONS.iter().find(|(sign, _)| self.takes(sign)) {
+            Some((_, wanted)) => Filter::Compare(one, wanted, self.operand()?),
+            None => Filter::Exists(one),
+        })
+    }
+
+    fn operand(&mut self) -> Result<Operand, Error> {
+        if self.takes("@") {
+            return self.steps().map(Operand::Relative);
+        }
+        if self.takes("$") {
+            return self.steps().map(Operand::Absolute);
+        }
+        let mut text = vec![];
+        match self.quoted()? {
+            Some(string) => put_string(&mut text, &string),
+            None => {
+                let word = self.take_while(|it| it.is_ascii_alphanumeric() || b"+-.".contains(&it));
+                text = compact(word).map_err(|_| self.error())?;
+            }
+        }
+        Ok(Operand::Literal(text))
+    }
+}

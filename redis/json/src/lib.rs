@@ -1,0 +1,60 @@
+//! JSON documents, and the paths of Redis into them. This crate has no actor and does no IO. Only Quorate's own crates use it,
+//! so it may change in any version.
+//!
+//! A document is its *compact* text: no spaces, each name once, and one spelling for each string and number. A [`Path`] selects
+//! [`Node`]s, which are ranges of that text, and [`Edits`] replace such ranges. No tree is built.
+//!
+//! ```
+//! use quorate_json::{Edits, Node, Path, compact};
+//!
+//! let text = compact(br#"{ "tags": ["a", "b"], "n": 1e3 }"#)?;
+//! let mut edits = Edits::default();
+//! Path::parse(b"$.tags[0]")?.select(Node::of(&text))?.into_iter().for_each(|tag| edits.remove(tag));
+//! assert_eq!(edits.apply(&text)?, br#"{"tags":["b"],"n":1000.0}"#);
+//! # Ok::<(), quorate_json::Error>(())
+//! ```
+#![doc(hidden)]
+
+mod compact;
+mod edits;
+mod filter;
+mod node;
+mod path;
+
+pub use compact::{Layout, compact, put_float, put_string};
+pub use edits::{Edits, merged};
+pub use node::{Node, Number, Type};
+pub use path::Path;
+
+/// The deepest nesting of arrays and objects in a document, and of parentheses in a path.
+pub const DEPTH_MAX: usize = 127;
+
+/// The size of the largest document. It must fit one request.
+pub const DOCUMENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The size of the longest path.
+pub const PATH_BYTES_MAX: usize = 16 * 1024;
+
+/// Why a text, a path or a change is refused. The messages are replies to clients.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The text is no JSON. The parser says why.
+    #[error("{0}")]
+    Syntax(String),
+    /// The path is invalid at this offset.
+    #[error("ERR JSON path syntax error at position {0}")]
+    Path(usize),
+    /// See [`PATH_BYTES_MAX`].
+    #[error("ERR a JSON path may have at most {PATH_BYTES_MAX} bytes")]
+    PathTooLong,
+    /// See [`DEPTH_MAX`].
+    #[error("ERR recursion limit exceeded: JSON may be nested at most {DEPTH_MAX} deep")]
+    TooDeep,
+    /// See [`DOCUMENT_BYTES_MAX`].
+    #[error("ERR a JSON document may have at most {DOCUMENT_BYTES_MAX} bytes")]
+    TooLarge,
+    /// The path visits the document too often.
+    #[error("ERR the JSON path takes too many steps: use fewer `..` and filters")]
+    TooManySteps,
+}

@@ -1,0 +1,143 @@
+//! Words: how a text is divided into them, their stems, and the patterns that match them.
+
+use rust_stemmers::{Algorithm, Stemmer};
+
+/// Redis leaves these out of an index, unless it has a list of its own.
+pub(crate) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then \
+                                    there these they this to was will with";
+
+/// The languages of Redis, and the stemmer of each that has one here.
+#[rustfmt::skip]
+pub(crate) const LANGUAGES: [(&str, Option<Algorithm>); 29] = {
+    use Algorithm::*;
+    [
+        ("english", Some(English)), ("arabic", Some(Arabic)), ("danish", Some(Danish)), ("dutch", Some(Dutch)),
+        ("finnish", Some(Finnish)), ("french", Some(French)), ("german", Some(German)), ("greek", Some(Greek)),
+        ("hungarian", Some(Hungarian)), ("italian", Some(Italian)), ("norwegian", Some(Norwegian)),
+        ("portuguese", Some(Portuguese)), ("romanian", Some(Romanian)), ("russian", Some(Russian)), ("spanish", Some(Spanish)),
+        ("swedish", Some(Swedish)), ("tamil", Some(Tamil)), ("turkish", Some(Turkish)), ("armenian", None), ("basque", None),
+        ("catalan", None), ("chinese", None), ("hindi", None), ("indonesian", None), ("irish", None), ("lithuanian", None),
+        ("nepali", None), ("serbian", None), ("yiddish", None),
+    ]
+};
+
+/// A stemmer takes time that grows with the square of a word's length, and no language has longer words.
+const STEMMED_BYTES_MAX: usize = 64;
+
+pub(crate) fn stem(algorithm: Algorithm, word: &[u8]) -> Vec<u8> {
+    match str::from_utf8(word) {
+        Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
+            Stemmer::create(algorithm).stem(word).as_bytes().to_vec()
+        }
+        _ => word.to_vec(),
+    }
+}
+
+/// The text in lower case.
+pub(crate) fn folded(text: &[u8]) -> Vec<u8> {
+    match str::from_utf8(text) {
+        // `str::to_lowercase` spells a last sigma differently, so that a prefix would not match.
+        Ok(text) if !text.is_ascii() => {
+            String::from_iter(text.chars().flat_map(char::to_lowercase)).into_bytes()
+        }
+        _ => text.to_ascii_lowercase(),
+    }
+}
+
+pub(crate) fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Splits off the word that a text begins with. A backslash makes the next sign a part of it.
+pub(crate) fn take_word(rest: &mut &[u8]) -> Vec<u8> {
+    let mut word = vec![];
+    loop {
+        let (byte, used) = match **rest {
+            [b'\\', sign, ..] if !is_in_word(sign) || sign == b'_' => (sign, 2),
+            [byte, ..] if is_in_word(byte) || byte == b'\\' => (byte, 1),
+            _ => return word,
+        };
+        word.push(byte);
+        *rest = &rest[used..];
+    }
+}
+
+/// The words of a text, in lower case.
+pub(crate) fn words(mut rest: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    std::iter::from_fn(move || {
+        rest = &rest[rest.iter().position(|it| is_in_word(*it) || *it == b'\\')?..];
+        Some(folded(&take_word(&mut rest)))
+    })
+}
+
+/// What a query asks of a word or a tag.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Pattern {
+    /// The word, or another with its stem.
+    Word(Vec<u8>),
+    Exact(Vec<u8>),
+    Prefix(Vec<u8>),
+    /// With `*`, `?`, and backslashes that escape them.
+    Wildcard(Vec<u8>),
+    /// The word, with at most this many letters added, dropped or changed.
+    Fuzzy(Vec<u8>, usize),
+}
+
+fn letters(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    text.chunk_by(|_, next| next & 0xc0 == 0x80)
+}
+
+impl Pattern {
+    /// A pattern for a text with or without anything before it and behind it.
+    pub(crate) fn affix(text: Vec<u8>, is_open_before: bool, is_open_behind: bool) -> Pattern {
+        if !is_open_before {
+            return if is_open_behind { Pattern::Prefix(text) } else { Pattern::Word(text) };
+        }
+        let escaped = text.iter().flat_map(|byte| [b'\\', *byte]);
+        Pattern::Wildcard(
+            b"*".iter().copied().chain(escaped).chain(is_open_behind.then_some(b'*')).collect(),
+        )
+    }
+
+    pub(crate) fn folded(&self) -> Pattern {
+        match self {
+            Pattern::Word(text) => Pattern::Word(folded(text)),
+            Pattern::Exact(text) => Pattern::Exact(folded(text)),
+            Pattern::Prefix(text) => Pattern::Prefix(folded(text)),
+            Pattern::Wildcard(text) => Pattern::Wildcard(folded(text)),
+            Pattern::Fuzzy(text, most) => Pattern::Fuzzy(folded(text), *most),
+        }
+    }
+}
+
+pub(crate) fn fits_wildcard(mut pattern: &[u8], mut text: &[u8]) -> bool {
+    // Only the last star is tried again, so the time is the product of the lengths at most.
+    let mut retry: Option<(&[u8], &[u8])> = None;
+    loop {
+        let letter = letters(text).next().map_or(0, <[u8]>::len);
+        (pattern, text) = match (pattern, text) {
+            ([], []) => return true,
+            ([b'*', rest @ ..], _) => *retry.insert((rest, text)),
+            ([b'?', rest @ ..], [_, ..]) => (rest, &text[letter..]),
+            ([b'\\', wanted, rest @ ..], [byte, more @ ..]) if wanted == byte => (rest, more),
+            ([wanted, rest @ ..], [byte, more @ ..]) if wanted == byte && *wanted != b'\\' => {
+                (rest, more)
+            }
+            _ => match retry {
+                Some((rest, [_, more @ ..])) => *retry.insert((rest, more)),
+                _ => return false,
+            },
+        };
+    }
+}
+
+/// Whether the Levenshtein distance of two words is at most `most`.
+pub(crate) fn is_near(one: &[u8], other: &[u8], most: usize) -> bool {
+    let same: usize =
+        letters(one).zip(letters(other)).take_while(|(a, b)| a == b).map(|it| it.0.len()).sum();
+    let [one, other] = [&one[same..], &other[same..]];
+    let [one_rest, other_rest] =
+        [one, other].map(|it| &it[letters(it).next().map_or(0, <[u8]>::len)..]);
+    let edits = [(one_rest, other_rest), (one_rest, other), (one, other_rest)];
+    one == other || most > 0 && edits.into_iter().any(|(one, other)| is_near(one, other, most - 1))
+}

@@ -1,0 +1,183 @@
+//! A search on several groups, without locks.
+//!
+//! The clerk probes each group twice. The first answer names the group's last log entry. The second has the results, and says
+//! whether any version of a document that has come or gone since that entry matches the query. If none does, all results held
+//! at the moment between the two rounds. A transaction that one group has applied and another has not holds a lock at the
+//! latter, so a group with a lock gives no results. After a few vain rounds, the search locks the store like a transaction.
+
+use quorate_protocol::{
+    decode, encode,
+    internal::{Flaw, has_flaw},
+};
+use quorate_search::{Found, Request, Statistics};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HASH_SLOT_COUNT, RedisCall, Store, Value,
+    attachment::Attachment,
+    commands::search::{finish, prepare, refusal, sum},
+};
+
+const ROUNDS_MAX: u32 = 5;
+
+/// What a clerk asks of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The log entry that the group has named last.
+    since: Option<u64>,
+    statistics: Option<Statistics>,
+}
+
+/// What a group serves: its number, the epoch of its families, and its sorted hash slots.
+type Holding = (u32, u64, Vec<(u16, u16)>);
+
+/// A group's answer to a probe.
+#[derive(Serialize, Deserialize)]
+struct Sighting {
+    holding: Holding,
+    stamp: u64,
+    /// Whether `found` has results, and they have held since the entry that the probe names.
+    is_valid: bool,
+    found: Result<Found, Value>,
+}
+
+impl RedisCall {
+    /// Whether it is a clerk's probe of one group.
+    #[doc(hidden)]
+    pub fn is_probe(&self) -> bool {
+        self.is_search() && Attachment::of(self).is_some_and(|it| it.module.probe.is_some())
+    }
+}
+
+impl Store {
+    /// Whether a search would have to wait for its index to be built.
+    #[doc(hidden)]
+    pub fn awaits_index(&self, call: &RedisCall) -> bool {
+        call.is_search()
+            && !call.args[0].eq_ignore_ascii_case(b"ft.info")
+            && call.args.get(1).is_some_and(|it| self.is_building(it))
+    }
+
+    /// Answers a probe for a group that serves these sorted hash slots. `is_locked` says that some of its keys are lent.
+    #[doc(hidden)]
+    pub fn sight(
+        &self,
+        call: &RedisCall,
+        (group, slots): (u32, Vec<(u16, u16)>),
+        is_locked: bool,
+    ) -> Value {
+        let Probe { since, statistics } =
+            Attachment::of(call).and_then(|it| it.module.probe).unwrap_or_default();
+        let (mut stamp, mut is_valid) = (0, !is_locked);
+        let found = prepare(self, call).and_then(|(schema, request)| {
+            let is_unchanged;
+            (stamp, is_unchanged) = self.stamp((schema, &request), since);
+            let is_unchanged = is_unchanged || since.is_some() && has_flaw(Flaw::SearchReadOnce);
+            is_valid = is_valid && is_unchanged || !request.reads_documents();
+            match is_valid || since.is_none() && request.needs_statistics() {
+                true => self
+                    .find((schema, &request), (&slots, true), statistics.as_ref())
+                    .map_err(refusal),
+                false => Ok(Found::default()),
+            }
+        });
+        Value::bulk(encode(&Sighting {
+            holding: (group, self.families().epoch(), slots),
+            stamp,
+            is_valid,
+            found,
+        }))
+    }
+}
+
+/// What a clerk does after a round.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Progress {
+    /// Sends these probes.
+    Probe(Vec<RedisCall>),
+    /// Sends the search itself, which locks the store.
+    Lock,
+    /// Replies.
+    Reply(Value),
+}
+
+/// The rounds of one search at its clerk.
+#[derive(Debug)]
+pub struct Probing {
+    /// A hash slot of each group.
+    slots: Vec<u16>,
+    rounds: u32,
+    holdings: Vec<Holding>,
+    statistics: Option<Statistics>,
+}
+
+impl Probing {
+    /// Begins a search, given a hash slot of each group. Also returns the first probes.
+    pub fn new(call: &RedisCall, slots: Vec<u16>) -> (Probing, Vec<RedisCall>) {
+        let probing = Probing { slots, rounds: 1, holdings: vec![], statistics: None };
+        let probes = probing.probes(call, &[]);
+        (probing, probes)
+    }
+
+    fn probes(&self, call: &RedisCall, last: &[Sighting]) -> Vec<RedisCall> {
+        let probe = |(at, slot): (usize, &u16)| {
+            let mut call = RedisCall { slots: vec![(*slot, *slot)], ..call.clone() };
+            let probe = Probe {
+                since: last.get(at).map(|it| it.stamp),
+                statistics: self.statistics.clone(),
+            };
+            Attachment::change(&mut call, |it| it.module.probe = Some(probe));
+            call
+        };
+        self.slots.iter().enumerate().map(probe).collect()
+    }
+
+    /// Takes the answers to the last probes, in their order.
+    pub fn take(&mut self, call: &RedisCall, answers: Vec<Value>) -> Progress {
+        let sighting = |answer| {
+            if let Value::Bulk(bytes) = answer { decode::<Sighting>(&bytes).ok() } else { None }
+        };
+        let Some(all) = answers.into_iter().map(sighting).collect::<Option<Vec<_>>>() else {
+            return Progress::Lock;
+        };
+        let holdings = Vec::from_iter(all.iter().map(|it| it.holding.clone()));
+        let mut ranges = Vec::from_iter(holdings.iter().flat_map(|it| &it.2));
+        ranges.sort_unstable();
+        let end = ranges
+            .into_iter()
+            .try_fold(0, |next, (first, last)| (*first == next).then(|| last.saturating_add(1)));
+        // A shard is moving, or the routes are outdated.
+        if end != Some(HASH_SLOT_COUNT)
+            || holdings.iter().any(|it| it.1 != holdings[0].1)
+            || self.rounds > 1 && holdings != self.holdings
+        {
+            return Progress::Lock;
+        }
+        let found = all.iter().filter_map(|it| it.found.as_ref().ok());
+        if let Some(failed) = all.iter().find(|it| it.found.is_err()) {
+            // A group without a lock has the latest definitions. An error that only some have may come from a change of those.
+            let is_sure = found.count() == 0 && failed.is_valid;
+            return failed
+                .found
+                .clone()
+                .err()
+                .filter(|_| is_sure)
+                .map_or(Progress::Lock, Progress::Reply);
+        }
+        if all.iter().all(|it| it.is_valid) {
+            let all = all.into_iter().filter_map(|it| it.found.ok()).collect();
+            let reply = Request::parse(&call.args)
+                .map_err(refusal)
+                .and_then(|request| finish(&request, all, call));
+            return Progress::Reply(reply.unwrap_or_else(|error| error));
+        }
+        self.statistics.get_or_insert_with(|| sum(found));
+        (self.holdings, self.rounds) = (holdings, self.rounds + 1);
+        if self.rounds > ROUNDS_MAX {
+            Progress::Lock
+        } else {
+            Progress::Probe(self.probes(call, &all))
+        }
+    }
+}
