@@ -40,6 +40,9 @@ pub(crate) struct Args {
     /// Leave out the function libraries
     #[arg(long)]
     no_functions: bool,
+    /// Leave out the definitions of indexes, for a server without search
+    #[arg(long)]
+    no_indexes: bool,
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
@@ -106,7 +109,7 @@ fn check_library(text: &Bytes, server: Server) -> Done {
 
 /// Runs `quorate export`.
 pub(crate) fn run(args: Args) -> Done {
-    let Args { out, from, nodes, server, no_functions, json } = args;
+    let Args { out, from, nodes, server, no_functions, no_indexes, json } = args;
     let (new_file, start) = (NewFile::at(&out)?, clock::now());
     let name = from.as_ref().unwrap_or(&out);
     let backup = Backup::File(match &from {
@@ -153,6 +156,7 @@ pub(crate) fn run(args: Args) -> Done {
             },
         )?;
     }
+    let indexes = Vec::from_iter(backup.decode(name)?.0.settings().users.index_commands());
     let mut collections = OpenCollections { beside: &new_file, open: BTreeMap::new() };
     let server = server_for(server, &survey, unusual.as_deref())?;
     let libraries = if no_functions { &[][..] } else { &heading.libraries };
@@ -160,6 +164,7 @@ pub(crate) fn run(args: Args) -> Done {
     let (needs, bytes) = new_file.write(|file| {
         let unwritten = |error| Failure::of_file(&out, error);
         let mut writer = Writer::for_server(file, server, &survey, libraries).map_err(unwritten)?;
+        writer.push_indexes(if no_indexes { &[] } else { &indexes }).map_err(unwritten)?;
         each_record(
             (&backup, name),
             (all, is_whole),

@@ -15,6 +15,7 @@ mod copies;
 mod error;
 mod file;
 mod follower;
+mod indexes;
 mod info;
 mod load;
 mod login;

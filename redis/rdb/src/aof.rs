@@ -199,6 +199,7 @@ pub fn replay(
         let mut reader = Reader::new(&mut input)?;
         reader.try_for_each(|item| item.map(|item| player.load(item)))?;
         offset = reader.offset();
+        reader.take_indexes().into_iter().for_each(|command| player.execute(command));
     }
     let (mut transaction, mut complete) = (None::<Vec<_>>, offset);
     while let Some(args) = read_command(&mut input, &mut offset)? {
@@ -215,6 +216,17 @@ pub fn replay(
         }
     }
     transaction.map_or(Ok(()), |_| Err(Error { offset: complete, problem: Problem::Truncated }))
+}
+
+/// The search module logs its commands under names of their own, such as `FT._CREATEIFNX`.
+#[doc(hidden)]
+pub fn plain_index_command(mut args: Vec<Bytes>) -> Vec<Bytes> {
+    if let Some(rest) = args[0].strip_prefix(b"FT._")
+        && let Some(name) = rest.strip_suffix(b"IFNX").or(rest.strip_suffix(b"IFX"))
+    {
+        args[0] = [b"FT.", name].concat().into();
+    }
+    args
 }
 
 struct Player<'a> {
@@ -240,7 +252,7 @@ impl Player<'_> {
         if let Some(parts) = split_idempotent(&args) {
             return parts.into_iter().for_each(|args| self.execute(args));
         }
-        let call = RedisCall::new(args);
+        let call = RedisCall::new(plain_index_command(args));
         let key = call.keys().next().or(call.args.get(1)).cloned();
         let (name, args) = (call.args[0].to_ascii_uppercase(), call.args);
         let result = match (&name[..], Database::numbered(self.database)) {

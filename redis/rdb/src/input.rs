@@ -5,6 +5,8 @@ use std::io::BufRead;
 use crc::{Digest, Table};
 use quorate_redis::{STRING_BYTES_MAX, VALUE_BYTES_MAX, commands::rdb::take_text};
 
+use quorate_search::saved::Saved;
+
 use crate::{
     format::{CHECKSUM, VALKEY_9, kind},
     item::Problem,
@@ -15,6 +17,15 @@ const VALUE_TOTAL_MAX: u64 = 2 << 30;
 /// A module id has nine of these characters, then ten bits for a version.
 const MODULE_ALPHABET: &[u8; 64] =
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// The id of JSON documents: `ReJSON-RL`, version 3.
+const JSON_ID: u64 = 0x45e2_5238_df91_2c03;
+/// This much is read of a module's data that belongs to no key.
+const AUXILIARY_BYTES_MAX: u64 = 4 << 20;
+
+pub(crate) fn module_name(id: u64) -> String {
+    (0..9).map(|at| char::from(MODULE_ALPHABET[(id >> (58 - 6 * at)) as usize & 63])).collect()
+}
 
 type Result<T = ()> = std::result::Result<T, Problem>;
 
@@ -246,20 +257,39 @@ impl<R: BufRead> Input<R> {
         })
     }
 
-    pub(crate) fn module_name(&mut self) -> Result<String> {
+    /// Skips a module's value. Returns the module's name, unless the value is a JSON document.
+    pub(crate) fn skip_module(&mut self) -> Result<Option<String>> {
         let id = self.number()?;
-        Ok((0..9)
-            .map(|at| char::from(MODULE_ALPHABET[(id >> (58 - 6 * at)) as usize & 63]))
-            .collect())
+        if id != JSON_ID {
+            self.size = u64::MAX;
+        }
+        self.skip_fields().map(|()| (id != JSON_ID).then(|| module_name(id)))
     }
 
-    /// Skips a module's data, in which a tag precedes each field. Returns the module's name.
-    pub(crate) fn skip_module(&mut self) -> Result<String> {
+    /// Reads the first fields of a module's data that belongs to no key, and skips the others.
+    pub(crate) fn module_fields(&mut self) -> Result<Vec<Saved>> {
+        let (mut fields, start) = (vec![], self.offset);
+        while self.offset - start < AUXILIARY_BYTES_MAX {
+            fields.push(match self.number()? {
+                0 => return Ok(fields),
+                1 | 2 => Saved::Number(self.number()?),
+                3 => Saved::Double(f32::from_le_bytes(self.array()?).into()),
+                4 => Saved::Double(f64::from_le_bytes(self.array()?)),
+                5 => {
+                    Saved::Text(self.string()?.filter(|it| it.len() < 1 << 16).unwrap_or_default())
+                }
+                _ => return Err(Problem::Invalid("module field")),
+            });
+        }
         self.size = u64::MAX;
-        let name = self.module_name()?;
+        self.skip_fields().map(|()| fields)
+    }
+
+    /// A tag precedes each field of a module.
+    fn skip_fields(&mut self) -> Result {
         loop {
             match self.number()? {
-                0 => return Ok(name),
+                0 => return Ok(()),
                 1 | 2 => self.skip_numbers(1)?,
                 3 => self.skip(4)?,
                 4 => self.skip(8)?,

@@ -4,10 +4,11 @@ use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use quorate_redis::{Database, KEY_BYTES_MAX, KeyRecord, Object};
+use quorate_search::saved::{self, SAVED_ID, Saved};
 
 use crate::{
     format::{REDIS_2_6, REDIS_8_6, REDIS_8_8, VALKEY_9, kind, opcode},
-    input::Input,
+    input::{Input, module_name},
     item::{ARRAY, Error, Item, Problem, Unsupported},
     old_encodings::modernize,
 };
@@ -20,6 +21,7 @@ pub struct Reader<R> {
     /// The deadline of the next key.
     deadline_ms: Option<i64>,
     has_ended: bool,
+    indexes: Vec<Vec<Bytes>>,
 }
 
 impl<R: BufRead> Reader<R> {
@@ -31,7 +33,20 @@ impl<R: BufRead> Reader<R> {
         let mut input = Input::new(source);
         let version =
             input.array().and_then(version).map_err(|problem| Error { offset: 0, problem })?;
-        Ok(Reader { input, version, database: 0, deadline_ms: None, has_ended: false })
+        Ok(Reader {
+            input,
+            version,
+            database: 0,
+            deadline_ms: None,
+            has_ended: false,
+            indexes: vec![],
+        })
+    }
+
+    /// Takes the commands that define the file's indexes. These precede its first item.
+    #[doc(hidden)]
+    pub fn take_indexes(&mut self) -> Vec<Vec<Bytes>> {
+        std::mem::take(&mut self.indexes)
     }
 
     /// The number of bytes read.
@@ -81,10 +96,21 @@ impl<R: BufRead> Reader<R> {
                 return Err(Problem::OpaqueModule("that keeps metadata of keys".into()));
             }
             opcode::MODULE_AUX => {
-                return Ok(Some(Item::Unsupported(
-                    Unsupported::Module(input.skip_module()?),
-                    None,
-                )));
+                // The first field says whether it stands before the keys or behind them.
+                let (id, fields) = (input.number()?, input.module_fields()?);
+                match (fields.get(1..).unwrap_or_default(), &*module_name(id)) {
+                    // The search module has no index, and no dictionary.
+                    ([] | [Saved::Number(0)], "ft_index0" | "scdtype00") => {}
+                    (fields, _)
+                        if id == SAVED_ID
+                            && let Some(commands) = saved::load(fields) =>
+                    {
+                        self.indexes = commands
+                    }
+                    (_, name) => {
+                        return Ok(Some(Item::Unsupported(Unsupported::Module(name.into()), None)));
+                    }
+                }
             }
             opcode::FUNCTION => {
                 let library = input.string()?.map(|source| Item::Library(source.into()));
@@ -104,8 +130,12 @@ impl<R: BufRead> Reader<R> {
         let unsupported = |why| Ok(Some(Item::Unsupported(why, key.clone())));
         self.input.capture(&[value_kind]);
         match value_kind {
-            kind::MODULE_1 => return Err(Problem::OpaqueModule(self.input.module_name()?)),
-            kind::MODULE_2 => return unsupported(Unsupported::Module(self.input.skip_module()?)),
+            kind::MODULE_1 => return Err(Problem::OpaqueModule(module_name(self.input.number()?))),
+            kind::MODULE_2 => {
+                if let Some(name) = self.input.skip_module()? {
+                    return unsupported(Unsupported::Module(name));
+                }
+            }
             kind::ARRAY if self.version == REDIS_8_8 => {
                 return self
                     .input
@@ -125,7 +155,11 @@ impl<R: BufRead> Reader<R> {
         if let [kind::LIST..=kind::ZSET | kind::QUICKLIST_2, 0] = *bytes {
             return Ok(None);
         }
-        let object = Object::decode(&bytes, self.version).ok_or(Problem::Invalid("value"))?;
+        let object = match Object::decode(&bytes, self.version) {
+            // It is nested too deeply.
+            None if value_kind == kind::MODULE_2 => return unsupported(Unsupported::Size),
+            object => object.ok_or(Problem::Invalid("value"))?,
+        };
         Ok(key.map(|key| Item::Key(KeyRecord { database, key, object, deadline_ms })))
     }
 }
@@ -169,7 +203,14 @@ pub fn decode_dump(
         return Err(error(Problem::Truncated));
     };
     let version = u16::from_le_bytes([*low, *high]);
-    Reader { input: Input::new(value), version, database, deadline_ms, has_ended: false }
-        .value(*value_kind, Some(key))
-        .map_err(error)
+    Reader {
+        input: Input::new(value),
+        version,
+        database,
+        deadline_ms,
+        has_ended: false,
+        indexes: vec![],
+    }
+    .value(*value_kind, Some(key))
+    .map_err(error)
 }

@@ -9,6 +9,11 @@ use quorate_redis::{
     commands::rdb::{put_length, put_text},
 };
 
+use quorate_search::{
+    Schema,
+    saved::{self, SAVED_ID, Saved},
+};
+
 use crate::format::{
     CHECKSUM, REDIS_5, REDIS_7_0, REDIS_7_4, REDIS_8_6, REDIS_8_8, VALKEY_9, opcode,
 };
@@ -119,6 +124,46 @@ impl<W: Write> Writer<W> {
             REDIS_7_0 => "Redis 7.0 or Valkey",
             _ => "Redis 5 or Valkey",
         }
+    }
+
+    /// Writes the indexes that these commands define. Call it before the first key.
+    #[doc(hidden)]
+    pub fn push_indexes(&mut self, commands: &[Vec<Bytes>]) -> io::Result<()> {
+        let aliases = |schema: &Schema| {
+            let own = commands
+                .iter()
+                .filter(|it| it[0] != "FT.CREATE" && it.get(2) == Some(schema.name()));
+            own.map(|it| it[1].clone()).collect()
+        };
+        let schemas = commands
+            .iter()
+            .filter(|it| it[0] == "FT.CREATE")
+            .filter_map(|it| Schema::parse(&it[1..]).ok());
+        let indexes = Vec::from_iter(
+            schemas
+                .map(|schema| (aliases(&schema), schema))
+                .map(|(aliases, schema)| (schema, aliases)),
+        );
+        if indexes.is_empty() {
+            return Ok(());
+        }
+        // The two numbers say that it stands before the keys.
+        let mut bytes =
+            [&[opcode::MODULE_AUX, 0x81][..], &SAVED_ID.to_be_bytes(), &[2, 1]].concat();
+        for field in saved::save(&indexes) {
+            match field {
+                Saved::Number(number) => {
+                    bytes.extend([2, 0x81].into_iter().chain(number.to_be_bytes()))
+                }
+                Saved::Double(number) => bytes.extend([4].into_iter().chain(number.to_le_bytes())),
+                Saved::Text(text) => {
+                    bytes.push(5);
+                    put_text(&mut bytes, &text);
+                }
+                _ => {}
+            }
+        }
+        self.write(&bytes).and_then(|()| self.write(&[0]))
     }
 
     /// Writes a key.

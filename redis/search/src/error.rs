@@ -23,6 +23,10 @@ pub enum Error {
     Property(String),
     #[error("Unknown vector field `{0}`")]
     VectorField(String),
+    #[error(
+        "Use `INDEXEMPTY` in field creation in order to index and query for empty strings in `{0}`"
+    )]
+    Empty(String),
     #[error("'{0}' requires field '{1}' to be defined with '{2}'")]
     FieldOption(&'static str, String, &'static str),
     #[error(

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use jiff::{SignedDuration, civil::DateTime, fmt::strtime};
 
 use crate::{
     Error,
@@ -25,11 +26,12 @@ const OPERATORS: [&[&str]; 6] =
 
 /// Each function, with its least and its greatest number of arguments.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, usize, usize); 23] = [
+const FUNCTIONS: [(&str, usize, usize); 31] = [
     ("abs", 1, 1), ("case", 3, 3), ("ceil", 1, 1), ("contains", 2, 2), ("day", 1, 1), ("exists", 1, 1), ("exp", 1, 1),
     ("floor", 1, 1), ("format", 1, PROPERTIES_MAX), ("geodistance", 2, 4), ("hour", 1, 1), ("log", 1, 1), ("log2", 1, 1),
     ("lower", 1, 1), ("minute", 1, 1), ("split", 1, 3), ("sqrt", 1, 1), ("startswith", 2, 2), ("strlen", 1, 1), ("substr", 3, 3),
-    ("to_number", 1, 1), ("to_str", 1, 1), ("upper", 1, 1),
+    ("to_number", 1, 1), ("to_str", 1, 1), ("upper", 1, 1), ("dayofmonth", 1, 1), ("dayofweek", 1, 1), ("dayofyear", 1, 1),
+    ("month", 1, 1), ("monthofyear", 1, 1), ("parsetime", 2, 2), ("timefmt", 1, 2), ("year", 1, 1),
 ];
 
 #[derive(Clone, Debug)]
@@ -221,6 +223,8 @@ fn call(name: &str, args: &[Cell]) -> Result<Cell, Error> {
         "hour" => rounded(3600.0),
         "day" => rounded(86_400.0),
         _ if args[0] == Cell::Null => Ok(Cell::Null),
+        "year" | "month" | "monthofyear" | "dayofmonth" | "dayofweek" | "dayofyear" | "timefmt"
+        | "parsetime" => Ok(calendar(name, args).unwrap_or_default()),
         "to_str" => Ok(Cell::Text(text)),
         "lower" => Ok(Cell::Text(folded(&text).into())),
         "upper" => Ok(Cell::Text(
@@ -274,4 +278,29 @@ fn call(name: &str, args: &[Cell]) -> Result<Cell, Error> {
             Ok(Cell::Number(distance.map_or(f64::NAN, |it| (it * 100.0).round() / 100.0)))
         }
     }
+}
+
+/// The functions of Unix times, in UTC.
+fn calendar(name: &str, args: &[Cell]) -> Option<Cell> {
+    let format = args.get(1).map_or("%FT%TZ".into(), Cell::text);
+    let origin = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
+    let seconds = |time: DateTime| Cell::Number(time.duration_since(origin).as_secs() as f64);
+    if name == "parsetime" {
+        let parts = strtime::parse(&format, args[0].text()).ok()?;
+        return parts.to_datetime().ok().map(seconds);
+    }
+    let time = origin.checked_add(SignedDuration::from_secs(args[0].number()? as i64)).ok()?;
+    Some(Cell::Number(match name {
+        "year" => time.year().into(),
+        "month" => return Some(seconds(time.first_of_month().start_of_day())),
+        "monthofyear" => (time.month() - 1).into(),
+        "dayofmonth" => time.day().into(),
+        "dayofweek" => time.weekday().to_sunday_zero_offset().into(),
+        "dayofyear" => (time.day_of_year() - 1).into(),
+        _ => {
+            return strtime::format(format.get(..format.len().min(PROPERTIES_MAX))?, time)
+                .ok()
+                .map(|it| Cell::Text(it.into()));
+        }
+    }))
 }

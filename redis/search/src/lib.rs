@@ -5,9 +5,9 @@
 //! [`Found`], and [`Request::finish`] merges those into the [`Reply`].
 //!
 //! # Invariants
-//! SEARCH-1. A reply depends only on the documents: not on the order in which they were indexed, nor on how they are divided
+//! INDEX-1. A reply depends only on the documents: not on the order in which they were indexed, nor on how they are divided
 //!     among groups. Sums have a fixed order, and keys break ties. Held by `random_queries_equal_a_plain_scan`.
-//! SEARCH-2. The value of a parameter is never read as the syntax of a query. Held by `parameters_are_never_syntax`.
+//! INDEX-2. The value of a parameter is never read as the syntax of a query. Held by `parameters_are_never_syntax`.
 #![doc(hidden)]
 
 mod aggregation;
@@ -24,6 +24,7 @@ mod plan;
 mod query;
 mod reply;
 mod request;
+pub mod saved;
 mod schema;
 mod scoring;
 mod text;

@@ -117,7 +117,7 @@ impl<'a> Planner<'a> {
         let terms = match pattern {
             Pattern::Prefix(start) if start.len() < PREFIX_BYTES_MIN => vec![],
             Pattern::Word(text) if text.is_empty() && !field.has("INDEXEMPTY") => {
-                return Err(Error::FieldOption("\"\"", shown(&field.name), "INDEXEMPTY"));
+                return Err(Error::Empty(shown(&field.name)));
             }
             _ => self.index.columns[at].terms.matching(pattern),
         };

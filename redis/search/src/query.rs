@@ -150,7 +150,7 @@ impl<'a> Parser<'a> {
             .ok_or_else(|| self.error())
     }
 
-    /// The value of the parameter that is next, if one is. Callers take it as it is (SEARCH-2).
+    /// The value of the parameter that is next, if one is. Callers take it as it is (INDEX-2).
     fn parameter(&mut self) -> Result<Option<&'a Bytes>, Error> {
         if self.is_old || !self.takes("$") {
             return Ok(None);

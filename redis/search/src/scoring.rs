@@ -32,7 +32,7 @@ pub(crate) const SCORERS: [(&str, Scorer); 6] = [
     ("DOCSCORE", Scorer::Document),
 ];
 
-/// The counts on which scores depend. Those of all groups are added up, so that each scores as one group would (SEARCH-1).
+/// The counts on which scores depend. Those of all groups are added up, so that each scores as one group would (INDEX-1).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statistics {
     pub(crate) documents: u64,

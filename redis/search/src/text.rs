@@ -6,18 +6,18 @@ use rust_stemmers::{Algorithm, Stemmer};
 pub(crate) const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their then \
                                     there these they this to was will with";
 
-/// The languages of Redis, and the stemmer of each that has one here.
+/// The languages of Redis in the order of their numbers, and the stemmer of each that has one here.
 #[rustfmt::skip]
 pub(crate) const LANGUAGES: [(&str, Option<Algorithm>); 29] = {
     use Algorithm::*;
     [
-        ("english", Some(English)), ("arabic", Some(Arabic)), ("danish", Some(Danish)), ("dutch", Some(Dutch)),
-        ("finnish", Some(Finnish)), ("french", Some(French)), ("german", Some(German)), ("greek", Some(Greek)),
-        ("hungarian", Some(Hungarian)), ("italian", Some(Italian)), ("norwegian", Some(Norwegian)),
-        ("portuguese", Some(Portuguese)), ("romanian", Some(Romanian)), ("russian", Some(Russian)), ("spanish", Some(Spanish)),
-        ("swedish", Some(Swedish)), ("tamil", Some(Tamil)), ("turkish", Some(Turkish)), ("armenian", None), ("basque", None),
-        ("catalan", None), ("chinese", None), ("hindi", None), ("indonesian", None), ("irish", None), ("lithuanian", None),
-        ("nepali", None), ("serbian", None), ("yiddish", None),
+        ("english", Some(English)), ("arabic", Some(Arabic)), ("basque", None), ("catalan", None), ("chinese", None),
+        ("danish", Some(Danish)), ("dutch", Some(Dutch)), ("finnish", Some(Finnish)), ("french", Some(French)),
+        ("german", Some(German)), ("greek", Some(Greek)), ("hindi", None), ("hungarian", Some(Hungarian)),
+        ("italian", Some(Italian)), ("indonesian", None), ("irish", None), ("lithuanian", None), ("nepali", None),
+        ("norwegian", Some(Norwegian)), ("portuguese", Some(Portuguese)), ("romanian", Some(Romanian)),
+        ("russian", Some(Russian)), ("spanish", Some(Spanish)), ("swedish", Some(Swedish)), ("tamil", Some(Tamil)),
+        ("turkish", Some(Turkish)), ("armenian", None), ("serbian", None), ("yiddish", None),
     ]
 };
 

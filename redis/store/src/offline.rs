@@ -84,6 +84,12 @@ impl OfflineStore {
         self.store.functions().texts().map(|(_, text)| text)
     }
 
+    /// The commands that define its indexes.
+    #[doc(hidden)]
+    pub fn index_commands(&self) -> impl Iterator<Item = Vec<Bytes>> {
+        self.store.users().index_commands()
+    }
+
     /// The number of keys.
     pub fn key_count(&self) -> u64 {
         self.store.len()

@@ -49,6 +49,9 @@ pub(super) struct Replay {
 pub(super) struct Work {
     pub(super) flushes: BTreeSet<Database>,
     pub(super) functions: bool,
+    pub(super) indexes: bool,
+    /// The commands that change aliases of indexes.
+    pub(super) aliases: Vec<Vec<Bytes>>,
     pub(super) replays: Vec<Replay>,
     pub(super) copies: BTreeSet<Key>,
 }
@@ -120,6 +123,13 @@ impl Changes {
             b"ping" | b"replconf" | b"multi" | b"exec" | b"publish" | b"spublish" | b"script" => {}
             b"select" => position.database = number(args.get(1)).ok_or(Exception::NeedsSnapshot)?,
             b"function" => self.work.functions = true,
+            [b'f', b't', b'.', ..] => {
+                let command = aof::plain_index_command(args.to_vec());
+                self.work.aliases.extend(
+                    command[0].to_ascii_lowercase().starts_with(b"ft.alias").then_some(command),
+                );
+                self.work.indexes = true;
+            }
             b"swapdb" => return Err(Exception::NeedsSnapshot),
             b"flushall" | b"flushdb" if is_cluster => return Err(Exception::NeedsSnapshot),
             b"flushall" => Database::all().for_each(|database| self.flush(database)),
@@ -228,7 +238,9 @@ impl Changes {
         record: Option<&KeyRecord>,
         base: Option<(usize, u64)>,
     ) {
-        match record.filter(|record| record.object.bytes() >= LARGE_BYTES) {
+        match record
+            .filter(|record| record.object.bytes() >= LARGE_BYTES && !record.object.is_json())
+        {
             None => self.large.remove(key),
             Some(KeyRecord { object, deadline_ms, .. }) => self.large.insert(
                 key.clone(),

@@ -37,7 +37,7 @@ const NEWEST: [(&str, &str, [u32; 2]); 2] =
 /// Commands that replicas and operators send, rather than programs.
 const OF_OPERATORS: &str = "bgrewriteaof bgsave cluster debug failover lastsave module psync replconf replicaof \
     restore-asking save shutdown slaveof sync";
-const TYPES: [&str; 7] = ["hash", "list", "none", "set", "stream", "string", "zset"];
+const TYPES: [&str; 8] = ["ReJSON-RL", "hash", "list", "none", "set", "stream", "string", "zset"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {

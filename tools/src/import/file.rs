@@ -88,7 +88,8 @@ fn import_snapshot(
     for item in again()? {
         loader.push(&item.map_err(|error| Fatal::of_file(path, error))?, target)?;
     }
-    loader.finish(target).map(Some)
+    let keys = loader.finish(target)?;
+    super::indexes::define(target, super::load::saved_indexes(file)).map(|()| Some(keys))
 }
 
 /// Replays the files in memory, where no key expires between two commands.
@@ -122,7 +123,8 @@ fn import_commands(
     {
         loader.push(&item, target)?;
     }
-    loader.finish(target)
+    let keys = loader.finish(target)?;
+    super::indexes::define(target, store.index_commands()).map(|()| keys)
 }
 
 fn on_damage(path: &Path, error: Error, until_damage: bool, report: &mut Report) -> Done {

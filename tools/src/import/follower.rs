@@ -21,6 +21,7 @@ use super::{
     consumers,
     copies::{copy_functions, copy_keys},
     error::{Done, Fatal, Interruption, Stop},
+    indexes::{copy_indexes, define},
     info::Info,
     load::{Loader, read},
     login::Login,
@@ -152,6 +153,9 @@ impl<'a> Follower<'a> {
         self.each_item(&files, &mut stream, |follower, item| {
             match item {
                 Item::Key(_) => keys += 1,
+                // `copy_indexes` needs no knowledge of the module's version.
+                Item::Unsupported(quorate_rdb::Unsupported::Module(name), None)
+                    if name == "ft_index0" => {}
                 Item::Unsupported(why, key) => follower.report.omit(why, key),
                 Item::Library(_) => {}
             }
@@ -176,6 +180,8 @@ impl<'a> Follower<'a> {
             loader.push(&item, follower.target)
         })?;
         let keys = loader.finish(self.target)?;
+        define(self.target, files.values().take(1).flat_map(super::load::saved_indexes))?;
+        copy_indexes(&mut self.source, self.target)?;
         self.target.save(positions)?;
         self.report.event(
             "loaded",
@@ -286,10 +292,16 @@ impl<'a> Follower<'a> {
             return Ok(());
         }
         self.target.check_owner()?;
-        let Work { flushes, functions, replays, mut copies } = self.changes.take_work();
+        let Work { flushes, functions, indexes, aliases, replays, mut copies } =
+            self.changes.take_work();
         flushes.into_iter().try_for_each(|database| self.target.flush(database))?;
         if functions {
             copy_functions(&mut self.source, self.target)?;
+        }
+        if indexes {
+            copy_indexes(&mut self.source, self.target)?;
+            // The store refuses those whose index has gone since.
+            aliases.into_iter().for_each(|command| _ = define(self.target, [command]));
         }
         copies.extend(self.replay(replays));
         self.copy(copies)?;

@@ -23,6 +23,13 @@ pub(super) fn read(mut file: &File) -> Result<Reader<BufReader<&File>>, Error> {
     Reader::new(BufReader::with_capacity(1 << 16, file))
 }
 
+/// The commands that define the indexes of an RDB file.
+pub(super) fn saved_indexes(file: &File) -> Vec<Vec<bytes::Bytes>> {
+    let Ok(mut reader) = read(file) else { return vec![] };
+    reader.find(|item| !matches!(item, Ok(Item::Unsupported(_, None) | Item::Library(_))));
+    reader.take_indexes()
+}
+
 pub(super) struct Loader {
     batch: Batch,
     keys: u64,

@@ -155,6 +155,7 @@ impl<'a> Scanner<'a> {
 
     /// The check has warned if the server refuses this.
     fn copy_functions(&mut self) -> Result<(), Stop> {
+        super::indexes::copy_indexes(&mut self.source, self.target)?;
         match copy_functions(&mut self.source, self.target) {
             Err(Stop::Fatal(Fatal::Reply { .. })) => Ok(()),
             result => result,
