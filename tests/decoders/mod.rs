@@ -4,6 +4,7 @@
 
 mod archives;
 mod disk;
+mod documents;
 mod imports;
 mod loans;
 mod nodes;
@@ -22,7 +23,7 @@ macro_rules! for_all {
             votes terms pins lineages rosters journal_begins journal_ends journal_sealed atomic_files identities machines
             checkpoints images deltas backups
             archive_files archive_names segments archivers
-            configurations histories names faults scripts users
+            configurations histories names faults scripts users json_paths queries
         }
     };
 }
@@ -83,6 +84,8 @@ pub(crate) fn target(name: &str) -> Option<Target> {
         "faults" => people::faults(),
         "scripts" => people::scripts(),
         "users" => people::users(),
+        "json_paths" => documents::json_paths(),
+        "queries" => documents::queries(),
         _ => return None,
     })
 }

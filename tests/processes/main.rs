@@ -25,6 +25,7 @@ mod differential;
 mod diskv;
 mod diskv_shards;
 mod doctor;
+mod documents;
 mod encryption;
 mod events;
 mod families;

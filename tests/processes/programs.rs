@@ -143,7 +143,12 @@ fn kill_a_leader(cluster: &mut Cluster, home: usize) -> bool {
 
 /// Runs a script, with a node's address as its last argument, and expects `count` programs to pass.
 /// Shards move all the time. Leaders die once the script has written a key and printed `kill_from`.
-fn passes_during_faults(engine: Engine, script: &mut Command, count: usize, kill_from: &str) {
+pub(crate) fn passes_during_faults(
+    engine: Engine,
+    script: &mut Command,
+    count: usize,
+    kill_from: &str,
+) {
     let mut cluster = libraries::started(engine, (Redirect::Never, GROUPS));
     // The programs' node is never killed, so it should lead as few groups as possible.
     let initial = wait_until("every group has a leader", || leaders(&cluster, 0));

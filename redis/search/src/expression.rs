@@ -241,8 +241,8 @@ fn call(name: &str, args: &[Cell]) -> Result<Cell, Error> {
         "substr" => {
             let (len, from, count) = (text.len() as f64, args[1].operand()?, args[2].operand()?);
             let from = (if from < 0.0 { from + len } else { from }).min(len) as usize;
-            let to = (if count < 0.0 { len + count + 1.0 } else { from as f64 + count }).min(len)
-                as usize;
+            let to =
+                (if count < 0.0 { len + count } else { from as f64 + count }).min(len) as usize;
             Ok(Cell::Text(text.slice(from..to.max(from))))
         }
         "split" => {

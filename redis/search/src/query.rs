@@ -1,7 +1,7 @@
 //! The syntax of queries. It does not depend on a schema.
 //!
-//! In dialect 1, `|` binds tighter than a space, except between plain words, and `-` and `@field:` reach to the end of their
-//! parentheses. Later dialects have the usual precedence, and parameters.
+//! In dialect 1, `|` binds tighter than a space, except between plain words. `@field:` takes such words and alternatives,
+//! and `-` reaches to the next `-` or the end of its parentheses. Later dialects have the usual precedence, and parameters.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -215,9 +215,13 @@ impl<'a> Parser<'a> {
         Ok(joined(parts, Query::Any))
     }
 
-    fn sequence(&mut self, parse: fn(&mut Self) -> Result<Query, Error>) -> Result<Query, Error> {
+    fn sequence(
+        &mut self,
+        ends: &[u8],
+        parse: fn(&mut Self) -> Result<Query, Error>,
+    ) -> Result<Query, Error> {
         let mut parts = vec![parse(self)?];
-        while self.peek().is_some_and(|it| !b")|=".contains(&it)) {
+        while self.peek().is_some_and(|it| !ends.contains(&it)) {
             parts.push(parse(self)?);
         }
         Ok(joined(parts, Query::All))
@@ -225,24 +229,32 @@ impl<'a> Parser<'a> {
 
     fn expression(&mut self) -> Result<Query, Error> {
         match self.is_old {
-            true => self.sequence(|it| it.alternatives(Self::words)),
-            false => self.alternatives(|it| it.sequence(Self::clause)),
+            true => self.sequence(b")|=", |it| it.alternatives(Self::words)),
+            false => self.alternatives(|it| it.sequence(b")|=", Self::clause)),
         }
     }
 
     /// A clause, or several plain words.
     fn words(&mut self) -> Result<Query, Error> {
-        let mut parts = vec![];
-        while parts.is_empty()
-            || self.peek().is_some_and(is_in_word) && matches!(parts.last(), Some(Query::Word(_)))
-        {
-            parts.push(self.clause()?);
+        let is_plain = |query: &Query| matches!(query, Query::Word(Pattern::Word(_)));
+        let (is_bare, mut parts) = (self.peek() != Some(b'('), vec![self.clause()?]);
+        while is_bare && is_plain(&parts[0]) && self.peek().is_some_and(is_in_word) {
+            let (before, next) = (self.rest, self.clause()?);
+            if !is_plain(&next) {
+                self.rest = before;
+                break;
+            }
+            parts.push(next);
         }
         Ok(joined(parts, Query::All))
     }
 
+    /// What `-` and `~` apply to.
     fn operand(&mut self) -> Result<Query, Error> {
-        self.nested(if self.is_old { Self::expression } else { Self::clause })
+        self.nested(match self.is_old {
+            true => |it| it.sequence(b")|=-~", |it| it.alternatives(Self::words)),
+            false => Self::clause,
+        })
     }
 
     fn clause(&mut self) -> Result<Query, Error> {
@@ -361,7 +373,12 @@ impl<'a> Parser<'a> {
         if fields.len() == 1 && self.takes("[") {
             return self.bracket(field).and_then(|query| self.expect("]").map(|()| query));
         }
-        Ok(Query::In(fields, self.operand()?.into()))
+        let inner = self.nested(if self.is_old {
+            |it| it.alternatives(Self::words)
+        } else {
+            Self::clause
+        })?;
+        Ok(Query::In(fields, inner.into()))
     }
 
     fn tag(&mut self) -> Result<Pattern, Error> {

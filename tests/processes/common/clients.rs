@@ -37,6 +37,16 @@ const PYTHON: [&str; 20] = [
 /// ARQ requires an older redis-py than Celery accepts, so it is installed apart.
 const ARQ: [&str; 2] = ["arq==0.28.0", "redis==5.3.1"];
 const GLIDE: [&str; 1] = ["valkey-glide==2.6.2"];
+/// Those that need JSON and search.
+const SEARCH: [&str; 6] = [
+    "langchain-redis==0.2.6",
+    "langgraph==1.3.6",
+    "langgraph-checkpoint-redis==0.5.2",
+    "redis==8.2.1",
+    "redis-om==1.2.0",
+    "redisvl==0.30.0",
+];
+const REDIS_OM: [&str; 1] = ["redis-om@0.4.7"];
 /// The Node.js packages under test.
 const NODE_JS: [&str; 16] = [
     "@keyv/redis@5.1.6",
@@ -105,6 +115,15 @@ fn made_once(name: &str, from: &[&str], make: impl FnOnce(&Path)) -> PathBuf {
 
 /// Returns a Python interpreter with the `PYTHON` packages.
 pub fn python() -> Option<PathBuf> {
+    python_with("python", &PYTHON)
+}
+
+/// Returns a Python interpreter with the `SEARCH` packages.
+pub fn python_with_search() -> Option<PathBuf> {
+    python_with("python-search", &SEARCH)
+}
+
+fn python_with(name: &str, packages: &[&str]) -> Option<PathBuf> {
     if !installed("python3") {
         return None;
     }
@@ -112,9 +131,9 @@ pub fn python() -> Option<PathBuf> {
         skip("python3 has no venv or no pip (Debian: python3-venv)");
         return None;
     }
-    let made = made_once("python", &PYTHON, |venv| {
+    let made = made_once(name, packages, |venv| {
         output_of(Command::new("python3").args(["-m", "venv"]).arg(venv));
-        output_of(Command::new(venv.join("bin/python")).args(PIP).args(PYTHON));
+        output_of(Command::new(venv.join("bin/python")).args(PIP).args(packages));
     });
     Some(made.join("bin/python"))
 }
@@ -139,6 +158,11 @@ pub fn node_js() -> Option<PathBuf> {
         return None;
     }
     Some(packages("node", &NODE_JS))
+}
+
+/// Returns a directory with the `REDIS_OM` package.
+pub fn redis_om() -> Option<PathBuf> {
+    (installed("node") && installed("npm")).then(|| packages("redis-om", &REDIS_OM))
 }
 
 fn packages(name: &str, packages: &[&str]) -> PathBuf {

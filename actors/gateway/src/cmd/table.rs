@@ -112,7 +112,8 @@ mod tests {
         let table = page.split("## Limits").next().unwrap_or_default();
         let documented: std::collections::BTreeSet<String> =
             table.split('`').skip(1).step_by(2).map(str::to_lowercase).collect();
-        for spec in TABLE.all() {
+        // JSON and search have a page of their own.
+        for spec in TABLE.all().filter(|spec| !matches!(spec.group, "json" | "search")) {
             assert!(
                 documented.contains(spec.name),
                 "docs/use/redis.md does not name {}",

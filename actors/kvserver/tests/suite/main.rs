@@ -29,6 +29,7 @@ mod remote_calls;
 mod rescue;
 mod rounds;
 mod scripts;
+mod search;
 mod shards;
 mod shared_state;
 mod snapshot;
