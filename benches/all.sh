@@ -7,12 +7,13 @@
 # It needs npm, python3-venv, and the right to create control groups. It exits with 1 if a part fails, after the other parts.
 #
 # Environment: REDIS and KVROCKS (the paths of redis-server 8.8 and kvrocks), RESULTS (the directory that keeps each part's
-# output), PACKAGES (the directory that keeps the libraries), QUORATE (another program), SKIP_BUILD=1.
+# output), PACKAGES (the directory that keeps the libraries), QUORATE (another program), SKIP_BUILD=1,
+# QUORATE_MODULES (the paths of rejson.so and redisearch.so, with a colon between them).
 set -euo pipefail
 # shellcheck source=lib.sh disable=SC1091
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-parts=(costs memory history bitmap waiters throughput failover overload restart cold growth queues import archive plots)
+parts=(costs memory history bitmap waiters search throughput failover overload restart cold growth queues import archive plots)
 (($#)) || set -- "${parts[@]}"
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || die "$part is no part: choose from ${parts[*]}"
@@ -45,6 +46,10 @@ measure() {
     costs) run costs python3 benches/costs.py "$binary" redis-server ;;
     memory | history | bitmap) run "$1" python3 benches/large.py "$1" "$binary" ;;
     waiters) run waiters python3 benches/waiters.py "$binary" --rounds 2 ;;
+    search)
+        IFS=: read -ra modules <<<"${QUORATE_MODULES:-}"
+        run search python3 benches/search.py "$binary" --kvrocks "${KVROCKS:-kvrocks}" ${modules[0]:+--modules "${modules[@]}"}
+        ;;
     throughput) run throughput env CLIENTS='1 16 64 64x16' ROUNDS=3 SECONDS_EACH=1 WARMUP=0.2 benches/compare.sh ;;
     failover)
         run killed env RUNS=3 HOW=KILL benches/failover.sh

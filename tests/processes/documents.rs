@@ -150,4 +150,8 @@ fn documents_and_indexes_come_back_from_a_backup_and_from_an_rdb_file() {
         output_of(quorate().args([load, "--node", &target.resp(0).to_string()]).arg(&file));
         assert!(state(&target) == expected, "{save}: {}\n{}", state(&target).1, expected.1);
     }
+    assert_eq!(ask(server, "FLUSHALL"), "OK");
+    let mend = ["restore", "--pattern", "*", "--node", &source.resp(0).to_string()];
+    output_of(quorate().args(mend).arg(source.dir.path().join("backup")));
+    assert!(state(&source) == expected, "the flush is undone");
 }

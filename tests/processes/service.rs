@@ -136,7 +136,7 @@ async fn push(node: &Service<Numbers>, numbers: Range<u64>) {
 /// Prints each number once it is acknowledged.
 async fn push_until_killed(nodes: Nodes) {
     let third = nodes.start(3).await;
-    for number in 3000.. {
+    for number in 3000..u64::MAX {
         third.submit(Command::Push(number)).await.unwrap();
         println!("pushed {number}");
     }

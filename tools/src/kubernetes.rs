@@ -112,8 +112,8 @@ impl Pod {
             let ordinal =
                 pod["metadata"]["name"].as_str()?.rsplit_once('-')?.1.parse::<u32>().ok()?;
             // The times are in UTC, so their texts sort like them.
-            Some((pod["metadata"]["deletionTimestamp"].as_str()?, ordinal))
-                .filter(|_| ordinal < replicas)
+            (ordinal < replicas)
+                .then_some((pod["metadata"]["deletionTimestamp"].as_str()?, ordinal))
         });
         Ok(deleted.min().map(|(_, ordinal)| ordinal))
     }

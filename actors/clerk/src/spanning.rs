@@ -157,6 +157,12 @@ fn in_parts(op: Op, shards: u16) -> Next {
     Next::Send(Round { op, shards, method, anchor: None }.into(), parts)
 }
 
+fn first_probes(call: &RedisCall, (routes, shards): (&Routes, u16)) -> (Probing, Vec<RedisCall>) {
+    let first_slot = |shard: ShardId| (routes.group(shard), *shard.slots(shards).start());
+    let slots = BTreeMap::from_iter((0..shards).rev().map(ShardId).map(first_slot));
+    Probing::new(call, slots.into_values().collect())
+}
+
 fn probe(op: Op, shards: u16, probing: Probing, probes: Vec<RedisCall>) -> Next {
     let method = Method::Search(probing, vec![None; probes.len()]);
     Next::Send(
@@ -206,9 +212,7 @@ impl Spanning {
         (routes, shards): (&Routes, u16),
     ) -> Next {
         if let Some(call) = op.call().filter(|call| call.is_search()) {
-            let first_slot = |shard: ShardId| (routes.group(shard), *shard.slots(shards).start());
-            let slots = BTreeMap::from_iter((0..shards).rev().map(ShardId).map(first_slot));
-            let (probing, probes) = Probing::new(call, slots.into_values().collect());
+            let (probing, probes) = first_probes(call, (routes, shards));
             return probe(op, shards, probing, probes);
         }
         if op.call().is_some_and(|call| !call.slots.is_empty()) {
@@ -329,6 +333,13 @@ impl Spanning {
                     self.support = Support::Lacking;
                 }
                 in_parts(op, shards)
+            }
+            // A lock on all keys has little patience, since others queue behind it. The search has the rest of its deadline.
+            (Step::Finish(Outcome::Refused(Refusal::KeysUnavailable)), Method::Whole)
+                if let Some(call) = op.call().filter(|call| call.is_search()) =>
+            {
+                let (probing, probes) = first_probes(call, (routes, shards));
+                probe(op, shards, probing, probes)
             }
             (Step::Finish(outcome), method) => {
                 if matches!(

@@ -61,6 +61,13 @@ impl Choice {
         })
     }
 
+    /// Whether it undoes a flush of database 0, which also drops the indexes.
+    pub(super) fn takes_indexes(&self) -> bool {
+        let is_all = self.keys.is_empty() && self.patterns.is_empty()
+            || self.patterns.iter().any(|it| it == b"*");
+        is_all && [self.from, self.into].into_iter().flatten().all(|it| it == Database::FIRST)
+    }
+
     pub(super) fn takes(&self, database: Database, key: &[u8]) -> bool {
         let is_named = self.keys.is_empty() && self.patterns.is_empty()
             || self.keys.contains(key)

@@ -20,6 +20,7 @@ use super::{
     BYTES, NAMED, PAIRS,
     choice::Choice,
     link::{InDoubt, Job, Link},
+    settings::warn_of_index,
 };
 use crate::{
     clock,
@@ -111,6 +112,16 @@ pub(super) fn run(
     })
     .and_then(|_| batches.into_iter().try_for_each(|(at, (records, _))| mender.mend(at, records)))
     .map_err(|failure| mender.stopped(failure))?;
+    if choice.takes_indexes() && !choice.is_dry {
+        let saved = backup.decode(path)?.0;
+        let mut jobs = Vec::from_iter(saved.settings().users.index_commands().map(|it| vec![it]));
+        // An alias that is in use keeps its index.
+        for name in jobs.iter_mut().map(|job| &mut job[0][0]).filter(|it| *it != "FT.CREATE") {
+            *name = "FT.ALIASADD".into();
+        }
+        let replies = mender.link.run(Database::FIRST, &jobs, InDoubt::Repeat)?;
+        jobs.iter().zip(replies).for_each(|(job, reply)| warn_of_index(&job[0], reply));
+    }
     mender.report(path, begun.elapsed().as_secs_f64())
 }
 

@@ -67,15 +67,8 @@ impl Sender {
     /// Defines the indexes and aliases. An index that the cluster has already keeps its own definition.
     pub(super) fn restore_indexes(&mut self, saved: &Users) -> Result<(), Failure> {
         for command in saved.index_commands() {
-            match self.ask(&Vec::from_iter(command.iter().map(|word| &word[..])))? {
-                Value::Error(text) if text != "Index already exists" => {
-                    warn(&format!(
-                        "the index {} cannot be restored: {text}",
-                        command[1].escape_ascii()
-                    ));
-                }
-                _ => {}
-            }
+            let reply = self.ask(&Vec::from_iter(command.iter().map(|word| &word[..])))?;
+            warn_of_index(&command, reply);
         }
         Ok(())
     }
@@ -154,5 +147,14 @@ impl Sender {
             }
         }
         Ok(restored)
+    }
+}
+
+/// Warns if the definition of an index or an alias has failed, unless the cluster has its own.
+pub(super) fn warn_of_index(command: &[bytes::Bytes], reply: Value) {
+    if let Value::Error(text) = reply
+        && !text.ends_with("already exists")
+    {
+        warn(&format!("the index {} cannot be restored: {text}", command[1].escape_ascii()));
     }
 }

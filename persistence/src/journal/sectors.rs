@@ -38,13 +38,13 @@ pub(super) fn seal(content: &[u8], first_sequence: u64) -> Vec<u8> {
 /// ones, so that no block counts as torn because of them.
 pub(super) fn unseal(file: &[u8], first_sequence: u64) -> Vec<u8> {
     let mut content = Vec::with_capacity(file.len());
-    for sector in file.chunks_exact(SECTOR) {
+    for sector in file.as_chunks::<SECTOR>().0 {
         let is_sealed = sector[CRC_AT..] == crc32fast::hash(&sector[..CRC_AT]).to_le_bytes();
         let is_own = sector[CONTENT_BYTES..CRC_AT] == tag_of(first_sequence);
         if is_sealed && (is_own || is_planted(Bug::OldSectorRead)) {
             content.extend_from_slice(&sector[..CONTENT_BYTES]);
         } else {
-            let is_unwritten = is_sealed || sector == [0; SECTOR];
+            let is_unwritten = is_sealed || *sector == [0; SECTOR];
             content.resize(content.len() + CONTENT_BYTES, if is_unwritten { 0 } else { 0xff });
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! let text = compact(br#"{ "tags": ["a", "b"], "n": 1e3 }"#)?;
 //! let mut edits = Edits::default();
-//! Path::parse(b"$.tags[0]")?.select(Node::of(&text))?.into_iter().for_each(|tag| edits.remove(tag));
+//! Path::parse(b"$.tags[0]")?.select(Node::of(&text), &Default::default())?.into_iter().for_each(|tag| edits.remove(tag));
 //! assert_eq!(edits.apply(&text)?, br#"{"tags":["b"],"n":1000.0}"#);
 //! # Ok::<(), quorate_json::Error>(())
 //! ```
@@ -24,7 +24,7 @@ mod path;
 pub use compact::{Layout, compact, put_float, put_string};
 pub use edits::{Edits, merged};
 pub use node::{Node, Number, Type};
-pub use path::Path;
+pub use path::{Path, Work};
 
 /// The deepest nesting of arrays and objects in a document, and of parentheses in a path.
 pub const DEPTH_MAX: usize = 127;

@@ -4,8 +4,10 @@ use std::cell::Cell;
 
 use crate::{DEPTH_MAX, Error, Node, PATH_BYTES_MAX, Type, filter::Filter, put_string};
 
-/// The work that one path may take: about a second. A step is one visited node, or eight bytes of it.
+/// The work that the paths of one command may take: about a second. A step is one visited node, or eight bytes of it.
 const STEPS_MAX: usize = 64 << 20;
+/// Taking a value out of its array or object costs as much as passing this many bytes.
+const CHILD_BYTES: usize = 32;
 /// The most values that a path, or a part of it, may select.
 const MATCHES_MAX: usize = 8 << 20;
 
@@ -30,16 +32,27 @@ pub struct Path {
     text: String,
 }
 
-/// The root of a selection, and the work that is left for it.
+/// The steps that the paths of one command have taken.
+#[derive(Debug, Default)]
+pub struct Work(Cell<usize>);
+
+impl Work {
+    /// Whether a path has failed for lack of steps.
+    pub fn is_spent(&self) -> bool {
+        self.0.get() > STEPS_MAX
+    }
+}
+
+/// The root of a selection, and the work so far.
 pub(crate) struct Walk<'a> {
     pub(crate) root: Node<'a>,
-    steps_left: Cell<usize>,
+    steps: Cell<usize>,
 }
 
 impl<'a> Walk<'a> {
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), Error> {
-        let left = self.steps_left.get().checked_sub(1 + bytes / 8);
-        left.map(|left| self.steps_left.set(left)).ok_or(Error::TooManySteps)
+        self.steps.update(|steps| steps.saturating_add(1 + bytes / 8));
+        (self.steps.get() <= STEPS_MAX).then_some(()).ok_or(Error::TooManySteps)
     }
 
     pub(crate) fn select(&self, steps: &[Step], from: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
@@ -52,22 +65,26 @@ impl<'a> Walk<'a> {
     fn step(&self, step: &Step, node: Node<'a>, found: &mut Vec<Node<'a>>) -> Result<(), Error> {
         self.spend(node.text().len())?;
         let before = found.len();
-        let elements =
-            || Vec::from_iter(node.children().take_while(|_| node.kind() == Type::Array));
+        let elements = |most: usize| {
+            let most = if node.kind() == Type::Array { most } else { 0 };
+            let elements = Vec::from_iter(node.children().take(most));
+            self.spend(CHILD_BYTES * elements.len()).map(|()| elements)
+        };
         match step {
             Step::Names(heads) => {
                 self.spend((heads.len() - 1) * node.text().len())?;
                 found.extend(heads.iter().filter_map(|head| node.member(head)));
             }
             Step::Indexes(indexes) => {
-                let elements = elements();
+                let count = |at: &i64| usize::try_from(*at).map_or(usize::MAX, |at| at + 1);
+                let elements = elements(indexes.iter().map(count).max().unwrap_or(0))?;
                 let place = |at: &i64| {
                     usize::try_from(if *at < 0 { at + elements.len() as i64 } else { *at })
                 };
                 found.extend(indexes.iter().filter_map(|at| elements.get(place(at).ok()?)));
             }
             Step::Slice(from, to, stride) => {
-                let elements = elements();
+                let elements = elements(usize::MAX)?;
                 let len = elements.len() as i64;
                 let place = |at: i64| (if at < 0 { at + len } else { at }).clamp(0, len) as usize;
                 let range = place(from.unwrap_or(0))..place(to.unwrap_or(len));
@@ -85,11 +102,16 @@ impl<'a> Walk<'a> {
             Step::Descent => {}
             Step::Filter(filter) => {
                 for child in node.children() {
+                    self.spend(2 * CHILD_BYTES)?;
                     found.extend(filter.holds(child, self)?.then_some(child));
                 }
             }
         }
-        self.spend(if found.len() > MATCHES_MAX { usize::MAX } else { 8 * (found.len() - before) })
+        self.spend(if found.len() > MATCHES_MAX {
+            usize::MAX
+        } else {
+            CHILD_BYTES / 2 * (found.len() - before)
+        })
     }
 }
 
@@ -153,9 +175,12 @@ impl Path {
     /// The values that it selects, in the order of Redis.
     ///
     /// # Errors
-    /// That takes too much work.
-    pub fn select<'a>(&self, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
-        Walk { root, steps_left: Cell::new(STEPS_MAX) }.select(&self.steps, root)
+    /// That takes too much work, with what the command has done before.
+    pub fn select<'a>(&self, root: Node<'a>, work: &Work) -> Result<Vec<Node<'a>>, Error> {
+        let walk = Walk { root, steps: work.0.clone() };
+        let selected = walk.select(&self.steps, root);
+        work.0.set(walk.steps.get());
+        selected
     }
 }
 

@@ -67,7 +67,10 @@ fn paths_select_and_edit_what_they_do_in_a_tree() {
         });
         let (document, path) = (text(&root), format!("${}", steps.concat()));
         assert_eq!(tree(&document), root);
-        let nodes = Path::parse(path.as_bytes()).unwrap().select(Node::of(&document)).unwrap();
+        let nodes = Path::parse(path.as_bytes())
+            .unwrap()
+            .select(Node::of(&document), &Default::default())
+            .unwrap();
         let expected = places.iter().map(|it| root.pointer(it).unwrap().clone());
         assert_eq!(
             Vec::from_iter(nodes.iter().map(|it| tree(it.text()))),
@@ -136,7 +139,9 @@ fn limits_are_refused() {
     let nested = |depth: usize| ["[".repeat(depth), "]".repeat(depth)].concat().into_bytes();
     let deepest = compact(&nested(DEPTH_MAX)).unwrap();
     assert_eq!(compact(&nested(DEPTH_MAX + 1)), Err(Error::TooDeep));
-    let select = |path: &str, text| Path::parse(path.as_bytes())?.select(Node::of(text));
+    let select = |path: &str, text| {
+        Path::parse(path.as_bytes())?.select(Node::of(text), &Default::default())
+    };
     let mut edits = Edits::default();
     edits.replace(select("$[0]", &deepest).unwrap()[0], &deepest);
     assert_eq!(edits.apply(&deepest), Err(Error::TooDeep));

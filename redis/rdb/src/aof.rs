@@ -118,7 +118,7 @@ pub fn flushed_slots(args: &[Bytes]) -> Option<Vec<RangeInclusive<u16>>> {
         () if is(0, b"CLUSTER") && is(1, b"FLUSHSLOT") => numbers(2).repeat(2),
         () => return None,
     };
-    Some(ends.chunks_exact(2).map(|ends| ends[0]..=ends[1]).collect())
+    Some(ends.as_chunks::<2>().0.iter().map(|ends| ends[0]..=ends[1]).collect())
 }
 
 fn read_arguments(input: &mut impl BufRead) -> Result<Option<Vec<Bytes>>, Problem> {

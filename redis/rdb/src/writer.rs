@@ -77,6 +77,8 @@ pub struct Writer<W> {
     server: Server,
     checksum: Digest<'static, u64, Table<16>>,
     database: Option<Database>,
+    /// Whether the file has documents or indexes.
+    has_modules: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -109,8 +111,14 @@ impl<W: Write> Writer<W> {
             REDIS_7_4 => Server::Redis74,
             _ => Server::Redis70,
         };
-        let mut writer =
-            Writer { sink, version, server, checksum: CHECKSUM.digest(), database: None };
+        let mut writer = Writer {
+            sink,
+            version,
+            server,
+            checksum: CHECKSUM.digest(),
+            database: None,
+            has_modules: false,
+        };
         writer.write(&bytes).map(|()| writer)
     }
 
@@ -120,6 +128,7 @@ impl<W: Write> Writer<W> {
             VALKEY_9 => "Valkey 9",
             REDIS_8_8 => "Redis 8.8",
             REDIS_8_6 => "Redis 8.6",
+            _ if self.has_modules => "Redis 8, or Redis Stack 7.4",
             REDIS_7_4 => "Redis 7.4",
             REDIS_7_0 => "Redis 7.0 or Valkey",
             _ => "Redis 5 or Valkey",
@@ -147,6 +156,7 @@ impl<W: Write> Writer<W> {
         if indexes.is_empty() {
             return Ok(());
         }
+        self.has_modules = true;
         // The two numbers say that it stands before the keys.
         let mut bytes =
             [&[opcode::MODULE_AUX, 0x81][..], &SAVED_ID.to_be_bytes(), &[2, 1]].concat();
@@ -193,6 +203,8 @@ impl<W: Write> Writer<W> {
     }
 
     fn begin(&mut self, record: &KeyRecord, kind: u8) -> io::Result<()> {
+        const MODULE: u8 = 7;
+        self.has_modules |= kind == MODULE;
         let mut head = vec![];
         if self.database.replace(record.database) != Some(record.database) {
             head.push(opcode::SELECT);

@@ -10,7 +10,7 @@ use roaring::RoaringBitmap;
 use rust_stemmers::Algorithm;
 use smallvec::SmallVec;
 
-use crate::text::{Pattern, fits_wildcard, is_near, stem};
+use crate::text::{Pattern, fits_wildcard, nearness, stem};
 
 /// The memory of a word in the dictionary without its text, of one use of it, and of a number.
 const TERM_BYTES: u64 = 112;
@@ -122,7 +122,7 @@ impl Terms {
 
     /// The terms that a pattern matches, in the order of their numbers.
     pub(crate) fn matching(&self, pattern: &Pattern) -> Vec<u32> {
-        let scan = |fits: &dyn Fn(&[u8]) -> bool| {
+        let scan = |fits: &mut dyn FnMut(&[u8]) -> bool| {
             self.all().filter(|it| fits(it.0)).map(|it| it.1).collect()
         };
         let exact = |term: &[u8]| self.numbers.get(term).copied();
@@ -139,8 +139,8 @@ impl Terms {
                     self.numbers.range::<[u8], _>((Bound::Included(&start[..]), Bound::Unbounded));
                 later.take_while(|it| it.0.starts_with(start)).map(|it| *it.1).collect()
             }
-            (Pattern::Wildcard(pattern), _) => scan(&|term| fits_wildcard(pattern, term)),
-            (Pattern::Fuzzy(word, most), _) => scan(&|term| is_near(word, term, *most)),
+            (Pattern::Wildcard(pattern), _) => scan(&mut |term| fits_wildcard(pattern, term)),
+            (Pattern::Fuzzy(word, most), _) => scan(&mut nearness(word, *most)),
         };
         found.sort_unstable();
         found.dedup();

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use quorate_json::{Node, Number, Type};
+use quorate_json::{Node, Number, Type, Work};
 
 use crate::{
     arguments::number,
@@ -32,7 +32,7 @@ pub(crate) enum Values<'a> {
     Numbers(Vec<Vec<f64>>),
 }
 
-/// A value does not have the type of its field, so its document is not indexed.
+/// A value does not have the type of its field, or takes too long to find, so its document is not indexed.
 pub(crate) struct Misfit;
 
 /// The latitude and the longitude of `lon,lat`.
@@ -42,12 +42,12 @@ pub(crate) fn point(text: &[u8]) -> Option<[f64; 2]> {
     (longitude.abs() <= 180.0 && latitude.abs() <= 85.051_128_78).then_some([latitude, longitude])
 }
 
-fn select<'a>(place: &Place, document: &'a dyn Document) -> Vec<Node<'a>> {
-    place
-        .path
-        .as_ref()
-        .and_then(|path| path.select(Node::of(document.json())).ok())
-        .unwrap_or_default()
+/// It finds nothing once the work is spent, so callers check that. A path to one place only costs a pass over the document.
+fn select<'a>(place: &Place, document: &'a dyn Document, work: &Work) -> Vec<Node<'a>> {
+    let Some(path) = &place.path else { return vec![] };
+    let select = |work| path.select(Node::of(document.json()), work).ok();
+    let own = Work::default();
+    path.is_static().then(|| select(&own)).flatten().or_else(|| select(work)).unwrap_or_default()
 }
 
 fn vector(shape: &VectorShape, node: Node<'_>) -> Option<Vec<f64>> {
@@ -64,6 +64,7 @@ fn all<T>(values: impl Iterator<Item = Option<T>>) -> Result<Vec<T>, Misfit> {
 pub(crate) fn values<'a>(
     field: &Field,
     document: &'a dyn Document,
+    work: &Work,
 ) -> Result<Option<Values<'a>>, Misfit> {
     if field.place.path.is_none() {
         let Some(text) = document.field(&field.place.text) else { return Ok(None) };
@@ -77,7 +78,7 @@ pub(crate) fn values<'a>(
         };
         return Ok(Some(Values::Numbers(vec![numbers.ok_or(Misfit)?])));
     }
-    let mut nodes = select(&field.place, document);
+    let mut nodes = select(&field.place, document, work);
     match nodes[..] {
         [] => return Ok(None),
         [only] if only.kind() == Type::Array && !matches!(field.kind, Kind::Vector(_)) => {
@@ -108,11 +109,16 @@ pub(crate) fn sort_text(field: &Field, text: &[u8]) -> Bytes {
 }
 
 /// The value at a place as a reply has it, or `None` if there is none. From dialect 3 on, a path gives an array of all its values.
-pub(crate) fn cell(place: &Place, document: &dyn Document, gives_all: bool) -> Option<Cell> {
+pub(crate) fn cell(
+    place: &Place,
+    document: &dyn Document,
+    gives_all: bool,
+    work: &Work,
+) -> Option<Cell> {
     if place.path.is_none() {
         return document.field(&place.text).map(Cell::of_text);
     }
-    let nodes = select(place, document);
+    let nodes = select(place, document, work);
     let first = *nodes.first()?;
     if gives_all {
         let texts = Vec::from_iter(nodes.iter().map(|it| it.text())).join(&b',');

@@ -15,6 +15,8 @@ pub enum Error {
     DuplicateField(String),
     #[error("Invalid JSONPath '{0}'")]
     Path(String),
+    #[error("ERR the JSON paths of this search take too long")]
+    Work,
     #[error("Syntax error at offset {0} near {1}")]
     Syntax(usize, String),
     #[error("No such parameter `{0}`")]

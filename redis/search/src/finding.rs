@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use quorate_json::Work;
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
@@ -123,6 +124,7 @@ struct Finder<'a> {
     request: &'a Request,
     scope: &'a dyn Scope,
     planner: Planner<'a>,
+    work: Work,
 }
 
 impl Finder<'_> {
@@ -183,12 +185,12 @@ impl Finder<'_> {
             }
             (Source::Sorted(at), Some(document)) => {
                 let field = &index.schema.fields[*at];
-                let cell =
-                    document::cell(&field.place, document, false).filter(|it| *it != Cell::Null)?;
+                let cell = document::cell(&field.place, document, false, &self.work)
+                    .filter(|it| *it != Cell::Null)?;
                 Some(Cell::Text(sort_text(field, &cell.text())))
             }
             (Source::Stored(place, is_number), Some(document)) => {
-                let cell = document::cell(place, document, self.request.dialect > 2)?;
+                let cell = document::cell(place, document, self.request.dialect > 2, &self.work)?;
                 let is_converted = *is_number && !matches!(self.request.purpose, Purpose::Search);
                 Some(cell.number().filter(|_| is_converted).map_or(cell, Cell::Number))
             }
@@ -335,7 +337,13 @@ impl Finder<'_> {
         let order = |one: &Rank<u32>, other: &Rank<u32>| {
             one.order(other, request).then_with(|| by_key(one.key, other.key))
         };
-        Ok(Found { total, rows: self.rows(least(ranks, wanted, order))?, ..Found::default() })
+        // Ids differ between replicas, and an answer may become a part of their state.
+        let mut ranks = least(ranks, wanted, order);
+        ranks.sort_unstable_by(order);
+        let rows = self.rows(ranks)?;
+        (!self.work.is_spent())
+            .then(|| Found { total, rows, ..Found::default() })
+            .ok_or(Error::Work)
     }
 }
 
@@ -360,6 +368,7 @@ impl Index {
         statistics: Option<&Statistics>,
     ) -> Result<Found, Error> {
         let (hidden, (planner, mut plan)) = (self.hidden(scope), Planner::plan(self, request)?);
+        plan.check_work(self, &hidden)?;
         match (&request.purpose, statistics) {
             (Purpose::Info, _) => {
                 let (words, misfits) =
@@ -385,7 +394,7 @@ impl Index {
             plan = Plan::All(vec![Plan::Among(ids.collect()), plan]);
         }
         let matches = plan.matches(self, None) - hidden;
-        Finder { index: self, request, scope, planner }
+        Finder { index: self, request, scope, planner, work: Work::default() }
             .find(&matches, statistics.unwrap_or(&Statistics::default()))
     }
 

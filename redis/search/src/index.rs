@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use quorate_json::Work;
 use roaring::RoaringBitmap;
 
 use crate::{
@@ -184,11 +185,13 @@ impl Index {
         self.bytes + self.columns.iter().map(|it| it.terms.bytes).sum::<u64>()
     }
 
-    fn passes_filter(&self, key: &[u8], document: &dyn Document) -> bool {
+    fn passes_filter(&self, key: &[u8], document: &dyn Document, work: &Work) -> bool {
         let value = |name: &Bytes| match self.schema.field(name) {
             _ if name == "__key" => Some(Cell::of_text(key)),
-            Some((_, field)) => document::cell(&field.place, document, false),
-            None => document::cell(&Place::new(name, self.schema.is_json).ok()?, document, false),
+            Some((_, field)) => document::cell(&field.place, document, false, work),
+            None => {
+                document::cell(&Place::new(name, self.schema.is_json).ok()?, document, false, work)
+            }
         };
         self.schema
             .filter
@@ -208,15 +211,21 @@ impl Index {
         let id = self.free.pop().unwrap_or(self.versions.len() as u32);
         let mut bytes =
             DOCUMENT_BYTES + key.len() as u64 + PLACE_BYTES * schema.fields.len() as u64;
+        let work = &Work::default();
+        let score = schema
+            .score_field
+            .as_ref()
+            .and_then(|it| document::cell(it, document, false, work)?.number());
         let values = || {
             schema
                 .fields
                 .iter()
-                .map(|it| document::values(it, document))
+                .map(|it| document::values(it, document, work))
                 .collect::<Result<Vec<_>, _>>()
         };
         // A key that is left out gets an id too, since it may pass once one of its fields has expired.
-        match self.passes_filter(key, document).then(values) {
+        let values = self.passes_filter(key, document, work).then(values);
+        match if work.is_spent() { Some(Err(Misfit)) } else { values } {
             Some(Ok(values)) => {
                 for ((column, field), values) in
                     self.columns.iter_mut().zip(&schema.fields).zip(values)
@@ -228,10 +237,6 @@ impl Index {
             Some(Err(Misfit)) => _ = self.misfits.insert(id),
             None => {}
         }
-        let score = schema
-            .score_field
-            .as_ref()
-            .and_then(|it| document::cell(it, document, false)?.number());
         let score = score.filter(|it| it.is_finite()).unwrap_or(schema.score);
         *at(&mut self.versions, id) = Version { name: name.clone(), score, bytes };
         for deadline in deadlines {

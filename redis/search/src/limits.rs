@@ -8,8 +8,12 @@ pub(crate) const DIMENSIONS_MAX: usize = 32_768;
 pub(crate) const DEPTH_MAX: usize = 128;
 /// The words, tags and ranges of a query, and the operands of an expression.
 pub(crate) const CLAUSES_MAX: usize = 65_536;
-/// The clauses of a query that read all words of a field, or all vectors.
+/// Its words, counted once for each field in which they are sought.
+pub(crate) const LOOKUPS_MAX: usize = 16 * CLAUSES_MAX;
+/// The clauses of a query that may read all words of a field, all vectors, or all documents.
 pub(crate) const SCANS_MAX: usize = 64;
+/// In a small index, more clauses may match all documents, up to this sum.
+pub(crate) const MATCHES_MAX: usize = 8 << 20;
 /// The bytes of a pattern, or of a word with typing errors.
 pub(crate) const PATTERN_BYTES_MAX: usize = 1024;
 /// The returned fields, the steps of an aggregation, and the properties of one step.

@@ -12,6 +12,7 @@ use crate::{
     Error, Index, Request,
     columns::{GAP, Numbers, Terms, sorted},
     error::{check, shown},
+    limits::{LOOKUPS_MAX, MATCHES_MAX, SCANS_MAX},
     query::{Attributes, Probe, Query},
     schema::{Field, Kind},
     text::Pattern,
@@ -21,8 +22,6 @@ use crate::{
 const EARTH: f64 = 6_372_797.560_856;
 /// A shorter prefix matches nothing, as in Redis.
 const PREFIX_BYTES_MIN: usize = 2;
-/// The terms that the patterns of one query may match together.
-const EXPANSIONS_MAX: usize = 16 << 20;
 
 /// The distance of a document from a vector.
 pub(crate) type Measure<'a> = Rc<dyn Fn(u32) -> Option<f64> + 'a>;
@@ -35,6 +34,8 @@ pub(crate) enum Plan<'a> {
     All(Vec<Plan<'a>>),
     Any(Vec<Plan<'a>>),
     Not(Box<Plan<'a>>),
+    /// Everything. The inner plan only adds to scores.
+    Optional(Box<Plan<'a>>),
     Terms(Forms),
     /// Words with at most this many others between them, and whether they are in order. It only tests documents.
     Close(Vec<Forms>, usize, bool),
@@ -57,7 +58,7 @@ struct Context {
 pub(crate) struct Planner<'a> {
     index: &'a Index,
     request: &'a Request,
-    expansions: usize,
+    lookups: usize,
     /// The words that add to a score, with their weights. They are the same in every group.
     pub(crate) scored: Vec<(Forms, f64)>,
     /// The distances that the results have: the name, the measure and the greatest value.
@@ -78,8 +79,7 @@ impl<'a> Planner<'a> {
         index: &'a Index,
         request: &'a Request,
     ) -> Result<(Planner<'a>, Plan<'a>), Error> {
-        let mut planner =
-            Planner { index, request, expansions: 0, scored: vec![], distances: vec![] };
+        let mut planner = Planner { index, request, lookups: 0, scored: vec![], distances: vec![] };
         let texts =
             index.schema.fields.iter().enumerate().filter(|it| matches!(it.1.kind, Kind::Text(_)));
         let fields = texts.map(|it| it.0).collect();
@@ -121,8 +121,8 @@ impl<'a> Planner<'a> {
             }
             _ => self.index.columns[at].terms.matching(pattern),
         };
-        self.expansions += 1 + terms.len();
-        check("The number of words that a query matches", self.expansions, EXPANSIONS_MAX)
+        self.lookups += 1;
+        check("The number of words in a query times its fields", self.lookups, LOOKUPS_MAX)
             .map(|()| terms)
     }
 
@@ -181,7 +181,7 @@ impl<'a> Planner<'a> {
                 return Ok(inner.map(|it| Plan::Not(it.into())));
             }
             Query::Optional(inner) => {
-                return Ok(self.resolve(inner, context)?.map(|_| Plan::Everything));
+                return Ok(self.resolve(inner, context)?.map(|it| Plan::Optional(it.into())));
             }
             Query::With(own, inner) => {
                 let outer = context.attributes;
@@ -328,6 +328,36 @@ fn are_close(
 }
 
 impl Plan<'_> {
+    /// The clauses that look up values.
+    fn leaves<'p>(&'p self, found: &mut Vec<&'p Self>) {
+        match self {
+            Plan::All(plans) | Plan::Any(plans) => plans.iter().for_each(|it| it.leaves(found)),
+            Plan::Not(plan) | Plan::Optional(plan) => plan.leaves(found),
+            Plan::Terms(_) | Plan::Range(..) => found.push(self),
+            _ => {}
+        }
+    }
+
+    /// Refuses a plan with many clauses that each match much. It counts only what is the same on all replicas.
+    pub(crate) fn check_work(&self, index: &Index, hidden: &RoaringBitmap) -> Result<(), Error> {
+        let (documents, mut leaves) = (index.all.difference_len(hidden) as usize, vec![]);
+        self.leaves(&mut leaves);
+        let most = MATCHES_MAX.max(SCANS_MAX * documents);
+        if leaves.len() * documents <= most {
+            return Ok(());
+        }
+        let mut sums = leaves.into_iter().scan(0, |sum, leaf| {
+            *sum += match leaf {
+                Plan::Range(numbers, range, _) => {
+                    numbers.between(range).filter(|id| !hidden.contains(*id)).count()
+                }
+                _ => leaf.matches(index, None).difference_len(hidden) as usize,
+            };
+            Some(*sum)
+        });
+        sums.try_for_each(|sum| check("The sum of the matches of a query's clauses", sum, most))
+    }
+
     /// About the work of finding its matches, if that is below `cap`. Counting takes no longer than that.
     fn cost(&self, index: &Index, cap: u64) -> u64 {
         match self {
@@ -340,7 +370,7 @@ impl Plan<'_> {
                 numbers.between(range).take(cap as usize).count() as u64
             }
             Plan::Among(ids) => ids.len(),
-            Plan::Everything | Plan::Not(_) | Plan::Close(..) | Plan::Near(..) => cap,
+            _ => cap,
         }
         .min(cap)
     }
@@ -355,7 +385,7 @@ impl Plan<'_> {
         let terms = |at: usize| -> &Terms { &index.columns[at].terms };
         match self {
             _ if candidates.is_empty() => RoaringBitmap::new(),
-            Plan::Everything => candidates.clone(),
+            Plan::Everything | Plan::Optional(_) => candidates.clone(),
             Plan::All(plans) => {
                 let (mut cap, most) = (256, candidates.len());
                 while cap < most && self.cost(index, cap) == cap {

@@ -201,7 +201,7 @@ impl<'a> Parser<'a> {
             0
         };
         check("The length of a pattern", scanned, PATTERN_BYTES_MAX)?;
-        self.count_clause(scanned > 0).map(|()| pattern)
+        self.count_clause(scanned > 0 || matches!(pattern, Pattern::Prefix(_))).map(|()| pattern)
     }
 
     fn alternatives(

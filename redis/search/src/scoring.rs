@@ -2,6 +2,7 @@
 
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use crate::{
     Index,
@@ -95,6 +96,14 @@ impl Statistics {
                 Scorer::Bm25 => libm::log(1.0 + (documents - holders + 0.5) / (holders + 0.5)),
                 _ => libm::log2(1.0 + documents / holders.max(1.0)),
             }));
+        // A score costs as much as its document has words, however many the query has.
+        let mut sought = vec![];
+        for (word, (forms, _)) in words.iter().enumerate() {
+            for (at, terms) in forms.iter() {
+                sought.extend(terms.iter().map(|term| ((*at, *term), word)));
+            }
+        }
+        sought.sort_unstable();
         move |id| {
             let terms = |at: usize| index.columns[at].terms.of(id);
             let length: f64 = fields.iter().map(|at| weight(*at) * terms(*at).len() as f64).sum();
@@ -109,17 +118,19 @@ impl Statistics {
             } else {
                 length
             };
-            let scores = words.iter().zip(&rarities).map(|((forms, boost), rarity)| {
-                let uses = |(at, numbers): &(usize, Vec<u32>)| {
-                    weight(*at)
-                        * terms(*at).iter().filter(|it| numbers.binary_search(it).is_ok()).count()
-                            as f64
-                };
-                let uses: f64 = forms.iter().map(uses).sum();
+            let mut used = SmallVec::<(usize, usize), 8>::new();
+            for key in fields.iter().flat_map(|at| terms(*at).iter().map(move |term| (*at, *term)))
+            {
+                let later = &sought[sought.partition_point(|it| it.0 < key)..];
+                used.extend(later.iter().take_while(|it| it.0 == key).map(|it| (it.1, key.0)));
+            }
+            used.sort_unstable();
+            let scores = used.chunk_by(|one, other| one.0 == other.0).map(|all| {
+                let (boost, rarity) = (words[all[0].0].1, rarities.get(all[0].0).unwrap_or(&0.0));
+                let uses: f64 = all.iter().map(|it| weight(it.1)).sum();
                 let damping = SATURATION * (1.0 - LENGTH_PART + LENGTH_PART * length / mean_length);
                 boost
                     * match scorer {
-                        _ if uses == 0.0 => 0.0,
                         Scorer::Bm25 => rarity * uses * (SATURATION + 1.0) / (uses + damping),
                         Scorer::Frequency => uses,
                         _ => rarity * uses / divisor,

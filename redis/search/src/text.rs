@@ -131,13 +131,56 @@ pub(crate) fn fits_wildcard(mut pattern: &[u8], mut text: &[u8]) -> bool {
     }
 }
 
-/// Whether the Levenshtein distance of two words is at most `most`.
-pub(crate) fn is_near(one: &[u8], other: &[u8], most: usize) -> bool {
-    let same: usize =
-        letters(one).zip(letters(other)).take_while(|(a, b)| a == b).map(|it| it.0.len()).sum();
-    let [one, other] = [&one[same..], &other[same..]];
-    let [one_rest, other_rest] =
-        [one, other].map(|it| &it[letters(it).next().map_or(0, <[u8]>::len)..]);
-    let edits = [(one_rest, other_rest), (one_rest, other), (one, other_rest)];
-    one == other || most > 0 && edits.into_iter().any(|(one, other)| is_near(one, other, most - 1))
+/// Returns the test whether a text's Levenshtein distance from `word` is at most `most`.
+pub(crate) fn nearness(word: &[u8], most: usize) -> impl FnMut(&[u8]) -> bool {
+    let code = |letter: &[u8]| letter.iter().fold(0_u64, |code, it| code << 8 | u64::from(*it));
+    let (word, mut row) = (Vec::from_iter(letters(word).map(code)), vec![]);
+    move |text| {
+        if letters(text).count().abs_diff(word.len()) > most {
+            return false;
+        }
+        row.clear();
+        row.extend(0..=word.len());
+        // Only the cells near the diagonal can hold a small distance.
+        let is_in_reach = letters(text).map(code).enumerate().all(|(at, letter)| {
+            let first = at.saturating_sub(most);
+            let mut diagonal = std::mem::replace(&mut row[first], at + 1);
+            let mut least = at + 1;
+            for place in first..word.len().min(at + most + 1) {
+                let changed = diagonal + usize::from(word[place] != letter);
+                diagonal = row[place + 1];
+                row[place + 1] = changed.min(diagonal + 1).min(row[place] + 1);
+                least = least.min(row[place + 1]);
+            }
+            least <= most
+        });
+        is_in_reach && row[word.len()] <= most
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::nearness;
+
+    fn distance(one: &[char], other: &[char]) -> usize {
+        let ([a, one_rest @ ..], [b, other_rest @ ..]) = (one, other) else {
+            return one.len() + other.len();
+        };
+        let dropped = distance(one_rest, other).min(distance(one, other_rest));
+        (distance(one_rest, other_rest) + usize::from(a != b)).min(dropped + 1)
+    }
+
+    #[test]
+    fn words_are_near_within_their_levenshtein_distance() {
+        let word =
+            |bits: u32| (0..bits.ilog2()).map(move |at| ['a', 'ü'][(bits >> at & 1) as usize]);
+        for (one, other) in (1..64).flat_map(|one| (1..64).map(move |other| (one, other))) {
+            let wanted = distance(&Vec::from_iter(word(one)), &Vec::from_iter(word(other)));
+            let [one, other] = [one, other].map(|it| String::from_iter(word(it)));
+            for most in 1..=3 {
+                let is_near = nearness(one.as_bytes(), most)(other.as_bytes());
+                assert_eq!(is_near, wanted <= most, "{one} {other} {most}");
+            }
+        }
+    }
 }

@@ -2,8 +2,11 @@
 //!
 //! The clerk probes each group twice. The first answer names the group's last log entry. The second has the results, and says
 //! whether any version of a document that has come or gone since that entry matches the query. If none does, all results held
-//! at the moment between the two rounds. A transaction that one group has applied and another has not holds a lock at the
-//! latter, so a group with a lock gives no results. After a few vain rounds, the search locks the store like a transaction.
+//! at the moment between the two rounds. A transaction that only some groups have applied holds a lock in one of
+//! them, so both rounds must find none. After a few vain rounds, the search locks the store like a transaction.
+//! While shards move, it begins anew instead: a lock would hold up the move for which it waits.
+
+use std::collections::BTreeMap;
 
 use quorate_protocol::{
     decode, encode,
@@ -35,7 +38,8 @@ type Holding = (u32, u64, Vec<(u16, u16)>);
 #[derive(Serialize, Deserialize)]
 struct Sighting {
     holding: Holding,
-    stamp: u64,
+    /// Its last log entry, unless it has a lock.
+    stamp: Option<u64>,
     /// Whether `found` has results, and they have held since the entry that the probe names.
     is_valid: bool,
     found: Result<Found, Value>,
@@ -74,13 +78,14 @@ impl Store {
             (stamp, is_unchanged) = self.stamp((schema, &request), since);
             let is_unchanged = is_unchanged || since.is_some() && has_flaw(Flaw::SearchReadOnce);
             is_valid = is_valid && is_unchanged || !request.reads_documents();
-            match is_valid || since.is_none() && request.needs_statistics() {
+            match is_valid || statistics.is_none() && request.needs_statistics() {
                 true => self
                     .find((schema, &request), (&slots, true), statistics.as_ref())
                     .map_err(refusal),
                 false => Ok(Found::default()),
             }
         });
+        let stamp = (!is_locked).then_some(stamp);
         Value::bulk(encode(&Sighting {
             holding: (group, self.families().epoch(), slots),
             stamp,
@@ -124,7 +129,7 @@ impl Probing {
         let probe = |(at, slot): (usize, &u16)| {
             let mut call = RedisCall { slots: vec![(*slot, *slot)], ..call.clone() };
             let probe = Probe {
-                since: last.get(at).map(|it| it.stamp),
+                since: last.get(at).and_then(|it| it.stamp),
                 statistics: self.statistics.clone(),
             };
             Attachment::change(&mut call, |it| it.module.probe = Some(probe));
@@ -144,35 +149,39 @@ impl Probing {
         let holdings = Vec::from_iter(all.iter().map(|it| it.holding.clone()));
         let mut ranges = Vec::from_iter(holdings.iter().flat_map(|it| &it.2));
         ranges.sort_unstable();
-        let end = ranges
-            .into_iter()
-            .try_fold(0, |next, (first, last)| (*first == next).then(|| last.saturating_add(1)));
-        // A shard is moving, or the routes are outdated.
-        if end != Some(HASH_SLOT_COUNT)
-            || holdings.iter().any(|it| it.1 != holdings[0].1)
-            || self.rounds > 1 && holdings != self.holdings
+        let reach = |next: u16, (first, last): &&(u16, u16)| {
+            if *first <= next { next.max(last + 1) } else { next }
+        };
+        let gap = Some(ranges.iter().fold(0, reach)).filter(|it| *it < HASH_SLOT_COUNT);
+        // A shard is moving, or the routes are outdated. The probe of the gap waits until a group serves that.
+        if gap.is_some()
+            || holdings.iter().any(|it| it.2.is_empty())
+            || !ranges.is_sorted_by(|one, next| one.1 < next.0)
+            || !self.holdings.is_empty() && holdings != self.holdings
         {
+            let firsts = holdings.iter().filter_map(|it| Some((it.0, it.2.first()?.0)));
+            self.slots = BTreeMap::from_iter(firsts).into_values().chain(gap).collect();
+            (self.holdings, self.rounds) = (vec![], 1);
+            return Progress::Probe(self.probes(call, &[]));
+        }
+        if holdings.iter().any(|it| it.1 != holdings[0].1) {
             return Progress::Lock;
         }
         let found = all.iter().filter_map(|it| it.found.as_ref().ok());
-        if let Some(failed) = all.iter().find(|it| it.found.is_err()) {
-            // A group without a lock has the latest definitions. An error that only some have may come from a change of those.
-            let is_sure = found.count() == 0 && failed.is_valid;
-            return failed
-                .found
-                .clone()
-                .err()
-                .filter(|_| is_sure)
-                .map_or(Progress::Lock, Progress::Reply);
+        // A group without a lock has the latest definitions, so its error is that of the search.
+        let sure = all.iter().filter(|it| it.stamp.is_some());
+        if let Some(error) = sure.filter_map(|it| it.found.as_ref().err()).next() {
+            return Progress::Reply(error.clone());
         }
-        if all.iter().all(|it| it.is_valid) {
+        let has_failed = found.clone().count() < all.len();
+        if !has_failed && all.iter().all(|it| it.is_valid) {
             let all = all.into_iter().filter_map(|it| it.found.ok()).collect();
             let reply = Request::parse(&call.args)
                 .map_err(refusal)
                 .and_then(|request| finish(&request, all, call));
             return Progress::Reply(reply.unwrap_or_else(|error| error));
         }
-        self.statistics.get_or_insert_with(|| sum(found));
+        self.statistics = self.statistics.take().or_else(|| (!has_failed).then(|| sum(found)));
         (self.holdings, self.rounds) = (holdings, self.rounds + 1);
         if self.rounds > ROUNDS_MAX {
             Progress::Lock

@@ -377,7 +377,7 @@ impl Restore {
                     let (database, key, offset) = (address.database, key.to_vec(), self.decoded);
                     let open =
                         PartialCollection { database, key, version, deadline, collection, offset };
-                    self.open = Some((open, length)).filter(|_| length > 0);
+                    self.open = (length > 0).then_some((open, length));
                     self.open.as_ref().ok_or(DecodeError::Items)?;
                 }
                 Section::Entries { left: left - 1, format }

@@ -140,7 +140,7 @@ impl Prefixes {
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let mut hashes = vec![0];
         let mut hash = 0;
-        for chunk in bytes.chunks_exact(STRIDE) {
+        for chunk in bytes.as_chunks::<STRIDE>().0 {
             hash = extend(hash, chunk);
             hashes.push(hash);
         }

@@ -231,7 +231,7 @@ impl Steps {
             74..81 => self.draw(SUBSCRIPTIONS),
             81 => {
                 let (subscription, count) = (self.draw(SUBSCRIPTIONS), self.draw(&MESSAGES[..4]));
-                let count = Some(count).filter(|_| !Step::speaks_resp2(client));
+                let count = (!Step::speaks_resp2(client)).then_some(count);
                 let commands = [Some(line("MULTI")), Some(subscription), count, Some(line("EXEC"))];
                 return commands.into_iter().flatten().collect();
             }

@@ -61,7 +61,7 @@ impl Scene {
     }
 
     async fn transfer(self, teller: u64) {
-        for id in (teller..).step_by(2).take_while(|_| !self.0.is_over.get()) {
+        for id in (teller..).step_by(TOKENS).take_while(|_| !self.0.is_over.get()) {
             let first = self.0.world.below(ACCOUNTS);
             let accounts = [first, first + 1 + self.0.world.below(ACCOUNTS - 1)]
                 .map(|it| format!("a{}", it % ACCOUNTS));
@@ -112,6 +112,27 @@ impl Scene {
             );
             self.0.bank.borrow_mut().read((invoked, self.now()), &accounts, true);
             self.0.searches.update(|it| it + 1);
+        }
+    }
+
+    /// A sequencer runs these transactions, which locks their keys in another way.
+    async fn shift_balances(self) {
+        while !self.0.is_over.get() {
+            let [from, to] = [0; 2].map(|_| self.0.world.below(ACCOUNTS));
+            self.ask(&format!("MULTI; HINCRBY b{from} n -1; HINCRBY b{to} n 1; EXEC")).await;
+            self.0.world.sleep_ms(self.0.world.below(300)).await;
+        }
+    }
+
+    async fn sum_balances(self) {
+        while !self.0.is_over.get() {
+            if let Some(sum @ Value::Array(_)) =
+                self.ask("FT.AGGREGATE balances * GROUPBY 0 REDUCE SUM 1 @n AS sum").await
+            {
+                let sum = Some(text(&sum)).filter(|it| !["0", "1 sum 0"].contains(&it.as_str()));
+                self.0.faults.borrow_mut().extend(sum);
+                self.0.searches.update(|it| it + 1);
+            }
         }
     }
 
@@ -198,6 +219,7 @@ fn play(seed: u64) -> Vec<String> {
             for token in 0..TOKENS {
                 redis.run(&format!("HSET t{token}:0 kind token")).await;
             }
+            redis.run("FT.CREATE balances PREFIX 1 b SCHEMA n NUMERIC").await;
             redis.run("FT.CREATE tokens PREFIX 1 t SCHEMA kind TAG").await;
             // The groups then answer one search at quite different times.
             world.net.set_delay(Duration::from_millis(1), Duration::from_millis(25));
@@ -212,16 +234,17 @@ fn play(seed: u64) -> Vec<String> {
                 faults,
             }));
             let mut tasks: Vec<Task> = vec![Box::pin(scene.clone().disturb())];
-            for number in 0..2 {
-                let (teller, reader, finder) = (
-                    scene.clone().transfer(number),
-                    scene.clone().read_accounts(),
-                    scene.clone().find_tokens(),
-                );
-                tasks.extend([Box::pin(teller) as Task, Box::pin(reader), Box::pin(finder)]);
+            // With all kinds of clients at once, nearly every search would meet a lock.
+            for number in 0..TOKENS {
+                let [writer, reader] = [scene.clone(), scene.clone()];
+                tasks.extend::<[Task; 2]>(match seed % 3 {
+                    0 => {
+                        [Box::pin(writer.transfer(number as u64)), Box::pin(reader.read_accounts())]
+                    }
+                    1 => [Box::pin(writer.move_token(number)), Box::pin(reader.find_tokens())],
+                    _ => [Box::pin(writer.shift_balances()), Box::pin(reader.sum_balances())],
+                });
             }
-            tasks
-                .extend((0..TOKENS).map(|token| Box::pin(scene.clone().move_token(token)) as Task));
             all(&world, tasks).await;
             assert!(
                 scene.0.searches.get() > 20,
@@ -236,7 +259,7 @@ fn play(seed: u64) -> Vec<String> {
 
 #[test]
 fn searches_are_linearizable_through_kills_partitions_and_moves() {
-    quorate_sim::for_each_seed("search", 8, |seed| assert_eq!(play(seed), [""; 0]));
+    quorate_sim::for_each_seed("search", 12, |seed| assert_eq!(play(seed), [""; 0]));
 }
 
 #[cfg(debug_assertions)]

@@ -96,14 +96,21 @@ pub(super) fn define(target: &mut Target, commands: impl IntoIterator<Item = Vec
     commands.into_iter().try_for_each(|command| run(target, &command).map(drop))
 }
 
+fn names(list: &Value) -> BTreeSet<Bytes> {
+    array(list).iter().map(bytes).collect()
+}
+
+/// The names of the source's indexes, or `None` if it has no search.
+pub(super) fn indexes_of(source: &mut Source) -> Result<Option<BTreeSet<Bytes>>, Stop> {
+    match source.ask(0, &[b"FT._LIST"]) {
+        Err(Stop::Fatal(Fatal::Reply { .. })) => Ok(None),
+        list => Ok(Some(names(&list?))),
+    }
+}
+
 /// Gives the store the indexes of the source, and no others.
 pub(super) fn copy_indexes(source: &mut Source, target: &mut Target) -> Result<(), Stop> {
-    let names = |list: &Value| BTreeSet::from_iter(array(list).iter().map(bytes));
-    let wanted = match source.ask(0, &[b"FT._LIST"]) {
-        // The server has no search.
-        Err(Stop::Fatal(Fatal::Reply { .. })) => return Ok(()),
-        list => names(&list?),
-    };
+    let Some(wanted) = indexes_of(source)? else { return Ok(()) };
     let present = names(&run(target, &["FT._LIST".into()])?);
     for name in wanted.union(&present) {
         let new = wanted.contains(name).then(|| source.ask(0, &[b"FT.INFO", name])).transpose()?;

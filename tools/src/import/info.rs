@@ -24,7 +24,14 @@ impl Info {
 
     /// Parses an array in which names and values alternate.
     pub(super) fn of_pairs(reply: &Value) -> Info {
-        Info(array(reply).chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect())
+        Info(
+            array(reply)
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .map(|pair| (text(&pair[0]), text(&pair[1])))
+                .collect(),
+        )
     }
 
     pub(super) fn get(&self, name: &str) -> &str {

@@ -63,7 +63,13 @@ pub(super) fn import(
     prepare_for_programs(args, &mut scanner.source, scanner.target, scanner.report)?;
     let next =
         if orders.is_some() { " Stop all writers, then type `switch` and Enter." } else { "" };
-    let text = format!("Copied {} keys. Quorate follows Redis.{next}", thousands(keys));
+    let aliases = match super::indexes::indexes_of(&mut scanner.source)? {
+        Some(names) if !names.is_empty() => {
+            " Redis does not list the aliases of its indexes: add any with FT.ALIASADD."
+        }
+        _ => "",
+    };
+    let text = format!("Copied {} keys.{aliases} Quorate follows Redis.{next}", thousands(keys));
     scanner.report.event("ready", &text, json!({ "keys": keys }));
     let Some(orders) = orders else {
         return scanner.switch(Order::Switch).map_err(|stop| Stop::Fatal(stop.into()));

@@ -92,7 +92,8 @@ pub(super) fn forward(call: &mut Call<'_>) -> ParseResult {
     let is_whole = command.is_some_and(|command| command.keys.first == 0);
     // All groups share this data, so any group can answer.
     let is_alike = command.is_some_and(|command| {
-        is_read && (command.group == "scripting" || command.name == "ft._list")
+        is_read
+            && (command.group == "scripting" || ["ft._list", "ft.cursor"].contains(&command.name))
     });
     let mut slots = match (is_whole, is_alike && call.node.is_sharded()) {
         (true, false) => own_slots(call.node, is_read),

@@ -84,7 +84,10 @@ mod tests {
         page += "\n## Not there\n\nThese commands of Redis 8.8 and Valkey 9.1 get an error with the reason. ACL rules may name \
             them.\n\n| commands | reason |\n|---|---|\n";
         for (why, names) in super::super::absent::ABSENT {
-            let shown = |name: &str| name.replace('|', " ").replace('.', ".*").to_uppercase();
+            let shown = |name: &str| {
+                let rest = if name.ends_with('.') { "*" } else { "" };
+                name.replace('|', " ").to_uppercase() + rest
+            };
             let names: Vec<_> = names.split(' ').map(|name| format!("`{}`", shown(name))).collect();
             page += &format!("| {} | {why} |\n", names.join(" "));
         }

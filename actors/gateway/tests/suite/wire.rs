@@ -4,9 +4,13 @@ use crate::common::{Server, request};
 use quorate_kvserver::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 const HELLO_2: &str = "*14\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n8.8.0\n$5\nproto\n:2\n$2\nid\n\
-                       :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*0\n";
+                       :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*2\n\
+                       *8\n$4\nname\n$6\nReJSON\n$3\nver\n:20803\n$4\npath\n$0\n\n$4\nargs\n*0\n\
+                       *8\n$4\nname\n$6\nsearch\n$3\nver\n:21005\n$4\npath\n$0\n\n$4\nargs\n*0\n";
 const HELLO_3: &str = "%7\n$6\nserver\n$5\nredis\n$7\nversion\n$5\n8.8.0\n$5\nproto\n:3\n$2\nid\n\
-                       :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*0\n";
+                       :9\n$4\nmode\n$10\nstandalone\n$4\nrole\n$6\nmaster\n$7\nmodules\n*2\n\
+                       %4\n$4\nname\n$6\nReJSON\n$3\nver\n:20803\n$4\npath\n$0\n\n$4\nargs\n*0\n\
+                       %4\n$4\nname\n$6\nsearch\n$3\nver\n:21005\n$4\npath\n$0\n\n$4\nargs\n*0\n";
 const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range\n";
 const TOO_LONG: &str = "-ERR string exceeds maximum allowed size (proto-max-bulk-len)\n";
 const SLOTS_2: &str = "*1\n*5\n:0\n:16383\n\
@@ -562,7 +566,7 @@ fn command_introspection_reflects_the_command_table() {
         $5\nindex\n$4\nspec\n*2\n$5\nindex\n:1\n$9\nfind_keys\n*4\n$4\ntype\n$5\nrange\n$4\nspec\n\
         *6\n$7\nlastkey\n:0\n$7\nkeystep\n:1\n$5\nlimit\n:0\n*0\n";
     server.transcript(&[
-        ("COMMAND COUNT", ":255\n"),
+        ("COMMAND COUNT", ":294\n"),
         ("COMMAND INFO get none", &format!("*2\n{GET}$-1\n")),
         ("COMMAND FOO", "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\n"),
         ("COMMAND COUNT x", "-ERR wrong number of arguments for 'command|count' command\n"),
@@ -587,10 +591,10 @@ fn command_introspection_reflects_the_command_table() {
              $3\nkey\n$4\ntype\n$3\nkey\n$14\nkey_spec_index\n:0\n",
         ),
     ]);
-    assert!(server.command("COMMAND").starts_with("*255\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND").starts_with("*294\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
     assert_eq!(server.command("COMMAND"), server.command("COMMAND INFO"));
-    assert!(server.command("COMMAND LIST").starts_with("*395\\r\\n$3\\r\\nacl\\r\\n"));
-    assert!(server.command("COMMAND DOCS").starts_with("*510\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND LIST").starts_with("*437\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND DOCS").starts_with("*588\\r\\n$3\\r\\nacl\\r\\n"));
     server.command("HELLO 3");
     let get = server.command("COMMAND INFO get");
     assert!(get.contains("~2\\r\\n+readonly") && get.ends_with(":0\\r\\n~0\\r\\n"), "{get}");

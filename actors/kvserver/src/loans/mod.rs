@@ -353,6 +353,11 @@ impl Loans {
         self.lender.has_writers()
     }
 
+    /// Whether an operation that may change the shared state holds it.
+    pub(crate) fn is_shared_state_lent(&self) -> bool {
+        self.lender.locks().holds_any((SHARED_SLOT, SHARED_SLOT)) && self.has_writers()
+    }
+
     /// Whether the group serves all keys that an operation names, and has lent none of them. The
     /// caller has checked that the group serves the first key.
     pub(crate) fn reaches(&self, op: &Op, table: &Table) -> bool {

@@ -200,7 +200,7 @@ impl Policy<Self> for KvMachine {
     }
 
     fn read(machine: &Self, at: At, command: &Command) -> Answer<Reply> {
-        if matches!(command, Command::Op(Op::Redis(call)) if machine.0.store.awaits_index(call)) {
+        if matches!(command, Command::Op(Op::Redis(call)) if machine.0.awaits_index(call)) {
             return Answer::Blocked(Reply::SCANNING);
         }
         match machine.0.read(at, command) {
@@ -226,8 +226,14 @@ impl Machine {
         Signals::new(
             self.store.due().into_iter().chain(waiters.due()).min(),
             self.table.as_ref().map_or(0, |table| table.changes),
-            self.store.filled() + waiters.changes(),
+            2 * (self.store.filled() + waiters.changes())
+                + u64::from(self.loans.is_shared_state_lent()),
         )
+    }
+
+    /// A probe also waits for a change of the definitions. Else its search would take locks, and then build the new index at once.
+    fn awaits_index(&self, call: &RedisCall) -> bool {
+        self.store.awaits_index(call) || call.is_probe() && self.loans.is_shared_state_lent()
     }
 
     pub(super) fn take_envelopes(&mut self) -> Option<Vec<Envelope>> {

@@ -436,3 +436,65 @@ fn user_searches_only_indexes_whose_keys_it_may_read() {
         assert!(run(line).starts_with("NOPERM"), "{line}: {}", run(line));
     }
 }
+
+#[test]
+fn search_follows_a_moving_shard_and_takes_no_lock() {
+    let mut scene = Scene::new();
+    ["FT.CREATE h SCHEMA g TAG", "HSET a g red"].into_iter().for_each(|line| _ = scene.run(line));
+    let search = call(&[b"FT.SEARCH", b"h", b"*", b"NOCONTENT"], 0);
+    let (mut probing, mut probes) = Probing::new(&search, vec![0]);
+    // The first group loses one shard after the other, to a group that the clerk has not known.
+    let mut borders = (1..=20).rev().map(|step| step * 800).chain(std::iter::repeat(800));
+    let reply = loop {
+        let border = borders.next().unwrap();
+        let sight = |probe: &RedisCall| match probe.slots[0].0 < border {
+            true => scene.store.sight(probe, (1, vec![(0, border - 1)]), false),
+            false => scene.store.sight(probe, (2, vec![(border, 16_383)]), false),
+        };
+        match probing.take(&search, probes.iter().map(sight).collect()) {
+            Progress::Probe(next) => probes = next,
+            Progress::Reply(reply) => break reply,
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(text(&reply), "1 a");
+}
+
+#[test]
+fn query_whose_clauses_match_too_much_is_refused() {
+    let mut scene = Scene::new();
+    scene.run("FT.CREATE h SCHEMA t TEXT");
+    (0..4096).for_each(|at| _ = scene.run(&format!("HSET {at} t common,w{at}")));
+    let mut search = |words: Vec<String>| {
+        scene.run(&format!("FT.SEARCH h {} LIMIT 0 0 DIALECT 2", words.join("|")))
+    };
+    assert_eq!(search((0..4000).map(|at| format!("w{at}")).collect()), "4000");
+    for (word, count) in [("common", 4000), ("~common", 4000), ("w1*", 65)] {
+        assert!(search(vec![word.into(); count]).contains("exceeds maximum"), "{word}");
+    }
+}
+
+#[test]
+fn paths_of_one_command_share_its_work() {
+    let mut scene = Scene::new();
+    scene.run(&format!("JSON.SET a $ [\"{}\"]", "x".repeat(1 << 20)));
+    let mut get = |count| scene.run(&format!("JSON.MGET {}$.x", "a ".repeat(count)));
+    assert_eq!(get(2), "[] []");
+    assert!(get(600).starts_with("ERR"));
+}
+
+#[test]
+fn path_that_takes_too_long_gives_no_wrong_result() {
+    let (mut scene, slow) = (Scene::new(), format!("${}", "..*".repeat(9)));
+    scene.run(&format!("FT.CREATE slow ON JSON SCHEMA {slow} AS f NUMERIC"));
+    scene.run("FT.CREATE quick ON JSON SCHEMA $.n AS n NUMERIC");
+    scene.run(&format!(
+        "JSON.SET a $ {}\"{}\"{}",
+        "[".repeat(99),
+        "x".repeat(1 << 16),
+        "]".repeat(99)
+    ));
+    assert_eq!(scene.run("FT.SEARCH slow -@f:[7,7]"), "0");
+    assert!(scene.run("FT.INFO slow").contains("hash_indexing_failures 1"));
+    assert!(scene.run(&format!("FT.SEARCH quick * RETURN 1 {slow}")).contains("take too long"));
+}

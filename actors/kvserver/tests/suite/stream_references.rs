@@ -110,3 +110,15 @@ fn removals_match_a_model_that_asks_each_group() {
         }
     }
 }
+
+#[test]
+fn small_limit_bounds_the_search_for_acknowledged_entries() {
+    let mut log = Log::new();
+    log.machine.on_feature_level(FeatureLevel::NEWEST);
+    (1..=300).for_each(|id| _ = log.entry(1, &format!("xadd x {id} f v")));
+    for line in ["xgroup create x g 0", "xreadgroup group g c streams x >", "xack x g 50 250"] {
+        log.entry(1, line);
+    }
+    assert_eq!(log.entry(1, "xtrim x acked maxlen ~ 0 limit 10"), Value::Integer(1));
+    assert_eq!(log.entry(1, "xtrim x acked maxlen 0"), Value::Integer(1));
+}

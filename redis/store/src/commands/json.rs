@@ -3,7 +3,9 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
-use quorate_json::{Edits, Error, Layout, Node, Number, Path, Type, compact, merged, put_string};
+use quorate_json::{
+    Edits, Error, Layout, Node, Number, Path, Type, Work, compact, merged, put_string,
+};
 use quorate_protocol::FeatureLevel;
 
 use super::{
@@ -91,13 +93,17 @@ pub(super) fn document(value: Option<View<'_>>) -> Result<Option<Cow<'_, [u8]>>,
     }
 }
 
-pub(super) fn select<'a>(path: &Path, text: &'a [u8]) -> Result<Vec<Node<'a>>, Value> {
-    path.select(Node::of(text)).map_err(refusal)
+pub(super) fn select<'a>(path: &Path, text: &'a [u8], work: &Work) -> Result<Vec<Node<'a>>, Value> {
+    path.select(Node::of(text), work).map_err(refusal)
 }
 
 /// The values that a write changes. A path may name one twice.
-pub(super) fn targets<'a>(path: &Path, text: &'a [u8]) -> Result<Vec<Node<'a>>, Value> {
-    let (mut nodes, mut seen) = (select(path, text)?, std::collections::BTreeSet::new());
+pub(super) fn targets<'a>(
+    path: &Path,
+    text: &'a [u8],
+    work: &Work,
+) -> Result<Vec<Node<'a>>, Value> {
+    let (mut nodes, mut seen) = (select(path, text, work)?, std::collections::BTreeSet::new());
     if nodes.len() > 1 {
         nodes.retain(|node| seen.insert(node.range().start));
     }
@@ -105,8 +111,8 @@ pub(super) fn targets<'a>(path: &Path, text: &'a [u8]) -> Result<Vec<Node<'a>>, 
 }
 
 /// The values that a read returns, unless they are too large together.
-pub(super) fn shown<'a>(path: &Path, text: &'a [u8]) -> Result<Vec<Node<'a>>, Value> {
-    let mut nodes = select(path, text)?;
+pub(super) fn shown<'a>(path: &Path, text: &'a [u8], work: &Work) -> Result<Vec<Node<'a>>, Value> {
+    let mut nodes = select(path, text, work)?;
     nodes.truncate(if path.is_legacy() { 1 } else { usize::MAX });
     check_reply(nodes.iter().map(|it| it.text().len() + 1).sum()).map(|()| nodes)
 }
@@ -149,6 +155,7 @@ fn with_value(
     path: &Path,
     value: Vec<u8>,
     mode: Mode,
+    work: &Work,
 ) -> Result<Option<Vec<u8>>, Value> {
     let old = match (old, mode) {
         (None, Mode::OnlyReplace) => return Ok(None),
@@ -159,7 +166,7 @@ fn with_value(
         (Some(_), Mode::Set | Mode::OnlyReplace) if path.is_root() => return Ok(Some(value)),
         (Some(old), _) => old,
     };
-    let (nodes, mut edits) = (targets(path, old)?, Edits::default());
+    let (nodes, mut edits) = (targets(path, old, work)?, Edits::default());
     for node in &nodes {
         match mode {
             Mode::OnlyAdd => {}
@@ -174,7 +181,8 @@ fn with_value(
         }
         let (parent, head) =
             path.parent().ok_or_else(|| Value::error("ERR array index out of range"))?;
-        let objects = select(&parent, old)?.into_iter().filter(|it| it.kind() == Type::Object);
+        let objects =
+            select(&parent, old, work)?.into_iter().filter(|it| it.kind() == Type::Object);
         objects.for_each(|object| edits.add(object, head, &value));
     }
     (!edits.is_empty()).then(|| edits.apply(old).map_err(refusal)).transpose()
@@ -182,7 +190,13 @@ fn with_value(
 
 fn store(writer: &mut Writer<'_>, args: &[Bytes], mode: Mode) -> Answer {
     let (value, path) = (compact(&args[3]).map_err(refusal)?, path(args, 2)?);
-    let new = with_value(document(writer.view(&args[1]))?.as_deref(), &path, value, mode)?;
+    let new = with_value(
+        document(writer.view(&args[1]))?.as_deref(),
+        &path,
+        value,
+        mode,
+        &Work::default(),
+    )?;
     new.map_or(Ok(Value::Null), |text| writer.put_json(&args[1], &text))
 }
 
@@ -203,7 +217,7 @@ fn merge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn set_many(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (triples, []) = args[1..].as_chunks() else { return Err(errors::wrong_arity("json.mset")) };
     // Nothing is stored before all has succeeded.
-    let mut texts: BTreeMap<&Bytes, Vec<u8>> = BTreeMap::new();
+    let (mut texts, work) = (BTreeMap::<&Bytes, Vec<u8>>::new(), Work::default());
     for triple @ [key, _, value] in triples {
         writer.check_key(key)?;
         let old = texts
@@ -214,10 +228,10 @@ fn set_many(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             &path(triple, 1)?,
             compact(value).map_err(refusal)?,
             Mode::Set,
+            &work,
         )?;
         texts.extend(new.map(|text| (key, text)));
     }
-    writer.name_changes("json.mset", "del");
     texts.iter().try_fold(Value::OK, |_, (key, text)| writer.put_json(key, text))
 }
 
@@ -228,7 +242,7 @@ fn remove(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         return Ok(Value::count(writer.remove(&args[1]).is_some().into()));
     }
     writer.edit_json(&args[1], |text, edits| {
-        let (mut nodes, mut end) = (select(&path, text)?, 0);
+        let (mut nodes, mut end) = (select(&path, text, &Work::default())?, 0);
         nodes.sort_by_key(|it| it.range().start);
         // A value within a removed one does not count.
         nodes.retain(|it| {
@@ -247,7 +261,7 @@ fn clear(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             Type::Object => Some(&b"{}"[..]),
             _ => node.number().filter(|it| it.to_f64() != 0.0).map(|_| &b"0"[..]),
         };
-        let cleared = targets(&path, text)?
+        let cleared = targets(&path, text, &Work::default())?
             .into_iter()
             .filter_map(|node| Some((node, empty(node).filter(|it| *it != node.text())?)));
         Ok(Value::count(cleared.map(|(node, empty)| edits.replace(node, empty)).count() as u64))
@@ -255,12 +269,13 @@ fn clear(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 }
 
 /// The JSON text of what a path selects: an array, or in the older form the first value.
-fn selected(path: &Path, text: &[u8], is_one: bool) -> Result<Option<Vec<u8>>, Value> {
-    let nodes = shown(path, text)?;
+fn selected(path: &Path, text: &[u8], is_one: bool, work: &Work) -> Result<Option<Vec<u8>>, Value> {
+    let nodes = select(path, text, work)?;
     if is_one {
         return Ok(nodes.first().map(|it| it.text().to_vec()));
     }
-    let mut all = Vec::with_capacity(nodes.iter().map(|it| it.text().len() + 1).sum::<usize>() + 2);
+    let bytes = nodes.iter().map(|it| it.text().len() + 1).sum::<usize>() + 2;
+    let mut all = check_reply(bytes).map(|()| Vec::with_capacity(bytes))?;
     all.push(b'[');
     nodes.iter().flat_map(|it| [it.text(), b","]).for_each(|part| all.extend_from_slice(part));
     all.pop_if(|last| *last == b',');
@@ -288,10 +303,12 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         *setting = words.next().ok_or_else(|| errors::wrong_arity("json.get"))?;
     }
     let Some(text) = document(reader.view(&args[1]))? else { return Ok(Value::Null) };
-    let is_one = paths.iter().all(|it| it.1.is_legacy());
+    let (is_one, work) = (paths.iter().all(|it| it.1.is_legacy()), Work::default());
     let json = match &paths[..] {
         [] => text.into_owned(),
-        [(_, path)] => selected(path, &text, is_one)?.ok_or_else(|| absent(path.text(), ""))?,
+        [(_, path)] => {
+            selected(path, &text, is_one, &work)?.ok_or_else(|| absent(path.text(), ""))?
+        }
         _ => {
             let (mut json, mut seen) = (vec![], std::collections::BTreeSet::new());
             for (word, path) in paths.iter().filter(|it| seen.insert(it.0)) {
@@ -299,10 +316,10 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
                 put_string(&mut json, word);
                 json.push(b':');
                 json.extend(
-                    selected(path, &text, is_one)?
+                    selected(path, &text, is_one, &work)?
                         .ok_or_else(|| absent(&String::from_utf8_lossy(word), ""))?,
                 );
-                check_reply(json.len().max(seen_bytes(paths.len(), text.len())))?;
+                check_reply(json.len())?;
             }
             [json, vec![b'}']].concat()
         }
@@ -312,16 +329,11 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         .map(|()| Value::bulk(json.unwrap_or_default()))
 }
 
-/// Each path scans the document, so many paths into a large one count like a large reply.
-fn seen_bytes(paths: usize, document_bytes: usize) -> usize {
-    paths.saturating_mul(document_bytes) / 16
-}
-
 fn get_many(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let (path, mut bytes) = (path(args, args.len() - 1)?, 0);
+    let (path, mut bytes, work) = (path(args, args.len() - 1)?, 0, Work::default());
     let value = |key: &Bytes| {
         let Ok(Some(text)) = document(reader.view(key)) else { return Ok(Value::Null) };
-        let json = selected(&path, &text, path.is_legacy())?;
+        let json = selected(&path, &text, path.is_legacy(), &work)?;
         bytes += Value::HEAD_BYTES + json.as_ref().map_or(0, Vec::len);
         check_reply(bytes).map(|()| json.map_or(Value::Null, Value::bulk))
     };
@@ -334,7 +346,7 @@ fn each(
     text: &[u8],
     reply: impl Fn(Node<'_>) -> Value,
 ) -> Result<Option<Value>, Value> {
-    let mut replies = shown(path, text)?.into_iter().map(reply);
+    let mut replies = shown(path, text, &Work::default())?.into_iter().map(reply);
     Ok(if path.is_legacy() { replies.next() } else { Some(Value::Array(replies.collect())) })
 }
 
@@ -386,7 +398,7 @@ fn resp(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (path, Some(text)) = (path(args, 2)?, document(reader.view(&args[1]))?) else {
         return Ok(Value::Null);
     };
-    let nodes = shown(&path, &text)?;
+    let nodes = shown(&path, &text, &Work::default())?;
     if nodes.iter().any(|it| it.height() > NESTING_MAX) {
         return Err(Value::error(format!(
             "ERR JSON.RESP returns at most {NESTING_MAX} levels: use JSON.GET"

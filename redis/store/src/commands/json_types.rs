@@ -79,7 +79,7 @@ fn edit_each<T>(
     mut edit: impl FnMut(Node<'_>, &mut Edits) -> Result<T, Value>,
 ) -> Result<Vec<Option<T>>, Value> {
     writer.edit_json(key, |text, edits| {
-        let nodes = targets(path, text)?;
+        let nodes = targets(path, text, &Default::default())?;
         // Nested arrays are each scanned, and may each be returned.
         super::json::check_reply(nodes.iter().map(|it| it.text().len() + Value::HEAD_BYTES).sum())?;
         nodes
@@ -249,8 +249,9 @@ fn inspect(
     let Some(text) = document(reader.view(&args[1]))? else {
         return if path.is_legacy() { lack(Lack::Key, &path) } else { Err(Value::error(NO_KEY)) };
     };
-    let (nodes, item) =
-        (shown(&path, &text)?, |node: &Node<'_>| (node.kind() == kind).then(|| reply(*node)));
+    let (nodes, item) = (shown(&path, &text, &Default::default())?, |node: &Node<'_>| {
+        (node.kind() == kind).then(|| reply(*node))
+    });
     match nodes.first() {
         _ if !path.is_legacy() => {
             Ok(Value::Array(nodes.iter().map(|it| item(it).unwrap_or(Value::Null)).collect()))

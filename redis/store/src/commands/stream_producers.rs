@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[StoreCommand] = &[
 /// Redis', so a producer may repeat a message after an import.
 pub fn message_name(parts: &[Bytes]) -> Bytes {
     let (mut sums, mut mixed) = ([0_u64; 2], [0_u64; 2]);
-    for pair in parts.chunks_exact(2) {
+    for pair in parts.as_chunks::<2>().0 {
         let mut hasher = Xxh3Default::new();
         hasher.update(&pair[0]);
         hasher.update(&(pair[0].len() as u64).to_le_bytes());

@@ -1,6 +1,7 @@
 //! Streams: appending and reading entries. `stream_groups` has the consumer groups.
 
 use bytes::Bytes;
+use quorate_protocol::FeatureLevel;
 
 use super::{
     answers::{ReplySize, many},
@@ -145,6 +146,8 @@ struct Options<'a> {
     producer: Option<(&'a Bytes, Option<&'a Bytes>)>,
     /// Maximum number of entries to remove.
     most: Option<usize>,
+    /// Maximum number of entries that ACKED examines.
+    examined_max: Option<usize>,
     if_present: bool,
 }
 
@@ -222,6 +225,15 @@ impl<'a> Options<'a> {
         Ok((options, at))
     }
 
+    /// Redis stops at the first node that has more entries than the `LIMIT`, so a small limit also bounds the search for
+    /// acknowledged entries.
+    fn at_level(mut self, level: FeatureLevel) -> Self {
+        const NODE_ENTRIES: usize = 100;
+        let is_small = self.most.is_some_and(|most| most < NODE_ENTRIES);
+        self.examined_max = (is_small && level >= FeatureLevel::DOCUMENTS).then_some(NODE_ENTRIES);
+        self
+    }
+
     /// Returns the number of entries to trim.
     fn count(&self, stream: &Stream) -> usize {
         let count = match self.trim {
@@ -238,10 +250,12 @@ impl<'a> Options<'a> {
         let (last, mut pending) =
             (stream.read_through(), stream.all_pending(stream.first()).peekable());
         let ids = stream.ids().take_while(move |id| *id <= last && end.is_none_or(|end| *id < end));
-        let free = ids.enumerate().filter_map(move |(place, id)| {
-            while pending.next_if(|it| it.0 < id).is_some() {}
-            pending.peek().is_none_or(|it| it.0 > id).then_some(place)
-        });
+        let free = ids.take(self.examined_max.unwrap_or(usize::MAX)).enumerate().filter_map(
+            move |(place, id)| {
+                while pending.next_if(|it| it.0 < id).is_some() {}
+                pending.peek().is_none_or(|it| it.0 > id).then_some(place)
+            },
+        );
         free.take(self.count(stream))
     }
 
@@ -290,6 +304,7 @@ pub(crate) fn place_of_timed_id(args: &[Bytes]) -> Option<usize> {
 
 fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (options, at) = Options::read(args, true, writer.is_redis_8())?;
+    let options = options.at_level(writer.store.level());
     let parts = args.get(at + 1..).unwrap_or(&[]);
     if parts.is_empty() || !parts.len().is_multiple_of(2) {
         return Err(errors::wrong_arity("xadd"));
@@ -351,6 +366,7 @@ fn xadd(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn xtrim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (options, _) = Options::read(args, false, writer.is_redis_8())?;
+    let options = options.at_level(writer.store.level());
     if !options.finds_any(writer.typed(&args[1])?) {
         return Ok(Value::Integer(0));
     }

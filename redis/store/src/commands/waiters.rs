@@ -65,7 +65,7 @@ pub fn put_back(store: &mut Store, call: &RedisCall, reply: &Value) {
             }
         }
         ("bzpopmin" | "bzpopmax" | "bzmpop", [key, pairs @ ..]) => {
-            for pair in pairs.chunks_exact(2) {
+            for pair in pairs.as_chunks::<2>().0 {
                 run(&[b"zadd", key, b"nx", &pair[1], &pair[0]]);
             }
         }

@@ -134,7 +134,7 @@ impl Store {
             });
             found.map_err(|error| error.to_string())
         };
-        encode(&answer()).into()
+        encode(&answer())
     }
 
     /// Whether the running attempt has borrowed hash slots.
@@ -206,9 +206,13 @@ impl Store {
         let (command, definition) = (command.to_vec(), schema.arguments().to_vec());
         let (statistics, hidden) =
             (statistics.cloned(), changed.into_iter().map(|it| it.1).collect());
-        let answers = access
-            .listing
-            .ask(encode(&Question { command, definition, database, statistics, hidden }).into());
+        let answers = access.listing.ask(encode(&Question {
+            command,
+            definition,
+            database,
+            statistics,
+            hidden,
+        }));
         for answer in
             answers.ok_or_else(|| Value::error("TRYAGAIN the other groups have yet to be asked"))?
         {

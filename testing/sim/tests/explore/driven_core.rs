@@ -60,16 +60,7 @@ impl<C: Explored> DrivenCore<C> {
         step(&mut self.core, &mut out);
         self.core.invariants();
         // Destructure every field, so that no effect of a step is missed.
-        let Out {
-            records,
-            sends,
-            sends_at_once: mut outgoing,
-            timers,
-            alarms,
-            drain,
-            is_syncing: _,
-            ..
-        } = out;
+        let Out { records, sends, sends_at_once: mut outgoing, timers, alarms, drain, .. } = out;
         for (timer, request) in timers {
             match request {
                 TimerRequest::Within { .. } => self.timers.insert(timer),

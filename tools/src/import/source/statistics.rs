@@ -84,12 +84,12 @@ impl Source {
             encode(&[b"DBSIZE"], &mut requests);
         }
         let replies = self.exchange(master, &requests, 2 * databases as usize)?;
-        let count = |(number, replies): (u64, &[Value])| match replies[1] {
+        let count = |(number, replies): (u64, &[Value; 2])| match replies[1] {
             Value::Integer(0) => None,
             Value::Integer(keys @ 1..) => Some(Ok((number, (keys.unsigned_abs(), 0)))),
             _ => Some(Err(Fatal::KeyReply.into())),
         };
-        (0..).zip(replies.chunks_exact(2)).filter_map(count).collect()
+        (0..).zip(replies.as_chunks().0).filter_map(count).collect()
     }
 
     fn database_count(&mut self) -> Result<u64, Stop> {
