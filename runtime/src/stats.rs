@@ -243,10 +243,12 @@ impl Stats {
         now
     }
 
-    pub(crate) fn end_own(&self, own: OwnStep, began_at: u64) {
-        let counts = &self.counts[self.kinds.len() + own as usize];
-        add(&counts.run_ns, self.now_ns().saturating_sub(began_at));
+    /// Returns the step's run time.
+    pub(crate) fn end_own(&self, own: OwnStep, began_at: u64) -> u64 {
+        let run_ns = self.now_ns().saturating_sub(began_at);
+        add(&self.counts[self.kinds.len() + own as usize].run_ns, run_ns);
         self.busy.store(0, Relaxed);
+        run_ns
     }
 
     /// Records that a message is handled. Returns the run time of its handler.

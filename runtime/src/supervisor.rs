@@ -28,7 +28,7 @@ use crate::{
     trace::{Cause, Event},
 };
 
-/// After this much work, an actor lets the other tasks of its thread run. Another thread may refill its mailbox for ever.
+/// After this much work, an actor lets the other tasks of its thread run. Its flushes, or another thread, may refill its mailbox for ever.
 const SLICE: Duration = Duration::from_millis(2);
 
 /// Internal signals from the runtime to an actor.
@@ -118,14 +118,18 @@ impl<A: Actor> Handler<Delivery<A::Message>> for Supervised<A> {
         if !self.ctx.owed_time.is_zero() {
             context.wait(wrap_future(tokio::time::sleep(std::mem::take(&mut self.ctx.owed_time))));
         }
+        self.share_thread(context);
+    }
+}
+
+impl<A: Actor> Supervised<A> {
+    fn share_thread(&mut self, context: &mut actix::Context<Self>) {
         if self.worked >= SLICE {
             self.worked = Duration::ZERO;
             context.wait(wrap_future(yield_now()));
         }
     }
-}
 
-impl<A: Actor> Supervised<A> {
     /// Runs a step that handles none of the actor's own messages.
     fn own_step(&mut self, own: OwnStep, cause: Cause, run: impl FnOnce(&mut A, &mut Context<A>)) {
         let Some(actor) = self.actor.as_mut().filter(|_| !self.is_aborted.get()) else { return };
@@ -137,7 +141,7 @@ impl<A: Actor> Supervised<A> {
             stats.tracer().begin(step, &own.name(), now);
         }
         run(actor, &mut self.ctx);
-        stats.end_own(own, began_at);
+        self.worked += Duration::from_nanos(stats.end_own(own, began_at));
         stats.tracer().end();
         self.ctx.queue_flush();
     }
@@ -153,7 +157,7 @@ impl<A: Actor> Supervised<A> {
 impl<A: Actor> Handler<Signal> for Supervised<A> {
     type Result = ();
 
-    fn handle(&mut self, signal: Signal, _: &mut Self::Context) {
+    fn handle(&mut self, signal: Signal, context: &mut Self::Context) {
         match signal {
             Signal::Flush(cause) => self.flush(cause),
             Signal::Tick => {
@@ -168,6 +172,7 @@ impl<A: Actor> Handler<Signal> for Supervised<A> {
                 self.ctx.set_alarm();
             }
         }
+        self.share_thread(context);
     }
 }
 

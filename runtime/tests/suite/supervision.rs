@@ -2,7 +2,10 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -254,5 +257,45 @@ fn recreated_actor_draws_different_random_numbers() {
         }
         let drawn = drawn.lock().unwrap();
         assert_ne!(drawn[0], drawn[1]);
+    });
+}
+
+/// Asks for one flush after the other, and counts them.
+struct Drudge(Arc<AtomicU32>);
+
+const FLUSHES: u32 = 1000;
+
+impl Actor for Drudge {
+    type Message = Command;
+    type Timer = u64;
+
+    fn receive(&mut self, _: Name, _: Command, ctx: &mut Context<Self>) {
+        ctx.request_flush();
+    }
+
+    fn on_timer(&mut self, _: u64, _: &mut Context<Self>) {}
+
+    fn flush(&mut self, ctx: &mut Context<Self>) {
+        let begun = ctx.uptime();
+        while ctx.node().uptime() < begun + Duration::from_millis(1) {}
+        if self.0.fetch_add(1, Relaxed) < FLUSHES {
+            ctx.request_flush();
+        }
+    }
+}
+
+#[test]
+fn actor_that_keeps_flushing_shares_its_thread() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, async {
+        let node = Node::new(NodeId(1), 0, 7, Limits::default(), |_| {}, None);
+        let (pending, flushes) = (PendingActor::new(&node, name()), Arc::<AtomicU32>::default());
+        pending.mailbox().send(name(), Command::Flush);
+        let counted = flushes.clone();
+        pending.spawn(move |_| Drudge(counted.clone()));
+        while flushes.load(Relaxed) == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert!(flushes.load(Relaxed) < 10, "{flushes:?}");
     });
 }
