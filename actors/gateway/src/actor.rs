@@ -348,8 +348,7 @@ impl Gateway {
     fn on_peer(&mut self, node: NodeId, is_up: bool, ctx: &mut Context<Self>) {
         self.info.on_peer(node, is_up);
         if self.info.topology.has_groups_elsewhere() {
-            // The link may have lost relayed changes.
-            self.invalidate_all(ctx);
+            self.doubt_caches("a link may have lost relayed changes", ctx);
         }
         match is_up {
             true => self.news.greet(node, &self.info.channels),
@@ -534,7 +533,7 @@ impl Actor for Gateway {
             }
             Message::Relaying(feed) => {
                 if self.caches.feeds.on_report(from.node.machine(), feed, self.info.now_us) {
-                    self.invalidate_all(ctx);
+                    self.doubt_caches("the relayed changes have a gap", ctx);
                 }
                 self.confirm_listeners(ctx);
             }
@@ -618,7 +617,7 @@ impl Actor for Gateway {
                 self.look(ctx);
                 self.listen_to_changes(ctx);
                 if self.caches.feeds.expire(self.info.now_us) || self.info.replicas.hang() {
-                    self.invalidate_all(ctx);
+                    self.doubt_caches("a relaying node or a replica is silent", ctx);
                 }
                 self.confirm_listeners(ctx);
             }

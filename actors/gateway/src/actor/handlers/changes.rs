@@ -192,7 +192,15 @@ impl Gateway {
         self.invalidate(invalidations, ctx);
     }
 
-    pub(in crate::actor) fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
+    /// Invalidates all keys although none may have changed. That costs clients their caches, so the log says why.
+    pub(in crate::actor) fn doubt_caches(&mut self, why: &str, ctx: &mut Context<Self>) {
+        if self.caches.clients() > 0 {
+            tracing::info!(why, "clients are told to empty their caches");
+        }
+        self.invalidate_all(ctx);
+    }
+
+    fn invalidate_all(&mut self, ctx: &mut Context<Self>) {
         let invalidations = self.caches.invalidate_all(&self.clients);
         self.invalidate(invalidations, ctx);
     }
