@@ -76,6 +76,11 @@ impl Found {
         &self.statistics
     }
 
+    /// Whether the index has yet to read some hash slots.
+    pub fn is_partial(&self) -> bool {
+        self.local.1 > 0
+    }
+
     /// Adds what only this replica knows: the memory of the index, and how many hash slots it has yet to read.
     pub fn set_local(&mut self, bytes: u64, unread_slots: u64) {
         self.local = (bytes, unread_slots);

@@ -75,10 +75,12 @@ impl Store {
         let (mut stamp, mut is_valid) = (0, !is_locked);
         let found = prepare(self, call).and_then(|(schema, request)| {
             let is_unchanged;
-            (stamp, is_unchanged) = self.stamp((schema, &request), since);
+            (stamp, is_unchanged) =
+                self.stamp((schema, &request), since.filter(|_| request.reads_documents()));
             let is_unchanged = is_unchanged || since.is_some() && has_flaw(Flaw::SearchReadOnce);
-            is_valid = is_valid && is_unchanged || !request.reads_documents();
-            match is_valid || statistics.is_none() && request.needs_statistics() {
+            is_valid &= is_unchanged || !request.reads_documents();
+            let needs_statistics = statistics.is_none() && request.needs_statistics();
+            match is_valid || needs_statistics || !request.reads_documents() {
                 true => self
                     .find((schema, &request), (&slots, true), statistics.as_ref())
                     .map_err(refusal),
@@ -174,7 +176,9 @@ impl Probing {
             return Progress::Reply(error.clone());
         }
         let has_failed = found.clone().count() < all.len();
-        if !has_failed && all.iter().all(|it| it.is_valid) {
+        // Only FT.INFO sees an index that is being built. Its counts are partial then, and a lock would end the build at once.
+        let is_partial = self.rounds == ROUNDS_MAX && found.clone().any(Found::is_partial);
+        if !has_failed && (is_partial || all.iter().all(|it| it.is_valid)) {
             let all = all.into_iter().filter_map(|it| it.found.ok()).collect();
             let reply = Request::parse(&call.args)
                 .map_err(refusal)

@@ -498,3 +498,15 @@ fn path_that_takes_too_long_gives_no_wrong_result() {
     assert!(scene.run("FT.INFO slow").contains("hash_indexing_failures 1"));
     assert!(scene.run(&format!("FT.SEARCH quick * RETURN 1 {slow}")).contains("take too long"));
 }
+
+#[test]
+fn count_of_documents_waits_for_a_transaction_that_other_groups_may_have_applied() {
+    let mut scene = Scene::new();
+    scene.run("FT.CREATE h SCHEMA g TAG");
+    let info = call(&[b"FT.INFO", b"h"], 0);
+    let (mut probing, probes) = Probing::new(&info, vec![0]);
+    let sight =
+        |probe, is_locked| vec![scene.store.sight(probe, (1, vec![(0, 16_383)]), is_locked)];
+    let Progress::Probe(next) = probing.take(&info, sight(&probes[0], true)) else { panic!() };
+    assert!(matches!(probing.take(&info, sight(&next[0], false)), Progress::Reply(_)));
+}
