@@ -154,10 +154,8 @@ impl ColdTier {
         log_bytes: u64,
     ) -> (ColdTier, AbortHandle) {
         let (fetcher, abort) = Fetcher::spawn(node, Name::fetcher(node.id()), disk.clone());
-        // This only sizes the record of evicted blocks, which tells the often used ones.
-        let blocks = (budget_bytes / 4096).clamp(16, 1 << 20) as usize;
         let (hasher, lifecycle) = (BuildHasherDefault::default(), DefaultLifecycle::default());
-        let cache = Blocks::with(blocks, budget_bytes.max(1), Weight, hasher, lifecycle).into();
+        let cache = Blocks::with(budget_bytes.max(1), Weight, hasher, lifecycle).into();
         // The budget is half of the memory.
         ledger(node).fit_logs(budget_bytes.saturating_mul(2));
         let (node, replicas) = (node.clone(), Mutex::default());
