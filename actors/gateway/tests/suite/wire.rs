@@ -593,7 +593,7 @@ fn command_introspection_reflects_the_command_table() {
     ]);
     assert!(server.command("COMMAND").starts_with("*294\\r\\n*10\\r\\n$3\\r\\nacl\\r\\n"));
     assert_eq!(server.command("COMMAND"), server.command("COMMAND INFO"));
-    assert!(server.command("COMMAND LIST").starts_with("*437\\r\\n$3\\r\\nacl\\r\\n"));
+    assert!(server.command("COMMAND LIST").starts_with("*438\\r\\n$3\\r\\nacl\\r\\n"));
     assert!(server.command("COMMAND DOCS").starts_with("*588\\r\\n$3\\r\\nacl\\r\\n"));
     server.command("HELLO 3");
     let get = server.command("COMMAND INFO get");
