@@ -567,6 +567,7 @@ fn command_introspection_reflects_the_command_table() {
         *6\n$7\nlastkey\n:0\n$7\nkeystep\n:1\n$5\nlimit\n:0\n*0\n";
     server.transcript(&[
         ("COMMAND COUNT", ":294\n"),
+        ("MODULE LIST", HELLO_2.split_once("modules\n").unwrap().1),
         ("COMMAND INFO get none", &format!("*2\n{GET}$-1\n")),
         ("COMMAND FOO", "-ERR unknown subcommand 'FOO'. Try COMMAND HELP.\n"),
         ("COMMAND COUNT x", "-ERR wrong number of arguments for 'command|count' command\n"),

@@ -340,6 +340,7 @@ const ELSEWHERE: [(&str, &[&str]); 4] = [
             "command",
             "info",
             "latency",
+            "module",
             "monitor",
             "psubscribe",
             "publish",
