@@ -11,8 +11,10 @@ use quorate_protocol::NodeId;
 pub(crate) const LOW: u64 = 1 << 20;
 /// The announcement that ends a limit.
 const UNLIMITED: u64 = u64::MAX;
-/// A sender can save up the credit of this time, too.
-const REPEATED_AFTER: Duration = Duration::from_millis(100);
+/// A change is announced after this time. A sender can save up the credit of as long.
+const REVISED_AFTER: Duration = Duration::from_millis(100);
+/// Announcements lengthen the very log whose length lowers the credit, so one without a change is rare.
+const REPEATED_AFTER: Duration = Duration::from_secs(1);
 /// A credit has to outlast an election.
 const LAPSES_AFTER: Duration = Duration::from_secs(5);
 /// The progress of a replica that catches up is judged over this time, which spans several of its checkpoints.
@@ -22,8 +24,8 @@ const PERIOD: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Credit {
     pub(crate) own: Option<u64>,
-    /// When the own credit was last announced, unless its end was too.
-    announced_at: Option<Duration>,
+    /// The own credit that was last announced and when, unless its end was too.
+    announced: Option<(u64, Duration)>,
     /// The credit of each node, and when it lapses.
     learned: BTreeMap<NodeId, (u64, Duration)>,
     /// The bytes that this sender may propose, and the time of that count. A large command leaves a debt.
@@ -33,17 +35,19 @@ pub(crate) struct Credit {
 impl Credit {
     /// Returns the announcement that is due.
     pub(crate) fn news(&self, now: Duration) -> Option<u64> {
-        match self.own {
-            Some(_) if self.announced_at.is_some_and(|at| now < at + REPEATED_AFTER) => None,
-            Some(own) => Some(own),
-            None => self.announced_at.map(|_| UNLIMITED),
+        match (self.own, self.announced) {
+            (Some(own), Some((former, at))) => {
+                let pause = if own == former { REPEATED_AFTER } else { REVISED_AFTER };
+                (now >= at + pause).then_some(own)
+            }
+            (own, announced) => own.or(announced.map(|_| UNLIMITED)),
         }
     }
 
     /// Notes an own batch with requests of this size, and whether it has the announcement.
     pub(crate) fn on_proposed(&mut self, bytes: usize, has_news: bool, now: Duration) {
         if has_news {
-            self.announced_at = self.own.map(|_| now);
+            self.announced = self.own.map(|own| (own, now));
         }
         self.balance.0 -= bytes as f64;
     }
@@ -60,8 +64,7 @@ impl Credit {
             self.balance = (0.0, now);
             return Ok(usize::MAX);
         }
-        let (rate, step, (bytes, since)) =
-            (rate as f64, REPEATED_AFTER.as_secs_f64(), self.balance);
+        let (rate, step, (bytes, since)) = (rate as f64, REVISED_AFTER.as_secs_f64(), self.balance);
         let bytes = (bytes + rate * (now - since).as_secs_f64()).min(rate * step);
         self.balance = (bytes, now);
         match bytes >= 1.0 {
@@ -139,7 +142,9 @@ mod tests {
         credit.own = Some(1000);
         assert_eq!(credit.news(ms(0)), Some(1000));
         credit.on_proposed(0, true, ms(0));
-        assert_eq!((credit.news(ms(99)), credit.news(ms(100))), (None, Some(1000)));
+        assert_eq!((credit.news(ms(999)), credit.news(ms(1000))), (None, Some(1000)));
+        credit.own = Some(900);
+        assert_eq!((credit.news(ms(99)), credit.news(ms(100))), (None, Some(900)));
         credit.own = None;
         assert_eq!(credit.news(ms(1)), Some(UNLIMITED));
         credit.on_proposed(0, true, ms(1));
