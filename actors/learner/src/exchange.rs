@@ -107,11 +107,17 @@ impl Learner {
     ) {
         let before = self.reach();
         let had_begun = self.members.membership.is_some();
+        let base = position.as_ref().map(|position| Slot(position.index.0 + 1));
         if let Some(position) = position {
             self.on_before(position, out);
         }
         self.record(&entries, out);
         self.decide(entries, out);
+        // A node that restarted from a checkpoint may have the earlier values, but not their configurations. A newcomer needs both.
+        let is_useless = |base: &Slot| {
+            self.members.membership.is_none() && self.next.is_some_and(|next| next < *base)
+        };
+        let forgotten = forgotten.max(base.filter(is_useless).unwrap_or_default());
         if self.mode == Mode::Log && forgotten > self.reach() {
             // All slots below `forgotten` are chosen and covered by that node's checkpoint.
             self.fetches.on_forgotten(node);
