@@ -113,6 +113,15 @@ fn least<T>(
     kept
 }
 
+/// All ids, taken from several stretches in turn. Memory delivers several streams of vectors faster than one.
+fn interleaved(ids: &RoaringBitmap) -> impl Iterator<Item = u32> {
+    const STREAMS: usize = 4;
+    let length = (ids.len() as usize).div_ceil(STREAMS);
+    let mut streams: [_; STREAMS] =
+        std::array::from_fn(|at| ids.iter().skip(at * length).take(length));
+    (0..length * STREAMS).filter_map(move |turn| streams[turn % STREAMS].next())
+}
+
 /// Where a value of the results comes from.
 enum Source {
     Key,
@@ -301,7 +310,7 @@ impl Finder<'_> {
         let candidates: Box<dyn Iterator<Item = (u32, f64)>> = match &request.nearest {
             Some((wanted, probe)) => {
                 let measure = self.planner.measure(probe, f64::INFINITY)?;
-                let measured = matches.iter().filter_map(|id| Some((id, measure(id)?)));
+                let measured = interleaved(matches).filter_map(|id| Some((id, measure(id)?)));
                 let nearest = least(measured, *wanted, |one, other| {
                     one.1.total_cmp(&other.1).then_with(|| by_key(one.0, other.0))
                 });
