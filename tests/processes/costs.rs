@@ -34,9 +34,9 @@ impl Wire {
 
 fn one_group() -> Cluster {
     let cluster = Cluster::new(1).fixed("one group").ready();
-    wait_until("the level", || {
-        redis::cmd("CONFIG").arg(&["SET", "databases", "16"]).exec(&mut cluster.connect(0)).ok()
-    });
+    // The gateway learns the feature level a moment after the store. Only then does it accept this class, which sends nothing.
+    let class = redis::cmd("CONFIG").arg(&["SET", "notify-keyspace-events", "a"]).take();
+    wait_until("the gateway knows the level", || class.exec(&mut cluster.connect(0)).ok());
     cluster
 }
 
