@@ -113,11 +113,12 @@ impl Learner {
         }
         self.record(&entries, out);
         self.decide(entries, out);
-        // A node that restarted from a checkpoint may have the earlier values, but not their configurations. A newcomer needs both.
-        let is_useless = |base: &Slot| {
+        // A node that restarted from a checkpoint may have the earlier values, but not their configurations. A newcomer needs
+        // both, so it treats those slots as forgotten, and fetches the checkpoint.
+        let is_unreachable = |base: &Slot| {
             self.members.membership.is_none() && self.next.is_some_and(|next| next < *base)
         };
-        let forgotten = forgotten.max(base.filter(is_useless).unwrap_or_default());
+        let forgotten = forgotten.max(base.filter(is_unreachable).unwrap_or_default());
         if self.mode == Mode::Log && forgotten > self.reach() {
             // All slots below `forgotten` are chosen and covered by that node's checkpoint.
             self.fetches.on_forgotten(node);
