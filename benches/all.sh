@@ -22,6 +22,7 @@ done
 binary=${QUORATE:-target/release/quorate}
 results=${RESULTS:-target/bench/results}
 packages=$(realpath -m "${PACKAGES:-target/bench/packages}")
+IFS=: read -ra modules <<<"${QUORATE_MODULES:-}"
 failed=()
 
 install_packages() {
@@ -43,11 +44,13 @@ run() {
 
 measure() {
     case $1 in
-    costs) run costs python3 benches/costs.py "$binary" redis-server ;;
+    costs)
+        run costs python3 benches/costs.py "$binary" redis-server
+        ((${#modules[@]} == 0)) || run costs-modules python3 benches/costs.py "$binary" redis-server --modules "${modules[@]}"
+        ;;
     memory | history | bitmap) run "$1" python3 benches/large.py "$1" "$binary" ;;
     waiters) run waiters python3 benches/waiters.py "$binary" --rounds 2 ;;
     search)
-        IFS=: read -ra modules <<<"${QUORATE_MODULES:-}"
         run search python3 benches/search.py "$binary" --kvrocks "${KVROCKS:-kvrocks}" ${modules[0]:+--modules "${modules[@]}"}
         ;;
     throughput) run throughput env CLIENTS='1 16 64 64x16' ROUNDS=3 SECONDS_EACH=1 WARMUP=0.2 benches/compare.sh ;;

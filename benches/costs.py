@@ -3,12 +3,14 @@
 
 Each case of `costs.txt` runs on keys of 10 elements, on keys of 10,000, and on the small keys beside 400,000 others.
 Those are in database 0, and the cases in database 1. The cost is the CPU of the whole process. Redis has `appendfsync always`.
+With `--modules` it runs the cases of `costs-modules.txt` instead, in database 0.
 """
 
 import argparse
 import contextlib
 import hashlib
 import itertools
+import json
 import re
 import shlex
 import socket
@@ -77,7 +79,7 @@ class Server:
         self.is_redis, self.folder = Path(binary).name == "redis-server", folder
         if self.is_redis:
             self.address = free_address()
-            options = ["--bind", "127.0.0.1", "--port", self.address.split(":")[1], "--dir", folder, "--save", "", "--appendonly", "yes"]
+            options = [*options, "--bind", "127.0.0.1", "--port", self.address.split(":")[1], "--dir", folder, "--save", "", "--appendonly", "yes"]
             options += ["--appendfsync", "always", "--auto-aof-rewrite-percentage", "0"]
             process = stack.enter_context(subprocess.Popen([binary, *options], stdout=subprocess.DEVNULL))
             stack.callback(process.kill)
@@ -119,15 +121,15 @@ class Server:
         """Returns the replies to some commands."""
         return self.send(b"".join(map(self.encoded, commands)))
 
-    def cpu_us(self) -> float:
+    def cpu_us(self, pause: float = 0.001) -> float:
         """The CPU time of all its threads."""
         # The system adds a thread's time when that thread stops running.
-        time.sleep(0.001)
+        time.sleep(pause)
         return time.clock_gettime(~self.pid << 3 | 2) * 1e6
 
-    def settle(self) -> None:
+    def settle(self, pause: float = 0.001) -> None:
         """Waits for the work that earlier commands have left to the background, such as freeing a flushed store."""
-        while self.cpu_us() + 300 < self.cpu_us():
+        while self.cpu_us() + 3e5 * pause < self.cpu_us(pause):
             time.sleep(0.02)
 
     def log_bytes(self) -> int:
@@ -160,21 +162,27 @@ class Server:
         self.ask(f"DEL {' '.join(keys)}")
         self.make([line for line in makers if key_of(line) in keys], size)
 
-    def prepare(self, makers: list[str], size: int, others: int) -> None:
+    def prepare(self, makers: list[str], size: int, others: int, database: int) -> None:
         """Gives the store its shape."""
         functions = "".join(f"redis.register_function{{function_name='f{number}', callback=get, flags={{'no-writes'}}}}\n" for number in range(size // 10 + 1))
         script = f"--{'-' * 10 * size}\nreturn redis.call('get', KEYS[1])"
         values = {"size": size, "half": size // 2, "text": "0123456789" * 10 * size, "script": script}
         values["digest"] = hashlib.sha1(script.encode()).hexdigest()
         values["library"] = f"#!lua name=costs\nlocal function get(keys) return redis.call('get', keys[1]) end\n{functions}"
+        numbers = list(range(1, size + 1))
+        members = {f"m{number}": {"n": number, "name": f"name{number}"} for number in numbers}
+        document = {"text": values["text"], "list": numbers, "members": members, "number": 5, "flag": True}
+        values |= {"numbers": json.dumps(numbers), "document": json.dumps(document), "patch": '{"extra":1}', "word": '"ab"'}
         self.values = {name: str(value).encode() for name, value in values.items()}
         self.ask("SELECT 0", "FLUSHALL")
         for first in range(0, others, 10_000):
             self.send(encode(b"MSET", *(word for key in range(first, first + 10_000) for word in (b"key:%d" % key, b"value"))))
-        self.ask("SELECT 1")
+        self.ask(f"SELECT {database}")
         self.make(makers, size)
         for name, command in [("dump", "DUMP hash"), ("libraries", "FUNCTION DUMP")]:
-            self.values[name] = self.ask(command).split(b"\r\n", 1)[1][:-2]
+            self.values[name] = self.ask(command).partition(b"\r\n")[2][:-2]
+        # A thread that builds an index never stops, so only a longer pause shows its time.
+        self.settle(0.02)
 
     def subscribe(self, prefix: str, size: int) -> None:
         """Subscribes to many channels and patterns, or unsubscribes."""
@@ -233,13 +241,20 @@ def main() -> None:
     parser.add_argument("--shapes", default=",".join(SHAPES))
     parser.add_argument("--shown", type=int, default=40)
     parser.add_argument("--seconds", type=float, default=0.01, help="the CPU time of one run")
+    parser.add_argument("--modules", nargs="+", default=[], help="the paths of rejson.so and redisearch.so")
+    parser.add_argument("--between-writes", action="store_true", help="put a SET between the repetitions of each case")
     args = parser.parse_args()
-    lines = [line for line in Path(__file__).with_suffix(".txt").read_text().splitlines() if line and line[0] != "#"]
+    files = [(Path(__file__).parent / name).read_text().splitlines() for name in ("costs.txt", "costs-modules.txt")]
+    lists = [[line for line in file if line and line[0] != "#"] for file in files]
+    lines = lists[bool(args.modules)]
     makers = [line for line in lines if line[0] in "+="]
     cases = [Case(line) for line in lines if line[0] not in "+=-" and re.search(args.only, line)]
+    if args.between_writes:
+        cases = [Case(" ~ ".join(f"{part} ; SET written v" for part in case.line.split(" ~ "))) for case in cases]
     with contextlib.ExitStack() as stack:
-        servers = [Server(stack, args.quorate), Server(stack, args.redis)]
-        check_complete(servers[0], lines)
+        modules = [word for path in args.modules for word in ("--loadmodule", path)]
+        servers = [Server(stack, args.quorate), Server(stack, args.redis, options=modules)]
+        check_complete(servers[0], [*lists[0], *lists[1]])
         # A checkpoint may last for both runs of a case, so all are measured again later. Redis rewrites no file here either.
         chosen = cases
         for number, shape in itertools.product(range(PASSES), args.shapes.split(",")):
@@ -251,7 +266,7 @@ def main() -> None:
                 costs = []
                 for server in servers:
                     if not is_whole:
-                        server.prepare(makers, size, others)
+                        server.prepare(makers, size, others, 0 if args.modules else 1)
                     listens = re.match(r"\w*(SUB|PUB)", case.line)
                     if listens:
                         server.subscribe("", size)

@@ -268,15 +268,28 @@ fn xinfo_refuses_a_long_pending_list_before_it_has_read_all() {
     assert!(bytes < 90_000_000, "{bytes} bytes");
 }
 
-/// Runs the cases of `benches/costs.txt` that the store executes, on keys of this many elements.
+/// Runs the cases of `benches/costs.py` that the store executes, on keys of this many elements.
 /// Returns the most bytes that each had allocated, and the size of its commands and replies.
 fn allocations(size: usize) -> Vec<(&'static str, usize, usize)> {
+    let numbers = Vec::from_iter(1..=size);
+    let member =
+        |n: &usize| (format!("m{n}"), serde_json::json!({"n": n, "name": format!("name{n}")}));
+    let members = serde_json::Value::from_iter(numbers.iter().map(member));
+    let document = serde_json::json!({"text": "0123456789".repeat(10 * size), "list": numbers, "members": members, "number": 5, "flag": true});
+    let json = [
+        ("{document}", document.to_string()),
+        ("{numbers}", document["list"].to_string()),
+        ("{patch}", r#"{"extra":1}"#.to_owned()),
+        ("{word}", r#""ab""#.to_owned()),
+    ];
+    let filled =
+        |word: &str| json.iter().find(|it| it.0 == word).map_or(word, |it| &it.1).to_owned();
     let words = |line: &str| -> Vec<Bytes> {
         let line =
             line.replace("{size}", &size.to_string()).replace("{half}", &(size / 2).to_string());
         let line = line.replace("{text}", &"0123456789".repeat(10 * size));
         let split = |(at, part): (usize, &str)| match at % 2 {
-            0 => part.split_whitespace().map(|word| Bytes::from(word.to_owned())).collect(),
+            0 => part.split_whitespace().map(|word| Bytes::from(filled(word))).collect(),
             _ => vec![Bytes::from(part.to_owned())],
         };
         line.split('"').enumerate().flat_map(split).collect()
@@ -289,7 +302,9 @@ fn allocations(size: usize) -> Vec<(&'static str, usize, usize)> {
         !["{dump}", "{script}", "{librar"].iter().any(|it| line.contains(it))
             && line.split(" ; ").map(words).all(is_stored)
     };
-    let lines = include_str!("../benches/costs.txt").lines();
+    let lines =
+        concat!(include_str!("../benches/costs.txt"), include_str!("../benches/costs-modules.txt"))
+            .lines();
     let mut made = Machine::whole();
     made.on_feature_level(FeatureLevel::NEWEST);
     for maker in lines.clone().filter(|line| line.starts_with(['+', '='])) {
@@ -328,12 +343,13 @@ fn command_allocates_no_more_on_a_larger_key_unless_redis_visits_all_of_it() {
         ZINTERSTORE ZRANGESTORE ZREMRANGEBYSCORE ZUNIONSTORE GEOSEARCH GEOSEARCHSTORE";
     let _alone = alone();
     let (small, large) = (allocations(300), allocations(sized(6000, 30_000) as usize));
-    assert!(small.len() > 180, "only {} cases", small.len());
+    assert!(small.len() > 220, "only {} cases", small.len());
     let is_dear = |((case, small, _), (_, large, traffic)): &(
         &(&str, usize, usize),
         &(&str, usize, usize),
     )| {
         !visits_all.split(' ').any(|name| case.split(' ').next() == Some(name))
+            && !["$..", "[?("].iter().any(|step| case.contains(step))
             && *large > 3 * small + 8 * traffic + 8192
     };
     let dear = Vec::from_iter(small.iter().zip(&large).filter(is_dear));

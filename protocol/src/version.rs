@@ -27,7 +27,8 @@ use serde::{Deserialize, Serialize};
 /// | 19 | b04b2f69 | no message; its nodes support feature level 7 |
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 /// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
-/// | 22 | unreleased | no message; its nodes support feature level 10 |
+/// | 22 | 4f0e5fde | no message; its nodes support feature level 10 |
+/// | 23 | unreleased | no message; its nodes support feature level 11 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -36,7 +37,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(22);
+    pub const NEWEST: Protocol = Protocol(23);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -76,7 +77,8 @@ impl Protocol {
 /// | 7 | b04b2f69 | ropes; databases that are swapped and dropped at once; scripts by digest, and their limits as settings |
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
-/// | 10 | unreleased | JSON documents; indexes and searches |
+/// | 10 | 4f0e5fde | JSON documents; indexes and searches |
+/// | 11 | unreleased | long JSON documents as trees |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -89,7 +91,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(10);
+    pub const NEWEST: FeatureLevel = FeatureLevel(11);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -104,6 +106,8 @@ impl FeatureLevel {
     pub const CONNECTIONS: FeatureLevel = FeatureLevel(9);
     /// The first level with JSON documents and indexes.
     pub const DOCUMENTS: FeatureLevel = FeatureLevel(10);
+    /// The first level at which a long JSON document is a tree, so that a command costs only its path.
+    pub const TREES: FeatureLevel = FeatureLevel(11);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

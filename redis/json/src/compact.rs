@@ -175,8 +175,8 @@ impl Layout<'_> {
         // A reply wraps documents in an object of arrays.
         let is_nested =
             matches!(node.kind(), Type::Array | Type::Object) && node.depth() <= DEPTH_MAX + 2;
-        let (true, [open, _, .., close]) = (is_nested, node.text()) else {
-            out.extend_from_slice(node.text());
+        let (true, [open, _, .., close]) = (is_nested, node.stored()) else {
+            out.extend_from_slice(node.stored());
             return Some(());
         };
         out.push(*open);

@@ -61,7 +61,7 @@ impl Operand {
     fn value<'a>(&'a self, node: Node<'a>, walk: &Walk<'a>) -> Result<Option<Node<'a>>, Error> {
         let values = self.values(node, walk)?;
         let only = values.first().copied().filter(|_| values.len() == 1);
-        walk.spend(only.map_or(0, |it| it.text().len())).map(|()| only)
+        walk.spend(only.map_or(0, Node::bytes)).map(|()| only)
     }
 }
 
@@ -86,7 +86,7 @@ impl Filter {
             Filter::Matches(one, other, compiled) => {
                 let Some((text, pattern)) = both(one, other)? else { return Ok(false) };
                 let compiling = if compiled.is_some() { 0 } else { REGEX_BYTES_MAX };
-                walk.spend(compiling + 8 * text.text().len().saturating_mul(pattern.text().len()))?;
+                walk.spend(compiling + 8 * text.bytes().saturating_mul(pattern.bytes()))?;
                 let own = compiled.is_none().then(|| regex(pattern)).flatten();
                 let pair = compiled.as_ref().or(own.as_ref()).zip(text.string());
                 pair.is_some_and(|(regex, text)| regex.is_match(&String::from_utf8_lossy(&text)))

@@ -1,8 +1,8 @@
 //! JSON documents, and the paths of Redis into them. This crate has no actor and does no IO. Only Quorate's own crates use it,
 //! so it may change in any version.
 //!
-//! A document is its *compact* text: no spaces, each name once, and one spelling for each string and number. A [`Path`] selects
-//! [`Node`]s, which are ranges of that text, and [`Edits`] replace such ranges. No tree is built.
+//! A short document is its *compact* text: no spaces, each name once, and one spelling for each string and number. A long one is a
+//! tree of short texts, kept in [`Items`]. A [`Path`] selects [`Node`]s in either, and [`Edits`] change them.
 //!
 //! ```
 //! use quorate_json::{Edits, Node, Path, compact};
@@ -20,11 +20,16 @@ mod edits;
 mod filter;
 mod node;
 mod path;
+mod text;
+mod tree;
+mod writer;
 
 pub use compact::{Layout, compact, put_float, put_string};
-pub use edits::{Edits, merged};
-pub use node::{Node, Number, Type};
+pub use edits::Edits;
+pub use node::{Elements, Node, Number, Type, keep_outermost};
 pub use path::{Path, Work};
+pub use tree::{Document, Items, begins_tree};
+pub use writer::store;
 
 /// The deepest nesting of arrays and objects in a document, and of parentheses in a path.
 pub const DEPTH_MAX: usize = 127;

@@ -8,6 +8,8 @@ use crate::{DEPTH_MAX, Error, Node, PATH_BYTES_MAX, Type, filter::Filter, put_st
 const STEPS_MAX: usize = 64 << 20;
 /// Taking a value out of its array or object costs as much as passing this many bytes.
 const CHILD_BYTES: usize = 32;
+/// So does finding a value in a branch.
+const LOOKUP_BYTES: usize = 512;
 /// The most values that a path, or a part of it, may select.
 const MATCHES_MAX: usize = 8 << 20;
 
@@ -63,32 +65,41 @@ impl<'a> Walk<'a> {
     }
 
     fn step(&self, step: &Step, node: Node<'a>, found: &mut Vec<Node<'a>>) -> Result<(), Error> {
-        self.spend(node.text().len())?;
+        let is_branch = node.branch().is_some();
+        let bytes = if is_branch { LOOKUP_BYTES } else { node.bytes() };
+        self.spend(bytes)?;
+        if is_branch
+            && matches!(step, Step::All | Step::Descent | Step::Filter(_))
+            && node.kind() != Type::String
+        {
+            self.spend(CHILD_BYTES * node.length())?;
+        }
         let before = found.len();
         let elements = |most: usize| {
-            let most = if node.kind() == Type::Array { most } else { 0 };
-            let elements = Vec::from_iter(node.children().take(most));
-            self.spend(CHILD_BYTES * elements.len()).map(|()| elements)
+            let elements = node.first_elements(most);
+            self.spend(if is_branch { 0 } else { CHILD_BYTES * elements.count() })
+                .map(|()| elements)
         };
         match step {
             Step::Names(heads) => {
-                self.spend((heads.len() - 1) * node.text().len())?;
+                self.spend((heads.len() - 1) * bytes)?;
                 found.extend(heads.iter().filter_map(|head| node.member(head)));
             }
             Step::Indexes(indexes) => {
                 let count = |at: &i64| usize::try_from(*at).map_or(usize::MAX, |at| at + 1);
                 let elements = elements(indexes.iter().map(count).max().unwrap_or(0))?;
                 let place = |at: &i64| {
-                    usize::try_from(if *at < 0 { at + elements.len() as i64 } else { *at })
+                    usize::try_from(if *at < 0 { at + elements.count() as i64 } else { *at })
                 };
                 found.extend(indexes.iter().filter_map(|at| elements.get(place(at).ok()?)));
             }
             Step::Slice(from, to, stride) => {
                 let elements = elements(usize::MAX)?;
-                let len = elements.len() as i64;
+                let len = elements.count() as i64;
                 let place = |at: i64| (if at < 0 { at + len } else { at }).clamp(0, len) as usize;
                 let range = place(from.unwrap_or(0))..place(to.unwrap_or(len));
-                found.extend(elements.get(range).unwrap_or_default().iter().step_by(*stride));
+                self.spend(if is_branch { CHILD_BYTES * range.len() } else { 0 })?;
+                found.extend(elements.range(range).step_by(*stride));
             }
             Step::All => found.extend(node.children()),
             Step::Descent if node.depth() < DEPTH_MAX => {

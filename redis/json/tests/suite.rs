@@ -1,6 +1,11 @@
-//! Compares the operations on compact texts with the same operations on a tree.
+//! Compares the operations on stored documents with the same operations on the values of `serde_json`.
 
-use quorate_json::{DEPTH_MAX, Edits, Error, Layout, Node, Path, compact, merged};
+use std::{cell::Cell, ops::Range};
+
+use quorate_json::{
+    DEPTH_MAX, Document, Edits, Error, Items, Layout, Node, Path, Type, compact, keep_outermost,
+    store,
+};
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
@@ -14,7 +19,10 @@ fn random(rng: &mut ChaCha8Rng, depth: u32) -> Value {
         1 => json!(rng.random::<bool>()),
         2 => json!(rng.random::<i64>() >> rng.random_range(0..64)),
         3 => json!(f64::from_bits(rng.random())),
-        4 => json!(["", "\\", "}\u{1}", &"[\"".repeat(20)].choose(rng)),
+        4 => json!(
+            ["", "\\", "}\u{1}", &"[\"".repeat(20), &"x\n".repeat(400), &"é]".repeat(1500)]
+                .choose(rng)
+        ),
         5 | 6 => (0..len).map(|_| random(rng, depth - 1)).collect(),
         _ => (0..len).map(|_| (*NAMES.choose(rng).unwrap(), random(rng, depth - 1))).collect(),
     }
@@ -26,6 +34,84 @@ fn tree(text: &[u8]) -> Value {
 
 fn text(value: &Value) -> Vec<u8> {
     compact(&serde_json::to_vec_pretty(value).unwrap()).unwrap()
+}
+
+/// Items in memory, and the bytes that were read or written.
+#[derive(Clone, Default)]
+struct Stored(Vec<Vec<u8>>, Cell<usize>);
+
+impl Items for Stored {
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    fn get(&self, at: usize) -> &[u8] {
+        let item = self.0.get(at).map_or(&[][..], Vec::as_slice);
+        self.1.update(|bytes| bytes + item.len());
+        item
+    }
+
+    fn range(&self, range: Range<usize>) -> Box<dyn Iterator<Item = &[u8]> + '_> {
+        Box::new(range.map(|at| self.get(at)))
+    }
+
+    fn search(&self, key: &[u8]) -> usize {
+        self.0.partition_point(|item| **item < *key)
+    }
+
+    fn splice(&mut self, range: Range<usize>, items: &[&[u8]]) {
+        self.1.update(|bytes| bytes + range.len() + items.concat().len());
+        self.0.splice(range, items.iter().map(|item| item.to_vec()));
+    }
+}
+
+impl Stored {
+    fn of(text: &[u8]) -> Stored {
+        let mut stored = Stored::default();
+        store(text, &mut stored);
+        stored
+    }
+
+    fn text(&self) -> Vec<u8> {
+        Document::of(self).root().text().into_owned()
+    }
+
+    /// Gives `edit` the outermost values that a path selects.
+    fn edited(&self, path: &str, edit: impl Fn(Node<'_>, &mut Edits)) -> Result<Stored, Error> {
+        let (document, mut edits) = (Document::of(self), Edits::default());
+        let mut nodes =
+            Path::parse(path.as_bytes())?.select(document.root(), &Default::default())?;
+        keep_outermost(&mut nodes);
+        nodes.into_iter().for_each(|node| edit(node, &mut edits));
+        self.with(edits)
+    }
+
+    fn with(&self, edits: Edits) -> Result<Stored, Error> {
+        if let Document::Text(text) = Document::of(self) {
+            return Ok(Stored::of(&edits.apply(&text)?));
+        }
+        let mut changed = self.clone();
+        edits.apply_to_tree(&mut changed).map(|()| changed)
+    }
+
+    /// Checks the sizes that it keeps, and that every item is part of the document.
+    fn checked(&self) -> Value {
+        let (document, mut open) = (Document::of(self), vec![]);
+        open.push(document.root());
+        let whole = document.root().text();
+        while let Some(node) = open.pop() {
+            assert_eq!(node.bytes(), node.text().len());
+            let length = node.string().map_or_else(|| node.children().count(), |it| it.len());
+            assert_eq!(node.length(), length);
+            open.extend(node.children());
+        }
+        for at in (0..self.0.len()).filter(|_| self.0.len() < 12) {
+            let mut fewer = self.clone();
+            let is_summary = fewer.0.remove(at).len() == 28;
+            assert!(is_summary || fewer.text() != *whole, "item {at} is garbage");
+        }
+        tree(&whole)
+    }
 }
 
 /// The places that one step selects in a tree, as JSON pointers.
@@ -56,7 +142,7 @@ fn step(root: &Value, from: &str, step: &str) -> Vec<String> {
 
 #[test]
 fn paths_select_and_edit_what_they_do_in_a_tree() {
-    let (mut rng, mut selected) = (ChaCha8Rng::seed_from_u64(1), 0);
+    let (mut rng, mut selected, mut trees) = (ChaCha8Rng::seed_from_u64(1), 0, 0);
     for _ in 0..20_000 {
         let (root, new) = (random(&mut rng, 4), random(&mut rng, 1));
         let all = ["[*]", "[-1]", "[1:]", "[?(@>0)]", "..a", ".b", r#"["q\"]"]"#];
@@ -65,15 +151,17 @@ fn paths_select_and_edit_what_they_do_in_a_tree() {
         let mut places = steps.iter().fold(vec![String::new()], |from, it| {
             from.iter().flat_map(|one| step(&root, one, it)).collect()
         });
-        let (document, path) = (text(&root), format!("${}", steps.concat()));
-        assert_eq!(tree(&document), root);
+        let (stored, path) = (Stored::of(&text(&root)), format!("${}", steps.concat()));
+        assert_eq!(stored.text(), text(&root));
+        let document = Document::of(&stored);
+        trees += usize::from(stored.count() > 1);
         let nodes = Path::parse(path.as_bytes())
             .unwrap()
-            .select(Node::of(&document), &Default::default())
+            .select(document.root(), &Default::default())
             .unwrap();
         let expected = places.iter().map(|it| root.pointer(it).unwrap().clone());
         assert_eq!(
-            Vec::from_iter(nodes.iter().map(|it| tree(it.text()))),
+            Vec::from_iter(nodes.iter().map(|it| tree(&it.text()))),
             Vec::from_iter(expected),
             "{path} in {root}"
         );
@@ -96,10 +184,10 @@ fn paths_select_and_edit_what_they_do_in_a_tree() {
                 object => _ = object.as_object_mut().unwrap().remove(last),
             }
         }
-        assert_eq!(tree(&replacing.apply(&document).unwrap()), replaced, "{path} in {root}");
-        assert_eq!(tree(&removing.apply(&document).unwrap()), removed, "{path} in {root}");
+        assert_eq!(stored.with(replacing).unwrap().checked(), replaced, "{path} in {root}");
+        assert_eq!(stored.with(removing).unwrap().checked(), removed, "{path} in {root}");
     }
-    assert!(selected > 2000, "{selected}");
+    assert!(selected > 2000 && trees > 500, "{selected} values, {trees} trees");
 }
 
 #[test]
@@ -118,11 +206,119 @@ fn merge_follows_the_rules_of_a_merge_patch() {
     let mut rng = ChaCha8Rng::seed_from_u64(2);
     for _ in 0..5000 {
         let (mut target, patch) = (random(&mut rng, 3), random(&mut rng, 3));
-        let found = merged(Some(Node::of(&text(&target))), Node::of(&text(&patch)));
+        let merging =
+            |node: Node<'_>, edits: &mut Edits| edits.merge(node, Node::of(&text(&patch)));
+        let found = Stored::of(&text(&target)).edited("$", merging).unwrap().text();
         merge(&mut target, &patch);
         let mut layout = Layout::default();
         (layout.indent, layout.newline, layout.space) = (b"  ", b"\n", b" ");
         assert_eq!(tree(&layout.apply(found, usize::MAX).unwrap()), target);
+    }
+}
+
+/// One of the edits that the commands make, for a value of any type.
+fn edit(node: Node<'_>, edits: &mut Edits, (choice, at): (u8, usize), new: &[u8]) {
+    let elements = node.elements();
+    let at = at % (elements.count() + 1);
+    match (node.kind(), choice) {
+        (_, 0) if node.depth() > 0 => edits.remove(node),
+        (_, 1) if node.depth() > 0 => edits.replace(node, new),
+        (Type::Array, 2) => edits.remove_range(&elements, at..at + 2),
+        (Type::Array, _) => edits.insert(&elements, at, &[b"[", new, b",7]"].concat()),
+        (Type::String, _) => {
+            edits.extend(node, &text(&json!("\"é".repeat(50 * usize::from(choice)))))
+        }
+        (Type::Object, _) => {
+            let name = format!("{{\"n{}\":", new.len() % 5);
+            edits.merge(node, Node::of(&[name.as_bytes(), new, b"}"].concat()));
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn tree_has_the_same_text_as_a_flat_document_after_any_edits() {
+    let mut trees = 0;
+    for seed in 0..40 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let mut flat = text(&json!({"a": [], "b": {}, "c": ""}));
+        let mut stored = Stored::of(&flat);
+        for step in 0..60 {
+            let path = *["$", "$.*", "$.a", "$.b", "$.*[0]", "$.*.*", "$.a[-1]..a"]
+                .choose(&mut rng)
+                .unwrap();
+            let (choice, new) =
+                ((rng.random_range(0..9), rng.random_range(0..99)), text(&random(&mut rng, 2)));
+            stored = stored.edited(path, |node, edits| edit(node, edits, choice, &new)).unwrap();
+            let (path, mut edits) = (Path::parse(path.as_bytes()).unwrap(), Edits::default());
+            let mut nodes = path.select(Node::of(&flat), &Default::default()).unwrap();
+            keep_outermost(&mut nodes);
+            nodes.into_iter().for_each(|node| edit(node, &mut edits, choice, &new));
+            flat = edits.apply(&flat).unwrap();
+            assert!(stored.text() == flat, "seed {seed}, step {step}");
+        }
+        stored.checked();
+        trees += usize::from(stored.count() > 1);
+        let emptied = stored.edited("$.*", |node, edits| edits.remove(node)).unwrap();
+        assert!(emptied.text() == b"{}" && emptied.count() <= 2, "seed {seed}");
+    }
+    assert!(trees > 30, "{trees}");
+}
+
+#[test]
+fn edit_touches_no_more_bytes_in_a_larger_document() {
+    let touched = |size: usize| {
+        let members = Value::from_iter((0..size).map(|n| (format!("m{n}"), json!({"n": n}))));
+        let list = Vec::from_iter(0..size);
+        let stored = Stored::of(&text(
+            &json!({"in": {"all": members, "list": list, "text": "ab".repeat(8 * size)}}),
+        ));
+        let paths = ["$.in.all", "$.in.all.m77.n", "$.in.list", "$.in.list[-3]", "$.in.text"];
+        let bytes = paths.into_iter().flat_map(|path| [2, 3].map(|choice| (path, choice))).map(
+            |(path, choice)| {
+                stored.1.set(0);
+                stored
+                    .edited(path, |node, edits| edit(node, edits, (choice, 500), b"true"))
+                    .unwrap()
+                    .1
+                    .get()
+            },
+        );
+        bytes.max().unwrap()
+    };
+    let (small, large) = (touched(1024), touched(64 * 1024));
+    assert!(large < small + 200, "{small} bytes, and then {large}");
+}
+
+#[test]
+fn damaged_tree_causes_no_panic() {
+    let mut rng = ChaCha8Rng::seed_from_u64(3);
+    for _ in 0..3000 {
+        let long = json!({"b": "x".repeat(5000), "a": ["y".repeat(3000), 1]});
+        let mut stored = Stored::of(&text(&json!({"a": [long, random(&mut rng, 2)], "b": long})));
+        for _ in 0..rng.random_range(1..4) {
+            let [at, other] = [(); 2].map(|()| rng.random_range(0..stored.count()));
+            let place = rng.random_range(0..=stored.0[at].len().min(30));
+            match rng.random_range(0..4) {
+                0 => stored.0.swap(at, other),
+                1 => stored.0[at].truncate(place),
+                2 => {
+                    stored.0[at].insert(place, *b"\0\x01\x02\xff\"[]{},".choose(&mut rng).unwrap())
+                }
+                _ => stored.0[at]
+                    .iter_mut()
+                    .skip(place)
+                    .take(1)
+                    .for_each(|it| *it = rng.random_range(0..6)),
+            }
+        }
+        for path in ["$", "$.*", "$..a", "$..b", "$.a[0:]"] {
+            let (choice, new) = ((rng.random_range(0..5), 1), text(&random(&mut rng, 1)));
+            stored = stored
+                .edited(path, |node, edits| edit(node, edits, choice, &new))
+                .unwrap_or(stored);
+            assert!(stored.text().len() < 1 << 20 || stored.count() > 1);
+        }
     }
 }
 
@@ -154,4 +350,6 @@ fn limits_are_refused() {
         (compact(format!("[{}0]", "0,".repeat(100_000)).as_bytes()).unwrap(), Edits::default());
     select("$[*]", &many).unwrap().into_iter().for_each(|node| edits.replace(node, &many));
     assert_eq!(edits.apply(&many), Err(Error::TooLarge));
+    let grow = |node: Node<'_>, edits: &mut Edits| edits.replace(node, &many);
+    assert_eq!(Stored::of(&many).edited("$[0:90]", grow).err(), Some(Error::TooLarge));
 }

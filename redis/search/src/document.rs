@@ -15,8 +15,8 @@ use crate::{
 
 /// A stored value, as an index reads it.
 pub trait Document {
-    /// The compact text of a JSON document. It is empty for a hash.
-    fn json(&self) -> &[u8];
+    /// The root of a JSON document. A hash has none.
+    fn json(&self) -> Option<Node<'_>>;
 
     /// A field of a hash.
     fn field(&self, name: &[u8]) -> Option<&[u8]>;
@@ -42,10 +42,10 @@ pub(crate) fn point(text: &[u8]) -> Option<[f64; 2]> {
     (longitude.abs() <= 180.0 && latitude.abs() <= 85.051_128_78).then_some([latitude, longitude])
 }
 
-/// It finds nothing once the work is spent, so callers check that. A path to one place only costs a pass over the document.
+/// It finds nothing once the work is spent, so callers check that. A path to one place costs at most a pass over the document.
 fn select<'a>(place: &Place, document: &'a dyn Document, work: &Work) -> Vec<Node<'a>> {
-    let Some(path) = &place.path else { return vec![] };
-    let select = |work| path.select(Node::of(document.json()), work).ok();
+    let Some((path, root)) = place.path.as_ref().zip(document.json()) else { return vec![] };
+    let select = |work| path.select(root, work).ok();
     let own = Work::default();
     path.is_static().then(|| select(&own)).flatten().or_else(|| select(work)).unwrap_or_default()
 }
@@ -87,9 +87,8 @@ pub(crate) fn values<'a>(
         _ => {}
     }
     let nodes = nodes.into_iter().filter(|it| it.kind() != Type::Null);
-    let tag = |node: Node<'a>| {
-        node.string().or((node.kind() == Type::Boolean).then(|| node.text().into()))
-    };
+    let tag =
+        |node: Node<'a>| node.string().or((node.kind() == Type::Boolean).then(|| node.text()));
     Ok(Some(match &field.kind {
         Kind::Text(_) | Kind::Shape => Values::Texts(all(nodes.map(Node::string))?),
         Kind::Tag(_) => Values::Texts(all(nodes.map(tag))?),
@@ -126,24 +125,24 @@ pub(crate) fn cell(
     }
     Some(match (first.kind(), first.number()) {
         (_, Some(Number::Integer(whole))) if whole.unsigned_abs() >> f64::MANTISSA_DIGITS > 0 => {
-            Cell::of_text(first.text())
+            Cell::of_text(&first.text())
         }
         (_, Some(number)) => Cell::Number(number.to_f64()),
         (Type::Null, _) => Cell::Null,
-        (Type::Boolean, _) => Cell::of_truth(first.text() == b"true"),
-        _ => Cell::of_text(&first.string().unwrap_or(first.text().into())),
+        (Type::Boolean, _) => Cell::of_truth(first.is_true()),
+        _ => Cell::of_text(&first.string().unwrap_or_else(|| first.text())),
     })
 }
 
 /// The whole document as a reply has it.
 pub(crate) fn cells(document: &dyn Document, gives_all: bool) -> Vec<(Bytes, Cell)> {
-    let text = match document.json() {
-        [] => {
+    let text = match document.json().map(Node::text) {
+        None => {
             let pair = |(name, value)| (Bytes::copy_from_slice(name), Cell::of_text(value));
             return document.fields().into_iter().map(pair).collect();
         }
-        text if gives_all => [b"[", text, b"]"].concat(),
-        text => text.to_vec(),
+        Some(text) if gives_all => [b"[", &*text, b"]"].concat(),
+        Some(text) => text.into_owned(),
     };
     vec![(Bytes::from_static(b"$"), Cell::Text(text.into()))]
 }

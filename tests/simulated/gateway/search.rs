@@ -214,7 +214,13 @@ fn play(seed: u64) -> Vec<String> {
             let mut redis = Redis::at(&world, 1);
             redis.run("FT.CREATE accounts ON JSON PREFIX 1 a SCHEMA $.kind AS kind TAG $.log AS log TAG NOINDEX").await;
             for account in 0..ACCOUNTS {
-                redis.run(&format!(r#"JSON.SET a{account} $ {{"kind":"account","log":""}}"#)).await;
+                // Some accounts are trees, and some become trees as their logs grow.
+                let notes = "0,".repeat(400 * account as usize);
+                redis
+                    .run(&format!(
+                        r#"JSON.SET a{account} $ {{"kind":"account","log":"","notes":[{notes}0]}}"#
+                    ))
+                    .await;
             }
             for token in 0..TOKENS {
                 redis.run(&format!("HSET t{token}:0 kind token")).await;

@@ -9,6 +9,7 @@ mod collections;
 mod corrected;
 mod databases;
 mod deltas;
+mod documents;
 mod expiry;
 mod fake_disk;
 mod families;

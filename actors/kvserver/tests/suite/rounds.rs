@@ -485,12 +485,14 @@ fn large_hot_collections_move_once_and_then_only_their_edits() {
     scene.ask(OLD, &format!("zadd #ranks{}", items(|at| format!(" {at} {at}"))));
     (0..2000).for_each(|at| _ = scene.ask(OLD, &format!("xadd #stream * job {at}")));
     scene.ask(OLD, "xgroup create #stream workers 0");
+    scene.ask(OLD, &format!("json.set #document $ [0{}]", items(|at| format!(",{at}"))));
     scene.ask(3, &format!("rpush foreign0{}", items(|at| format!(" item{at}"))));
     let writes = [
         (OLD, "lmove #list #taken left left"),
         (3, "lmove foreign0 #list left right"),
         (OLD, "pexpire #list 60000"),
         (OLD, "hincrby #hash 7 1"),
+        (OLD, "json.arrinsert #document $ 9 {}"),
         (OLD, "bzpopmin #none #ranks 0"),
         (OLD, "xadd #stream * job new"),
         (OLD, "xreadgroup group workers one count 1 streams #stream >"),

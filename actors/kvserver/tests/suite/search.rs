@@ -478,7 +478,7 @@ fn query_whose_clauses_match_too_much_is_refused() {
 fn paths_of_one_command_share_its_work() {
     let mut scene = Scene::new();
     scene.run(&format!("JSON.SET a $ [\"{}\"]", "x".repeat(1 << 20)));
-    let mut get = |count| scene.run(&format!("JSON.MGET {}$.x", "a ".repeat(count)));
+    let mut get = |count| scene.run(&format!("JSON.MGET {}$[?(@==1)]", "a ".repeat(count)));
     assert_eq!(get(2), "[] []");
     assert!(get(600).starts_with("ERR"));
 }

@@ -1,10 +1,11 @@
 //! The `JSON.` commands on whole values: those that store, return and remove them.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_json::{
-    Edits, Error, Layout, Node, Number, Path, Type, Work, compact, merged, put_string,
+    Document, Edits, Error, Layout, Node, Number, Path, Type, Work, compact, keep_outermost,
+    put_string,
 };
 use quorate_protocol::FeatureLevel;
 
@@ -84,57 +85,61 @@ pub(super) fn absent(path: &str, more: &str) -> Value {
     Value::error(format!("ERR Path '{}' does not exist{more}", path.replace(['\r', '\n'], " ")))
 }
 
-/// The text of a key's document.
-pub(super) fn document(value: Option<View<'_>>) -> Result<Option<Cow<'_, [u8]>>, Value> {
+fn stored(value: Option<View<'_>>) -> Result<Option<&Json>, Value> {
     match value {
         None => Ok(None),
-        Some(View::Collection(found)) if let Some(json) = Json::of(found) => Ok(Some(json.text())),
+        Some(View::Collection(found)) if let Some(json) = Json::of(found) => Ok(Some(json)),
         Some(_) => Err(Value::error("Existing key has wrong Redis type")),
     }
 }
 
-pub(super) fn select<'a>(path: &Path, text: &'a [u8], work: &Work) -> Result<Vec<Node<'a>>, Value> {
-    path.select(Node::of(text), work).map_err(refusal)
+/// A key's document.
+pub(super) fn document(value: Option<View<'_>>) -> Result<Option<Document<'_>>, Value> {
+    Ok(stored(value)?.map(Json::open))
+}
+
+pub(super) fn select<'a>(path: &Path, root: Node<'a>, work: &Work) -> Result<Vec<Node<'a>>, Value> {
+    path.select(root, work).map_err(refusal)
 }
 
 /// The values that a write changes. A path may name one twice.
 pub(super) fn targets<'a>(
     path: &Path,
-    text: &'a [u8],
+    root: Node<'a>,
     work: &Work,
 ) -> Result<Vec<Node<'a>>, Value> {
-    let (mut nodes, mut seen) = (select(path, text, work)?, std::collections::BTreeSet::new());
+    let (mut nodes, mut seen) = (select(path, root, work)?, std::collections::BTreeSet::new());
     if nodes.len() > 1 {
-        nodes.retain(|node| seen.insert(node.range().start));
+        nodes.retain(|node| seen.insert(node.place()));
     }
     Ok(nodes)
 }
 
 /// The values that a read returns, unless they are too large together.
-pub(super) fn shown<'a>(path: &Path, text: &'a [u8], work: &Work) -> Result<Vec<Node<'a>>, Value> {
-    let mut nodes = select(path, text, work)?;
+pub(super) fn shown<'a>(path: &Path, root: Node<'a>, work: &Work) -> Result<Vec<Node<'a>>, Value> {
+    let mut nodes = select(path, root, work)?;
     nodes.truncate(if path.is_legacy() { 1 } else { usize::MAX });
-    check_reply(nodes.iter().map(|it| it.text().len() + 1).sum()).map(|()| nodes)
+    check_reply(nodes.iter().map(|it| it.bytes() + 1).sum()).map(|()| nodes)
 }
 
 impl Writer<'_> {
     /// Stores a document. An existing one keeps its deadline.
-    fn put_json(&mut self, key: &[u8], text: &[u8]) -> Answer {
-        self.change(key, |json: &mut Json| json.set_text(text)).map(|()| Value::OK)
+    fn put_json(&mut self, key: &[u8], new: Json) -> Answer {
+        self.change(key, |json: &mut Json| *json = new).map(|()| Value::OK)
     }
 
     /// Runs `edit` on a key's document, and stores its changes.
     pub(super) fn edit_json<T>(
         &mut self,
         key: &[u8],
-        edit: impl FnOnce(&[u8], &mut Edits) -> Result<T, Value>,
+        edit: impl FnOnce(Node<'_>, &mut Edits) -> Result<T, Value>,
     ) -> Result<T, Value> {
-        let (text, mut edits) =
-            (document(self.view(key))?.ok_or_else(|| Value::error(NO_KEY))?, Edits::default());
-        let answer = edit(&text, &mut edits)?;
+        let (json, mut edits) =
+            (stored(self.view(key))?.ok_or_else(|| Value::error(NO_KEY))?, Edits::default());
+        let answer = edit(json.open().root(), &mut edits)?;
         if !edits.is_empty() {
-            let text = edits.apply(&text).map_err(refusal)?;
-            self.put_json(key, &text)?;
+            let new = json.with_edits(edits, self.store.level()).map_err(refusal)?;
+            self.put_json(key, new)?;
         }
         Ok(answer)
     }
@@ -151,28 +156,32 @@ enum Mode {
 
 /// Returns a document with a value at a path, or `None` if the mode or the path forbids that.
 fn with_value(
-    old: Option<&[u8]>,
-    path: &Path,
-    value: Vec<u8>,
+    old: Option<&Json>,
+    (path, value): (&Path, &[u8]),
     mode: Mode,
+    level: FeatureLevel,
     work: &Work,
-) -> Result<Option<Vec<u8>>, Value> {
+) -> Result<Option<Json>, Value> {
     let old = match (old, mode) {
         (None, Mode::OnlyReplace) => return Ok(None),
         (None, _) if !path.is_root() => {
             return Err(Value::error("ERR new objects must be created at the root"));
         }
-        (None, _) => return Ok(Some(value)),
-        (Some(_), Mode::Set | Mode::OnlyReplace) if path.is_root() => return Ok(Some(value)),
+        (None, _) => return Ok(Some(Json::default().with_text(value, level))),
+        (Some(old), Mode::Set | Mode::OnlyReplace) if path.is_root() => {
+            return Ok(Some(old.with_text(value, level)));
+        }
         (Some(old), _) => old,
     };
-    let (nodes, mut edits) = (targets(path, old, work)?, Edits::default());
+    let document = old.open();
+    let (mut nodes, mut edits) = (select(path, document.root(), work)?, Edits::default());
+    keep_outermost(&mut nodes);
     for node in &nodes {
         match mode {
             Mode::OnlyAdd => {}
             Mode::Merge if edits.is_full() => break,
-            Mode::Merge => edits.replace(*node, &merged(Some(*node), Node::of(&value))),
-            _ => edits.replace(*node, &value),
+            Mode::Merge => edits.merge(*node, Node::of(value)),
+            _ => edits.replace(*node, value),
         }
     }
     if nodes.is_empty() && mode != Mode::OnlyReplace {
@@ -181,23 +190,19 @@ fn with_value(
         }
         let (parent, head) =
             path.parent().ok_or_else(|| Value::error("ERR array index out of range"))?;
-        let objects =
-            select(&parent, old, work)?.into_iter().filter(|it| it.kind() == Type::Object);
-        objects.for_each(|object| edits.add(object, head, &value));
+        let objects = select(&parent, document.root(), work)?
+            .into_iter()
+            .filter(|it| it.kind() == Type::Object);
+        objects.for_each(|object| edits.add(object, head, value));
     }
-    (!edits.is_empty()).then(|| edits.apply(old).map_err(refusal)).transpose()
+    (!edits.is_empty()).then(|| old.with_edits(edits, level).map_err(refusal)).transpose()
 }
 
 fn store(writer: &mut Writer<'_>, args: &[Bytes], mode: Mode) -> Answer {
     let (value, path) = (compact(&args[3]).map_err(refusal)?, path(args, 2)?);
-    let new = with_value(
-        document(writer.view(&args[1]))?.as_deref(),
-        &path,
-        value,
-        mode,
-        &Work::default(),
-    )?;
-    new.map_or(Ok(Value::Null), |text| writer.put_json(&args[1], &text))
+    let (old, level) = (stored(writer.view(&args[1]))?, writer.store.level());
+    let new = with_value(old, (&path, &value), mode, level, &Work::default())?;
+    new.map_or(Ok(Value::Null), |json| writer.put_json(&args[1], json))
 }
 
 fn set(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
@@ -217,37 +222,27 @@ fn merge(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn set_many(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (triples, []) = args[1..].as_chunks() else { return Err(errors::wrong_arity("json.mset")) };
     // Nothing is stored before all has succeeded.
-    let (mut texts, work) = (BTreeMap::<&Bytes, Vec<u8>>::new(), Work::default());
+    let (mut changed, work) = (BTreeMap::<&Bytes, Json>::new(), Work::default());
     for triple @ [key, _, value] in triples {
         writer.check_key(key)?;
-        let old = texts
-            .get(key)
-            .map_or_else(|| document(writer.view(key)), |text| Ok(Some(text.into())))?;
-        let new = with_value(
-            old.as_deref(),
-            &path(triple, 1)?,
-            compact(value).map_err(refusal)?,
-            Mode::Set,
-            &work,
-        )?;
-        texts.extend(new.map(|text| (key, text)));
+        let old = changed.get(key).map_or_else(|| stored(writer.view(key)), |it| Ok(Some(it)))?;
+        let (path, value) = (path(triple, 1)?, compact(value).map_err(refusal)?);
+        let new = with_value(old, (&path, &value), Mode::Set, writer.store.level(), &work)?;
+        changed.extend(new.map(|json| (key, json)));
     }
-    texts.iter().try_fold(Value::OK, |_, (key, text)| writer.put_json(key, text))
+    changed.into_iter().try_fold(Value::OK, |_, (key, json)| writer.put_json(key, json))
 }
 
 fn remove(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 2)?;
-    if document(writer.view(&args[1]))?.is_none() || path.is_root() {
+    if stored(writer.view(&args[1]))?.is_none() || path.is_root() {
         writer.name_changes("", "json.del");
         return Ok(Value::count(writer.remove(&args[1]).is_some().into()));
     }
-    writer.edit_json(&args[1], |text, edits| {
-        let (mut nodes, mut end) = (select(&path, text, &Work::default())?, 0);
-        nodes.sort_by_key(|it| it.range().start);
+    writer.edit_json(&args[1], |root, edits| {
+        let mut nodes = select(&path, root, &Work::default())?;
         // A value within a removed one does not count.
-        nodes.retain(|it| {
-            it.range().start >= end && std::mem::replace(&mut end, it.range().end) < end
-        });
+        keep_outermost(&mut nodes);
         nodes.iter().for_each(|node| edits.remove(*node));
         Ok(Value::count(nodes.len() as u64))
     })
@@ -255,29 +250,39 @@ fn remove(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn clear(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 2)?;
-    writer.edit_json(&args[1], |text, edits| {
+    writer.edit_json(&args[1], |root, edits| {
         let empty = |node: Node<'_>| match node.kind() {
+            Type::Array | Type::Object if node.bytes() == 2 => None,
             Type::Array => Some(&b"[]"[..]),
             Type::Object => Some(&b"{}"[..]),
             _ => node.number().filter(|it| it.to_f64() != 0.0).map(|_| &b"0"[..]),
         };
-        let cleared = targets(&path, text, &Work::default())?
+        let cleared = targets(&path, root, &Work::default())?
             .into_iter()
-            .filter_map(|node| Some((node, empty(node).filter(|it| *it != node.text())?)));
+            .filter_map(|node| Some((node, empty(node)?)));
         Ok(Value::count(cleared.map(|(node, empty)| edits.replace(node, empty)).count() as u64))
     })
 }
 
 /// The JSON text of what a path selects: an array, or in the older form the first value.
-fn selected(path: &Path, text: &[u8], is_one: bool, work: &Work) -> Result<Option<Vec<u8>>, Value> {
-    let nodes = select(path, text, work)?;
+fn selected(
+    path: &Path,
+    root: Node<'_>,
+    is_one: bool,
+    work: &Work,
+) -> Result<Option<Vec<u8>>, Value> {
+    let nodes = select(path, root, work)?;
     if is_one {
-        return Ok(nodes.first().map(|it| it.text().to_vec()));
+        return Ok(nodes.first().map(|it| it.text().into_owned()));
     }
-    let bytes = nodes.iter().map(|it| it.text().len() + 1).sum::<usize>() + 2;
+    let bytes = nodes.iter().map(|it| it.bytes() + 1).sum::<usize>() + 2;
     let mut all = check_reply(bytes).map(|()| Vec::with_capacity(bytes))?;
     all.push(b'[');
-    nodes.iter().flat_map(|it| [it.text(), b","]).for_each(|part| all.extend_from_slice(part));
+    for node in nodes {
+        node.put_text(&mut all);
+        all.push(b',');
+        check_reply(all.len())?;
+    }
     all.pop_if(|last| *last == b',');
     all.push(b']');
     Ok(Some(all))
@@ -302,13 +307,12 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
         };
         *setting = words.next().ok_or_else(|| errors::wrong_arity("json.get"))?;
     }
-    let Some(text) = document(reader.view(&args[1]))? else { return Ok(Value::Null) };
+    let Some(document) = document(reader.view(&args[1]))? else { return Ok(Value::Null) };
     let (is_one, work) = (paths.iter().all(|it| it.1.is_legacy()), Work::default());
     let json = match &paths[..] {
-        [] => text.into_owned(),
-        [(_, path)] => {
-            selected(path, &text, is_one, &work)?.ok_or_else(|| absent(path.text(), ""))?
-        }
+        [] => document.root().text().into_owned(),
+        [(_, path)] => selected(path, document.root(), is_one, &work)?
+            .ok_or_else(|| absent(path.text(), ""))?,
         _ => {
             let (mut json, mut seen) = (vec![], std::collections::BTreeSet::new());
             for (word, path) in paths.iter().filter(|it| seen.insert(it.0)) {
@@ -316,7 +320,7 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
                 put_string(&mut json, word);
                 json.push(b':');
                 json.extend(
-                    selected(path, &text, is_one, &work)?
+                    selected(path, document.root(), is_one, &work)?
                         .ok_or_else(|| absent(&String::from_utf8_lossy(word), ""))?,
                 );
                 check_reply(json.len())?;
@@ -332,8 +336,8 @@ fn get(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 fn get_many(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (path, mut bytes, work) = (path(args, args.len() - 1)?, 0, Work::default());
     let value = |key: &Bytes| {
-        let Ok(Some(text)) = document(reader.view(key)) else { return Ok(Value::Null) };
-        let json = selected(&path, &text, path.is_legacy(), &work)?;
+        let Ok(Some(document)) = document(reader.view(key)) else { return Ok(Value::Null) };
+        let json = selected(&path, document.root(), path.is_legacy(), &work)?;
         bytes += Value::HEAD_BYTES + json.as_ref().map_or(0, Vec::len);
         check_reply(bytes).map(|()| json.map_or(Value::Null, Value::bulk))
     };
@@ -343,17 +347,17 @@ fn get_many(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 /// The reply with one item for each value, or in the older form with that of the first, if there is one.
 fn each(
     path: &Path,
-    text: &[u8],
+    root: Node<'_>,
     reply: impl Fn(Node<'_>) -> Value,
 ) -> Result<Option<Value>, Value> {
-    let mut replies = shown(path, text, &Work::default())?.into_iter().map(reply);
+    let mut replies = shown(path, root, &Work::default())?.into_iter().map(reply);
     Ok(if path.is_legacy() { replies.next() } else { Some(Value::Array(replies.collect())) })
 }
 
 fn kind(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let (path, text) = (path(args, 2)?, document(reader.view(&args[1]))?);
-    let reply = text
-        .map(|text| each(&path, &text, |it| Value::bulk(it.type_name())))
+    let (path, document) = (path(args, 2)?, document(reader.view(&args[1]))?);
+    let reply = document
+        .map(|it| each(&path, it.root(), |it| Value::bulk(it.type_name())))
         .transpose()?
         .flatten()
         .unwrap_or(Value::Null);
@@ -385,7 +389,7 @@ fn nested(node: Node<'_>) -> Value {
             "{",
             &mut node.children().flat_map(|it| [Value::bulk(it.name().into_owned()), nested(it)]),
         ),
-        Type::Boolean => Value::simple(if node.text() == b"true" { "true" } else { "false" }),
+        Type::Boolean => Value::simple(if node.is_true() { "true" } else { "false" }),
         _ => node
             .number()
             .map(number)
@@ -395,24 +399,24 @@ fn nested(node: Node<'_>) -> Value {
 }
 
 fn resp(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
-    let (path, Some(text)) = (path(args, 2)?, document(reader.view(&args[1]))?) else {
+    let (path, Some(document)) = (path(args, 2)?, document(reader.view(&args[1]))?) else {
         return Ok(Value::Null);
     };
-    let nodes = shown(&path, &text, &Work::default())?;
+    let nodes = shown(&path, document.root(), &Work::default())?;
     if nodes.iter().any(|it| it.height() > NESTING_MAX) {
         return Err(Value::error(format!(
             "ERR JSON.RESP returns at most {NESTING_MAX} levels: use JSON.GET"
         )));
     }
     // A value of one byte and its comma become an element.
-    check_reply(nodes.iter().map(|it| it.text().len() * (Value::HEAD_BYTES + 1) / 2).sum())?;
-    each(&path, &text, nested)?.ok_or_else(|| absent(path.text(), ""))
+    check_reply(nodes.iter().map(|it| it.bytes() * (Value::HEAD_BYTES + 1) / 2).sum())?;
+    each(&path, document.root(), nested)?.ok_or_else(|| absent(path.text(), ""))
 }
 
 fn memory(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 3)?;
     match document(reader.view(&args[2]))? {
-        Some(text) => each(&path, &text, |it| Value::count(it.text().len() as u64))?
+        Some(document) => each(&path, document.root(), |it| Value::count(it.bytes() as u64))?
             .ok_or_else(|| absent(path.text(), "")),
         None => Ok(if path.is_legacy() { Value::Integer(0) } else { Value::Array(vec![]) }),
     }

@@ -78,10 +78,10 @@ fn edit_each<T>(
     (key, path, kind): (&[u8], &Path, Type),
     mut edit: impl FnMut(Node<'_>, &mut Edits) -> Result<T, Value>,
 ) -> Result<Vec<Option<T>>, Value> {
-    writer.edit_json(key, |text, edits| {
-        let nodes = targets(path, text, &Default::default())?;
+    writer.edit_json(key, |root, edits| {
+        let nodes = targets(path, root, &Default::default())?;
         // Nested arrays are each scanned, and may each be returned.
-        super::json::check_reply(nodes.iter().map(|it| it.text().len() + Value::HEAD_BYTES).sum())?;
+        super::json::check_reply(nodes.iter().map(|it| it.bytes() + Value::HEAD_BYTES).sum())?;
         nodes
             .into_iter()
             .map(|node| (node.kind() == kind).then(|| edit(node, edits)).transpose())
@@ -155,7 +155,7 @@ fn compute(
 fn toggle(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let path = path(args, 2)?;
     let items = edit_each(writer, (&args[1], &path, Type::Boolean), |node, edits| {
-        let is_true = node.text() != b"true";
+        let is_true = !node.is_true();
         edits.replace(node, is_true.to_string().as_bytes());
         Ok(if path.is_legacy() {
             Value::bulk(is_true.to_string())
@@ -178,7 +178,7 @@ fn extend(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let items = edit_each(writer, (&args[1], &path, Type::String), |node, edits| {
         let added = added.ok_or_else(|| wrong_type("string", &String::from_utf8_lossy(&more)))?;
         edits.extend(node, &more);
-        Ok(count(node.string().unwrap_or_default().len() + added))
+        Ok(count(node.length() + added))
     })?;
     replies(&path, items, || absent(path.text(), " or not a string"))
 }
@@ -186,8 +186,9 @@ fn extend(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn append(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (path, new) = (path(args, 2)?, values(&args[3..])?);
     let items = edit_each(writer, (&args[1], &path, Type::Array), |array, edits| {
-        edits.insert(array, None, &new);
-        Ok(count(array.children().count() + args.len() - 3))
+        let elements = array.elements();
+        edits.insert(&elements, elements.count(), &new);
+        Ok(count(elements.count() + args.len() - 3))
     })?;
     replies(&path, items, || absent(&String::from_utf8_lossy(&args[2]), NO_ARRAY))
 }
@@ -200,13 +201,10 @@ fn place(index: i64, len: usize) -> i64 {
 fn insert(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (index, new) = (integer(args, 3, 0)?, values(&args[4..])?);
     edit_arrays(writer, args, |array, edits| {
-        let len = array.children().count();
+        let elements = array.elements();
+        let len = elements.count();
         let at = usize::try_from(place(index, len)).ok().filter(|at| *at <= len);
-        edits.insert(
-            array,
-            array.children().nth(at.ok_or_else(|| Value::error("ERR index out of bounds"))?),
-            &new,
-        );
+        edits.insert(&elements, at.ok_or_else(|| Value::error("ERR index out of bounds"))?, &new);
         Ok(count(len + args.len() - 4))
     })
 }
@@ -214,21 +212,25 @@ fn insert(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 fn pop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let index = integer(args, 3, -1).unwrap_or(-1);
     edit_arrays(writer, args, |array, edits| {
-        let len = array.children().count();
-        let element = array.children().nth(place(index, len).min(len as i64 - 1).max(0) as usize);
+        let elements = array.elements();
+        let len = elements.count();
+        let element = elements.get(place(index, len).min(len as i64 - 1).max(0) as usize);
         Ok(element
             .inspect(|it| edits.remove(*it))
-            .map_or(Value::Null, |it| Value::bulk(it.text().to_vec())))
+            .map_or(Value::Null, |it| Value::bulk(it.text().into_owned())))
     })
 }
 
 fn trim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (start, stop) = (integer(args, 3, 0)?, integer(args, 4, 0)?);
     edit_arrays(writer, args, |array, edits| {
-        let len = array.children().count();
-        let kept = place(start, len).max(0)..=place(stop, len).max(0);
-        let gone = array.children().zip(0..).filter(|(_, at)| !kept.contains(at));
-        Ok(count(len - gone.map(|(element, _)| edits.remove(element)).count()))
+        let elements = array.elements();
+        let len = elements.count();
+        let [first, last] = [start, stop].map(|at| (place(at, len).max(0) as usize).min(len));
+        let end = len.min(last + 1).max(first);
+        edits.remove_range(&elements, 0..first);
+        edits.remove_range(&elements, end..len);
+        Ok(count(end - first))
     })
 }
 
@@ -246,10 +248,10 @@ fn inspect(
     lack: impl FnOnce(Lack<'_>, &Path) -> Answer,
 ) -> Answer {
     let path = path(args, 2)?;
-    let Some(text) = document(reader.view(&args[1]))? else {
+    let Some(document) = document(reader.view(&args[1]))? else {
         return if path.is_legacy() { lack(Lack::Key, &path) } else { Err(Value::error(NO_KEY)) };
     };
-    let (nodes, item) = (shown(&path, &text, &Default::default())?, |node: &Node<'_>| {
+    let (nodes, item) = (shown(&path, document.root(), &Default::default())?, |node: &Node<'_>| {
         (node.kind() == kind).then(|| reply(*node))
     });
     match nodes.first() {
@@ -265,7 +267,7 @@ fn string_len(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     inspect(
         reader,
         (args, Type::String),
-        |it| count(it.string().unwrap_or_default().len()),
+        |it| count(it.length()),
         |lack, path| match lack {
             Lack::Key => Ok(Value::Null),
             Lack::Value => Err(absent(path.text(), "")),
@@ -279,7 +281,7 @@ fn array_len(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     inspect(
         reader,
         (args, Type::Array),
-        |it| count(it.children().count()),
+        |it| count(it.length()),
         |lack, _| match lack {
             Lack::Key => Ok(Value::Null),
             Lack::Value => Err(absent(&word, "")),
@@ -291,18 +293,12 @@ fn array_len(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
 fn find(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let (wanted, start, stop) = (value(&args[3])?, integer(args, 4, 0)?, integer(args, 5, 0)?);
     let index = |array: Node<'_>| {
-        let len =
-            if start == 0 && stop >= 0 { i64::MAX as usize } else { array.children().count() };
-        let range = place(start, len).min(len as i64 - 1)..if stop == 0 {
-            i64::MAX
-        } else {
-            place(stop, len)
-        };
-        let found = array
-            .children()
-            .zip(0..)
-            .find(|(it, at)| range.contains(at) && it.is_same(Node::of(&wanted)));
-        Value::Integer(found.map_or(-1, |it| it.1))
+        let (elements, wanted) = (array.elements(), Node::of(&wanted));
+        let len = elements.count();
+        let first = place(start, len).min(len as i64 - 1).max(0) as usize;
+        let end = if stop == 0 { len } else { place(stop, len).max(0) as usize };
+        let found = elements.range(first..end).position(|it| it.is_same(wanted));
+        Value::Integer(found.map_or(-1, |at| (first + at) as i64))
     };
     inspect(reader, (args, Type::Array), index, |lack, path| match lack {
         Lack::Key => Err(absent(&String::from_utf8_lossy(&args[2]), "")),
@@ -326,7 +322,7 @@ fn object_len(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     inspect(
         reader,
         (args, Type::Object),
-        |it| count(it.children().count()),
+        |it| count(it.length()),
         |lack, _| match lack {
             Lack::Key | Lack::Value => Ok(Value::Null),
             Lack::Type(node) => Err(wrong_type("object", node.type_name())),

@@ -141,7 +141,7 @@ pub(super) fn take_collection(
         *value = rest;
         let text =
             quorate_json::compact(&take_text(value)?).ok().filter(|_| value.try_get_u8() == Ok(0));
-        return Ok(Collection::Json(crate::store::Json::of_text(&text.ok_or(BAD)?)));
+        return Ok(Collection::Json(crate::store::Json::of_text(&text.ok_or(BAD)?, level)));
     }
     if packed_hashes::READ.contains(&kind) {
         return packed_hashes::take_hash(kind, value, unix, may_pad).map(Hash::into_collection);

@@ -88,7 +88,7 @@ impl<'a> Reach<'a> {
             (_, Collection::SortedSet(set)) => reach.sorted_set(set),
             (_, Collection::Stream(stream)) => reach.stream(stream),
             (_, Collection::Rope(rope)) => reach.rope(rope),
-            (_, Collection::Json(json)) => _ = reach.want(&json.0, 0..usize::MAX),
+            (_, Collection::Json(json)) => reach.json(&json.0),
         }
         reach
     }
@@ -173,6 +173,20 @@ impl<'a> Reach<'a> {
             .into_iter()
             .flatten()
             .for_each(|bytes| _ = self.want(rope.items(), Rope::places(bytes)));
+    }
+
+    /// A path to one place reads only a few pages, and each of them tells which is next.
+    fn json(&mut self, items: &Items) {
+        let word = if self.name == "json.mget" { self.args.last() } else { self.args.get(2) };
+        let path = word.and_then(|word| quorate_json::Path::parse(word).ok());
+        let reads_value = matches!(
+            self.name,
+            "json.get" | "json.mget" | "json.resp" | "json.objkeys" | "json.arrindex"
+        );
+        match path.is_some_and(|it| it.is_static() && !(it.is_root() && reads_value)) {
+            true => self.ends(items, 1, 1),
+            false => _ = self.want(items, 0..usize::MAX),
+        }
     }
 
     fn list(&mut self, items: &Items) {

@@ -111,11 +111,15 @@ fn vrestore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if part.is_some_and(|part| part.is_of_string()) && !writer.has_ropes() {
         return Err(Value::error(errors::STRING_TOO_LONG));
     }
-    if part.is_some_and(|part| part.is_of_json()) && writer.store.level() < FeatureLevel::DOCUMENTS
-    {
-        return Err(Value::error(
-            "TRYAGAIN JSON needs feature level 10: run the newest version on all nodes",
-        ));
+    if let Some(part) = part.filter(CollectionPart::is_of_json) {
+        let is_tree = part.from == 0 && args[2].get(4..).is_some_and(quorate_json::begins_tree);
+        let level = if is_tree { FeatureLevel::TREES } else { FeatureLevel::DOCUMENTS };
+        if writer.store.level() < level {
+            return Err(Value::error(format!(
+                "TRYAGAIN JSON needs feature level {}: run the newest version on all nodes",
+                level.0
+            )));
+        }
     }
     writer.among(database).put_back(&args[1], (&args[2], part), version, (deadline, since))
 }

@@ -39,7 +39,7 @@ pub(crate) enum Collection {
     Json(Json),
 }
 
-/// The Redis type of a value. A JSON document counts as a list, because its pieces are stored and moved like one.
+/// The Redis type of a value. A JSON document counts as a list, because its items are stored and moved like one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Bytes.

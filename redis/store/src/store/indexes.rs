@@ -5,7 +5,6 @@
 //! differ in how far they are, so a search in the log first finishes that (STORE-9).
 
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
@@ -109,7 +108,7 @@ impl State {
 /// An entry's value at some time.
 struct Stored<'a> {
     hash: Option<&'a Hash>,
-    json: Cow<'a, [u8]>,
+    json: Option<quorate_json::Document<'a>>,
     now: Now,
 }
 
@@ -120,8 +119,8 @@ impl Stored<'_> {
 }
 
 impl Document for Stored<'_> {
-    fn json(&self) -> &[u8] {
-        &self.json
+    fn json(&self) -> Option<quorate_json::Node<'_>> {
+        self.json.as_ref().map(quorate_json::Document::root)
     }
 
     fn field(&self, name: &[u8]) -> Option<&[u8]> {
@@ -142,8 +141,8 @@ impl Store {
     pub(super) fn read_document(&self, entry: &Entry, read: impl FnOnce(&dyn Document, Vec<u64>)) {
         let (collection, now) = (entry.collection(), self.now());
         let (hash, json) = match collection.as_deref().filter(|_| !entry.has_expired(now)) {
-            Some(Collection::Hash(hash)) => (Some(hash), Cow::default()),
-            Some(Collection::Json(json)) => (None, json.text()),
+            Some(Collection::Hash(hash)) => (Some(hash), None),
+            Some(Collection::Json(json)) => (None, Some(json.open())),
             _ => return,
         };
         let (stored, mut deadlines) =

@@ -409,6 +409,20 @@ impl Items {
         before + self.peek(node).search(bytes)
     }
 
+    /// Like `search`, for items that a client may have left unsorted. The result does not depend on the shape of the tree.
+    pub(crate) fn bisect(&self, bytes: &[u8]) -> usize {
+        let (mut items, mut low, mut high) = (self.iter(), 0, self.len);
+        while low < high {
+            let middle = (low + high) / 2;
+            (low, high) = if compare(items.at(middle), bytes).is_lt() {
+                (middle + 1, high)
+            } else {
+                (low, middle)
+            };
+        }
+        low
+    }
+
     /// Returns the last leaf or page that begins before `bytes`, and the index of its first item.
     fn descend(&self, bytes: &[u8], begins_before: impl Fn(&Node) -> bool) -> (&Node, usize) {
         let (mut node, mut before, wanted) = (&self.root, 0, prefix(bytes));

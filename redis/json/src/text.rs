@@ -1,0 +1,56 @@
+//! Finds the ends of values in a compact text. No text, however damaged, makes these functions panic.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+/// The offset behind the string that begins at `at`.
+pub(crate) fn string_end(text: &[u8], mut at: usize) -> usize {
+    at += 1;
+    while let Some(found) = text.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
+        if text[at + found] == b'"' {
+            return at + found + 1;
+        }
+        at += found + 2;
+    }
+    text.len()
+}
+
+/// The offset behind the value that begins at `at`, and its deepest nesting.
+pub(crate) fn value_end(text: &[u8], mut at: usize) -> (usize, usize) {
+    let (mut depth, mut deepest) = (0_usize, 0);
+    while let Some(byte) = text.get(at) {
+        match byte {
+            b'"' => at = string_end(text, at) - 1,
+            b'[' | b'{' => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
+            b',' | b']' | b'}' if depth == 0 => break,
+            b']' | b'}' => depth -= 1,
+            _ => {}
+        }
+        at += 1;
+    }
+    (at, deepest)
+}
+
+/// The ends of the arrays and objects that are longer than `bytes`, by their starts. It takes one pass at any nesting.
+pub(crate) fn long_values(text: &[u8], bytes: usize) -> BTreeMap<usize, usize> {
+    let (mut ends, mut open, mut at) = (BTreeMap::new(), vec![], 0);
+    while let Some(byte) = text.get(at) {
+        match byte {
+            b'"' => at = string_end(text, at) - 1,
+            b'[' | b'{' => open.push(at),
+            b']' | b'}' => {
+                ends.extend(open.pop().filter(|it| at - it >= bytes).map(|it| (it, at + 1)))
+            }
+            _ => {}
+        }
+        at += 1;
+    }
+    ends
+}
+
+/// The value of a string.
+pub(crate) fn unquoted(text: &[u8]) -> Cow<'_, [u8]> {
+    match text {
+        [b'"', plain @ .., b'"'] if memchr::memchr(b'\\', plain).is_none() => plain.into(),
+        _ => serde_json::from_slice::<String>(text).unwrap_or_default().into_bytes().into(),
+    }
+}
