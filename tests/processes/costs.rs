@@ -95,6 +95,22 @@ fn pipelined_watch_comes_before_the_commands_behind_it() {
 }
 
 #[test]
+fn watch_and_reads_without_a_key_share_their_rounds_with_the_writes_around_them() {
+    let cluster = one_group();
+    let (mut wire, before) = (Wire::to(&cluster), cluster.entries(0));
+    let commands =
+        String::from_iter((1..=200).map(|n| format!("SET k{n} v;DBSIZE;WATCH k{n};UNWATCH;")));
+    wire.check(&commands, &String::from_iter((1..=200).map(|n| format!("+OK :{n} +OK +OK "))));
+    assert!(cluster.entries(0) < before + 50, "{} entries", cluster.entries(0) - before);
+    wire.check("SET a 1;WATCH a absent;SET b 1;MULTI;INCR n;EXEC;", "+OK +OK +OK +OK +QUEUED :1");
+    wire.check("SET a 1;WATCH a;SET a 1;MULTI;INCR n;EXEC;", "+OK +OK +OK +OK +QUEUED *-1");
+    wire.check(
+        "SET a 1;WATCH new;SET new 1;DEL new;MULTI;INCR n;EXEC;",
+        "+OK +OK +OK :1 +OK +QUEUED *-1",
+    );
+}
+
+#[test]
 fn endless_script_is_undone_and_does_not_run_again_at_a_restart() {
     let mut cluster = Cluster::new(1).fixed("one group");
     // The tests' size would cause a checkpoint anyway.

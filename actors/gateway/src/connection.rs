@@ -189,10 +189,7 @@ impl Connection {
                     }
                     _ => true,
                 };
-                let follows_watch = self.session.watched.is_awaited()
-                    && !matches!(pending.responder, Responder::Versions(..));
-                if is_paused || follows_watch || self.replies.conflicts(&pending) || !is_admitted()
-                {
+                if is_paused || self.replies.conflicts(&pending) || !is_admitted() {
                     self.held = Some((work, pending));
                     break;
                 }
@@ -278,7 +275,12 @@ impl Connection {
         let mut answer = match pending.responder.clone() {
             Responder::Clerk(shape @ Shape::Each(_)) => self.executed(seq, shape, outcome),
             Responder::Clerk(shape) | Responder::Ordered(shape, _) => shape.answer(outcome),
-            Responder::Versions(call, token) => self.watch(*call, token, outcome),
+            Responder::Versions(call, token) if pending.footprint.is_read() => {
+                self.watch(*call, token, outcome)
+            }
+            Responder::Versions(call, token) => {
+                self.watch(*call, token, of_reads(outcome, 1).remove(0))
+            }
             Responder::Chain(links) => {
                 let answers = self.unchain(links, outcome);
                 return self.answer_last(seq, answers);

@@ -227,8 +227,18 @@ impl NodeInfo {
     /// Whether a read may follow earlier writes through the log. Its group must have the required
     /// feature level. With several shards, its keys must share a hash slot.
     pub(crate) fn orders(&self, read: &Op) -> bool {
+        let has_keys = read.keys().next().is_some();
+        if (!has_keys || matches!(read, Op::Fetch { .. }))
+            && !self.replicas.have_level(FeatureLevel::LOW_COSTS)
+        {
+            return false;
+        }
+        if !has_keys {
+            // A search in the log would hold up its group until the index is built.
+            return self.has_one_shard() && !read.calls().any(|call| call.is_search());
+        }
         if !self.is_sharded() {
-            return self.replicas.have_level(Op::ATOMIC) && read.keys().next().is_some();
+            return self.replicas.have_level(Op::ATOMIC);
         }
         let mut slots = read.hash_slots();
         let Some(first) = slots.next() else { return false };
@@ -240,9 +250,7 @@ impl NodeInfo {
             Some(None) => self.replicas.have_level(FeatureLevel::GROWTH),
             None => false,
         };
-        has_level
-            && (self.has_one_shard() && read.keys().next().is_some()
-                || slots.all(|slot| slot == first))
+        has_level && (self.has_one_shard() || slots.all(|slot| slot == first))
     }
 
     /// The number of shards, or `None` if the store is unsharded. It is 0 until the configuration is known.

@@ -93,7 +93,7 @@ impl WatchList {
         self.awaited.insert(token);
     }
 
-    /// Whether commands on keys, and EXEC, must wait for a WATCH.
+    /// Whether EXEC must wait for a WATCH.
     pub(crate) fn is_awaited(&self) -> bool {
         !self.awaited.is_empty()
     }

@@ -52,7 +52,9 @@ pub(super) struct Pending {
 impl Pending {
     /// Whether this is a read that may go through the log.
     pub(super) fn may_order(&self, work: &Work, node: &NodeInfo) -> bool {
-        let (Work::Operate(op), Responder::Clerk(_)) = (work, &self.responder) else {
+        let (Work::Operate(op), Responder::Clerk(_) | Responder::Versions(..)) =
+            (work, &self.responder)
+        else {
             return false;
         };
         // Inside a transaction, XREAD would not report which entry `$` refers to.
@@ -61,11 +63,12 @@ impl Pending {
 
     /// Makes a read go through the log, as a transaction of one command.
     pub(super) fn order(&mut self, work: &mut Work) {
-        if let (Work::Operate(op), Responder::Clerk(shape)) = (work, &self.responder) {
-            let empty = Op::Atomic { conditions: vec![], ops: vec![] };
-            *op = Op::Atomic { conditions: vec![], ops: vec![std::mem::replace(op, empty)] };
+        let Work::Operate(op) = work else { return };
+        let empty = Op::Atomic { conditions: vec![], ops: vec![] };
+        *op = Op::Atomic { conditions: vec![], ops: vec![std::mem::replace(op, empty)] };
+        self.footprint = Footprint::of(op);
+        if let Responder::Clerk(shape) = &self.responder {
             self.responder = Responder::Ordered(shape.clone(), 1);
-            self.footprint = Footprint::of(op);
         }
     }
 

@@ -344,7 +344,8 @@ fn watch_asks_the_store_unless_its_whole_transaction_follows() {
     {
         let submissions = send(&mut connection(), &[&["WATCH a"], rest].concat());
         let is_query = |it: &Submission| matches!(&it.work, Work::Operate(op) if op.is_read());
-        assert!(matches!(&submissions[..], [one] if is_query(one)), "{rest:?}");
+        assert_eq!(submissions.len(), 1 + usize::from(rest[0] == "GET a"), "{rest:?}");
+        assert!(submissions.iter().all(is_query), "{rest:?}");
     }
 }
 
