@@ -611,8 +611,8 @@ fn object_and_memory_usage_describe_a_value() {
         ("OBJECT REFCOUNT text", ":1\n"),
         ("OBJECT IDLETIME text", ":0\n"),
         ("OBJECT IDLETIME none", "$-1\n"),
-        ("MEMORY USAGE text", ":72\n"),
-        ("MEMORY USAGE text SAMPLES 5", ":72\n"),
+        ("MEMORY USAGE text", ":56\n"),
+        ("MEMORY USAGE text SAMPLES 5", ":56\n"),
         ("MEMORY USAGE text SAMPLES", "-ERR syntax error\n"),
         ("MEMORY USAGE none", "$-1\n"),
     ]);

@@ -324,7 +324,7 @@ fn memory_usage(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     }
     let entry = reader.entry(&args[2]);
     Ok(entry.map_or(Value::Null, |entry| match reader.store.level() >= FeatureLevel::LOW_COSTS {
-        true => Value::count(entry.memory_bytes()),
+        true => Value::count(entry.memory_bytes(reader.store.level())),
         false => Value::count(entry.weight() + ENTRY_BYTES),
     }))
 }

@@ -433,15 +433,16 @@ impl Store {
     ) -> (Version, Option<Bytes>) {
         let (address, slot) = (self.address(database, key), &self.slots[self.slot_of(key).index()]);
         let floor = self.numbering().floor(address.database);
-        let found = slot.as_ref().and_then(|slot| slot.find(address));
-        let Some((entry, used)) = found.filter(|(entry, _)| !entry.has_expired(self.now())) else {
-            let lost = slot.iter().map(|slot| slot.lost).chain(found.map(|it| it.0.version()));
+        let found = slot.as_ref().and_then(|slot| slot.get(address));
+        let Some(entry) = found.filter(|entry| !entry.has_expired(self.now())) else {
+            let lost = slot.iter().map(|slot| slot.lost).chain(found.map(Entry::version));
             return (Version::absent_since(lost.fold(floor, Version::max)), None);
         };
         let is_wanted =
             bytes_max > 0 && entry.kind() == Kind::String && entry.weight() <= bytes_max;
         if is_wanted && self.counts_uses() {
-            self.uses.note(used, self.totals.keys);
+            // Record the access.
+            let _ = self.entry(address);
         }
         let value = match is_wanted.then(|| entry.load()) {
             Some(Loaded::String(text)) => Some(text.into_bytes()),

@@ -3,20 +3,21 @@
 //! ```text
 //! flags u8 | version u32 or u64 | [deadline u64] | [database u8] | key length u8 or u32 | key | value
 //! ```
-//! A lookup touches only that allocation. The overhead is usually 30 bytes, including the reference count.
+//! A lookup touches only that allocation. The overhead is usually 22 bytes, including the reference count.
 //! A small [`Collection`] is [`Packed`] there. A larger one has a separate allocation, and so has a long string, so that a new
 //! deadline or name copies neither. A cold value has a [`Stub`] in its place.
 
 use std::{fmt, hint::black_box, iter::repeat_n};
 
 use bytes::Bytes;
-use quorate_protocol::cold::ColdImage;
+use quorate_protocol::{FeatureLevel, cold::ColdImage};
 use triomphe::{Arc, ArcUnion, ThinArc};
 
 use super::{
     CollectionPart, Deadline, Earliest, Loaded, Now, Text,
     cold::{ColdFile, Stub},
     collection::{Collection, JSON_FORM, Kind, ROPE_FORM},
+    hash,
     packing::{self, Packed},
 };
 use crate::{Database, Version};
@@ -28,8 +29,8 @@ const HAS_LONG_VERSION: u8 = 8;
 const HAS_DATABASE: u8 = 16;
 /// A longer string has its own allocation.
 const INLINE_BYTES_MAX: usize = 4096;
-/// The size of an entry without its key, value and deadline.
-const OVERHEAD_BYTES: u64 = 30;
+/// The size of an entry without its key, value and deadline, and without a pointer to a value.
+const OVERHEAD_BYTES: u64 = 22;
 /// The average size of an entry's row in its hash slot, and the size of a collection without its items.
 const ROW_BYTES: u64 = 24;
 const COLLECTION_BYTES: u64 = 208;
@@ -53,9 +54,31 @@ impl<'a> Address<'a> {
     }
 }
 
-/// A stored key and value. It is a one-word pointer, shared with snapshots.
+/// A stored key and value. It is a pointer, shared with snapshots, and the hash of its key.
 #[derive(Clone)]
-pub struct Entry(ThinArc<Option<Outside>, u8>);
+pub struct Entry(Block);
+
+/// The hash fills the space beside the tag, so only the entries that point to their values pay for that word.
+#[derive(Clone)]
+enum Block {
+    Whole(u32, ThinArc<(), u8>),
+    /// The option is empty only during a change.
+    Pointing(u32, ThinArc<Option<Outside>, u8>),
+}
+
+fn allocate<H>(header: H, parts: [&[u8]; 3]) -> ThinArc<H, u8> {
+    let length = parts.iter().map(|part| part.len()).sum();
+    let mut block = ThinArc::from_header_and_iter(header, repeat_n(0, length));
+    block.with_arc_mut(|block| {
+        let mut block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
+        for part in parts {
+            let (here, later) = block.split_at_mut(part.len());
+            here.copy_from_slice(part);
+            block = later;
+        }
+    });
+    block
+}
 
 /// Where a value is that the entry does not hold itself.
 type Outside = ArcUnion<Collection, Apart>;
@@ -170,22 +193,26 @@ impl Entry {
             head[0] |= if is_set { flag } else { 0 };
             used += if is_set { long } else { short };
         }
-        let head = &head[..used];
-        let length = head.len() + key.len() + tail.len();
-        let mut block = ThinArc::from_header_and_iter(outside, repeat_n(0, length));
-        block.with_arc_mut(|block| {
-            let mut block = Arc::get_mut(block).expect("a new entry is not shared").slice_mut();
-            for part in [head, key, tail] {
-                let (here, later) = block.split_at_mut(part.len());
-                here.copy_from_slice(part);
-                block = later;
-            }
-        });
-        Entry(block)
+        let parts = [&head[..used], key, tail];
+        Entry(match outside {
+            None => Block::Whole(hash(key), allocate((), parts)),
+            outside => Block::Pointing(hash(key), allocate(outside, parts)),
+        })
     }
 
+    #[inline]
     fn bytes(&self) -> &[u8] {
-        &self.0.slice
+        match &self.0 {
+            Block::Whole(_, block) => &block.slice,
+            Block::Pointing(_, block) => &block.slice,
+        }
+    }
+
+    /// The hash of its key. It does not read the allocation.
+    #[inline]
+    pub(super) fn hash(&self) -> u32 {
+        let (Block::Whole(hash, _) | Block::Pointing(hash, _)) = self.0;
+        hash
     }
 
     /// Whether both are the same allocation.
@@ -227,7 +254,8 @@ impl Entry {
         if !is_inline || !is_alike || self.bytes().len() - from != value.len() {
             return false;
         }
-        self.0.with_arc_mut(|block| {
+        let Block::Whole(_, block) = &mut self.0 else { return false };
+        block.with_arc_mut(|block| {
             let Some(block) = Arc::get_mut(block) else { return false };
             let block = block.slice_mut();
             put_version(block, version);
@@ -250,8 +278,10 @@ impl Entry {
         Some(self.collection()?.part(from, bytes_max, since))
     }
 
+    #[inline]
     fn outside(&self) -> Option<&Outside> {
-        self.0.header.header.as_ref()
+        let Block::Pointing(_, block) = &self.0 else { return None };
+        block.header.header.as_ref()
     }
 
     /// Returns the collection, unless it is packed or has a stub. Read its items through [`Entry::collection`].
@@ -378,10 +408,14 @@ impl Entry {
         version: Version,
         change: impl FnOnce(&mut Collection) -> T,
     ) -> T {
-        if ThinArc::strong_count(&self.0) > 1
-            || self.resident().is_none()
-            || !self.can_take(version)
-        {
+        let may_stay = self.resident().is_some() && self.can_take(version);
+        let block = match &mut self.0 {
+            Block::Pointing(_, block) if may_stay && ThinArc::strong_count(block) == 1 => {
+                Some(block)
+            }
+            _ => None,
+        };
+        let Some(block) = block else {
             let mut collection = self.collection().expect("STORE-5: it is a string");
             let own = Arc::make_mut(&mut collection);
             let answer = change(own);
@@ -393,8 +427,8 @@ impl Entry {
                 self.deadline(),
             );
             return answer;
-        }
-        let answer = self.0.with_arc_mut(|block| {
+        };
+        let answer = block.with_arc_mut(|block| {
             let block = Arc::get_mut(block).expect("the entry is not shared");
             put_version(block.slice_mut(), version);
             let outside = block.header_mut();
@@ -535,7 +569,7 @@ impl Entry {
     }
 
     /// Estimates the memory that it takes while its value is in memory. All replicas estimate the same.
-    pub(crate) fn memory_bytes(&self) -> u64 {
+    pub(crate) fn memory_bytes(&self, level: FeatureLevel) -> u64 {
         let stored = self.resident().filter(|_| self.is_rope()).map(|rope| rope.items().bytes());
         let (bytes, items) = (stored.unwrap_or_else(|| self.value_bytes()), self.item_count());
         let (inline, outside) = match packing::estimate(self.form(), items, bytes) {
@@ -545,7 +579,10 @@ impl Entry {
             None if bytes <= INLINE_BYTES_MAX as u64 => (bytes, 0),
             None => (0, allocated(bytes)),
         };
-        let head = OVERHEAD_BYTES + 8 * u64::from(self.has_deadline()) + self.key().len() as u64;
+        // Below that level, older replicas count the pointer for every entry.
+        let words =
+            u64::from(self.has_deadline()) + u64::from(outside > 0 || level < FeatureLevel::TREES);
+        let head = OVERHEAD_BYTES + 8 * words + self.key().len() as u64;
         ROW_BYTES + allocated(head + inline) + outside
     }
 }

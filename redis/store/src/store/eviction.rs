@@ -159,12 +159,11 @@ impl Store {
         let has_any = move |slot: &&Arc<Slot>| !is_volatile || slot.totals().deadlines > 0;
         let (before, behind) = self.slots.split_at(first);
         let slots = behind.iter().chain(before).chain(&behind[..1]).enumerate();
-        let entries = slots.flat_map(move |(nth, slot)| {
+        slots.flat_map(move |(nth, slot)| {
             // Start the first slot at a random hash, and visit it again in full at the end.
             let from = if nth == 0 { chance as u32 } else { 0 };
-            slot.iter().filter(has_any).flat_map(move |slot| slot.used_since(from))
-        });
-        entries.filter(move |(entry, _)| !is_volatile || entry.deadline().is_some())
+            slot.iter().filter(has_any).flat_map(move |slot| slot.used_since(from, is_volatile))
+        })
     }
 
     /// Removes the chosen keys whose versions are unchanged.

@@ -468,10 +468,12 @@ impl Store {
     /// Returns a key's entry unless it has expired.
     pub(crate) fn entry(&self, address: Address<'_>) -> Option<&Entry> {
         let slot = self.slots[self.slot_of(address.key).index()].as_ref()?;
-        let (entry, used) = slot.find(address)?;
-        if self.counts_uses() {
-            self.uses.note(used, self.totals.keys);
-        }
+        let entry = match self.counts_uses() {
+            true => {
+                slot.find(address).inspect(|(_, used)| self.uses.note(used, self.totals.keys))?.0
+            }
+            false => slot.get(address)?,
+        };
         (!entry.has_expired(self.now())).then_some(entry)
     }
 

@@ -42,7 +42,7 @@ fn put_part(out: &mut Buffer, part: &[u8]) {
 
 fn put_bytes(out: &mut Buffer, part: &[u8]) {
     put_varint(out, 2 * part.len() as u64);
-    out.extend(part);
+    out.extend_from_slice_copy(part);
 }
 
 fn put_score(out: &mut Buffer, key: [u8; SCORE_BYTES]) {

@@ -12,7 +12,7 @@ use std::{hint::black_box, iter, sync::Arc};
 use quorate_protocol::FeatureLevel;
 use smallvec::SmallVec;
 
-use self::table::{NEVER, Row, Table};
+use self::table::{NEVER, Table};
 pub use self::totals::Totals;
 use super::{
     Deadline, Deletion, Deletions, Earliest, Now,
@@ -84,14 +84,16 @@ impl Slot {
         self.tables.first()?.guess(hash)
     }
 
-    /// Returns an entry and its access statistics.
+    /// Returns an entry and its access statistics. Its leaf keeps such statistics from then on.
     pub(super) fn find(&self, address: Address<'_>) -> Option<(&Entry, &AccessStats)> {
         let table = self.table(address.database)?;
-        table.row(table.place(address.key)).map(|row| (&row.entry, &row.used))
+        let place = table.place(address.key);
+        table.row(place).zip(table.uses(place))
     }
 
     pub(crate) fn get(&self, address: Address<'_>) -> Option<&Entry> {
-        self.find(address).map(|(entry, _)| entry)
+        let table = self.table(address.database)?;
+        table.row(table.place(address.key))
     }
 
     /// Inserts an entry and returns the one it replaces.
@@ -111,7 +113,7 @@ impl Slot {
     ) -> Version {
         let table = self.table_mut(address.database);
         let place = table.place(address.key);
-        let version = next(table.row(place).map(|row| &row.entry));
+        let version = next(table.row(place));
         if !table.renew(place, content, version, deadline) {
             table.insert(place, Entry::new(address, content, version, deadline));
         }
@@ -123,7 +125,7 @@ impl Slot {
     pub(super) fn place(&self, address: Address<'_>) -> Option<(Place, &Entry)> {
         let at = self.position(address.database).ok()?;
         let place = self.tables[at].place(address.key);
-        Some((Place(at, place), &self.tables[at].row(place)?.entry))
+        Some((Place(at, place), self.tables[at].row(place)?))
     }
 
     /// Modifies a key's collection and updates its version. Returns `None` if there is no collection.
@@ -196,7 +198,7 @@ impl Slot {
     /// Returns the first entry that has expired or has an expired field.
     pub(crate) fn first_expired(&self, now: Now) -> Option<&Entry> {
         let firsts = self.tables.iter().filter_map(|table| table.overdue_rows(now).next());
-        firsts.min_by_key(|row| row.hash).map(|row| &row.entry)
+        firsts.min_by_key(|row| row.hash())
     }
 
     /// Removes the first expired entries, up to `most`.
@@ -205,7 +207,7 @@ impl Slot {
             [table] => table.take_expired(now, most),
             tables => {
                 let rows = merged(tables.iter().map(|table| table.overdue_rows(now)));
-                let expired = rows.map(|row| &row.entry).filter(|entry| entry.has_expired(now));
+                let expired = rows.filter(|entry| entry.has_expired(now));
                 let taken = Vec::from_iter(expired.take(most).cloned());
                 taken.iter().for_each(|entry| drop(self.remove(entry.address())));
                 taken
@@ -240,10 +242,6 @@ impl Slot {
         self.tables.is_empty() && self.lost == Version(0)
     }
 
-    fn rows_since(&self, hash: u32) -> impl Iterator<Item = &Row> {
-        merged(self.tables.iter().map(move |table| table.rows_since(hash)))
-    }
-
     /// All entries, in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Entry> {
         self.since_hash(0)
@@ -251,12 +249,18 @@ impl Slot {
 
     /// The hashes of all keys. It reads no entry.
     pub(super) fn hashes(&self) -> impl Iterator<Item = u32> {
-        self.rows_since(0).map(|row| row.hash)
+        self.iter().map(Entry::hash)
     }
 
-    /// Iterates over entries and their access statistics, starting at `hash`.
-    pub(super) fn used_since(&self, hash: u32) -> impl Iterator<Item = (&Entry, &AccessStats)> {
-        self.rows_since(hash).map(|row| (&row.entry, &row.used))
+    /// Iterates over entries and their access statistics, starting at `hash`. `is_volatile` skips those without a deadline.
+    pub(super) fn used_since(
+        &self,
+        hash: u32,
+        is_volatile: bool,
+    ) -> impl Iterator<Item = (&Entry, &AccessStats)> {
+        let entries =
+            self.since_hash(hash).filter(move |it| !is_volatile || it.deadline().is_some());
+        entries.filter_map(|entry| self.find(entry.address()))
     }
 
     /// All entries, in the order of database and key.
@@ -268,7 +272,7 @@ impl Slot {
 
     /// Iterates over entries, starting at `hash`.
     pub(crate) fn since_hash(&self, hash: u32) -> impl Iterator<Item = &Entry> {
-        self.rows_since(hash).map(|row| &row.entry)
+        merged(self.tables.iter().map(move |table| table.rows_since(hash)))
     }
 
     /// Like `since_hash`, for one database.
@@ -277,30 +281,25 @@ impl Slot {
         database: Database,
         hash: u32,
     ) -> impl Iterator<Item = &Entry> {
-        self.table(database)
-            .into_iter()
-            .flat_map(move |table| table.rows_since(hash))
-            .map(|row| &row.entry)
+        self.table(database).into_iter().flat_map(move |table| table.rows_since(hash))
     }
 
     /// The entries whose keys have this hash.
     pub(crate) fn with_hash(&self, hash: u32) -> impl Iterator<Item = &Entry> {
-        let rows = self
-            .tables
+        self.tables
             .iter()
-            .flat_map(move |table| table.rows_since(hash).take_while(move |row| row.hash == hash));
-        rows.map(|row| &row.entry)
+            .flat_map(move |table| table.rows_since(hash).take_while(move |row| row.hash() == hash))
     }
 
     /// Returns about `count` entries from `hash` on, and the hash of the next one. Keys with the same hash stay together.
     pub(crate) fn batch(&self, hash: u32, count: usize) -> (Vec<Entry>, Option<u32>) {
         let (mut entries, mut last) = (vec![], hash);
-        for row in self.rows_since(hash) {
-            if entries.len() >= count && row.hash != last {
-                return (entries, Some(row.hash));
+        for row in self.since_hash(hash) {
+            if entries.len() >= count && row.hash() != last {
+                return (entries, Some(row.hash()));
             }
-            entries.push(row.entry.clone());
-            last = row.hash;
+            entries.push(row.clone());
+            last = row.hash();
         }
         (entries, None)
     }
@@ -308,11 +307,11 @@ impl Slot {
 
 /// Merges the rows of tables by their hashes.
 fn merged<'a>(
-    tables: impl Iterator<Item: Iterator<Item = &'a Row>>,
-) -> impl Iterator<Item = &'a Row> {
+    tables: impl Iterator<Item: Iterator<Item = &'a Entry>>,
+) -> impl Iterator<Item = &'a Entry> {
     let mut tables: SmallVec<_, 1> = tables.map(Iterator::peekable).collect();
     iter::from_fn(move || {
-        let firsts = tables.iter_mut().filter_map(|rows| Some((rows.peek()?.hash, rows)));
+        let firsts = tables.iter_mut().filter_map(|rows| Some((rows.peek()?.hash(), rows)));
         firsts.min_by_key(|(hash, _)| *hash)?.1.next()
     })
 }
@@ -339,6 +338,31 @@ mod tests {
     fn address(text: &str) -> Address<'_> {
         let (database, key) = text.split_at(1);
         Address { database: Database(database.as_bytes()[0] - b'0'), key: key.as_bytes() }
+    }
+
+    #[test]
+    fn access_statistics_stay_with_their_keys_through_splits_and_merges() {
+        let (mut rng, mut slot) = (ChaCha8Rng::seed_from_u64(1), Slot::default());
+        let (clock, mut used) = (super::super::limit::AccessClock::default(), BTreeMap::new());
+        for step in 0..30_000 {
+            let text = format!("0{}", rng.random_range(0..1500));
+            if rng.random_bool(if step / 5000 % 2 == 0 { 0.1 } else { 0.9 }) {
+                slot.remove(address(&text));
+                used.remove(&text);
+            } else {
+                let deadline = (step % 7 == 0).then(|| Deadline::in_log(0));
+                slot.put(address(&text), Content::String(b"v"), deadline, |_| Version(1));
+                let (_, stats) = slot.find(address(&text)).unwrap();
+                clock.note(stats, 1);
+                used.insert(text, stats.steps_ago(0));
+            }
+            if step % 100 == 0 {
+                let taken = slot.take_expired(Now { time_ms: 1, ..Now::default() }, 20);
+                used.retain(|text, _| taken.iter().all(|it| it.address() != address(text)));
+                slot = slot.clone();
+                assert!(used.iter().all(|(text, ago)| slot.find(address(text)).unwrap().1.steps_ago(0) == *ago));
+            }
+        }
     }
 
     #[test]

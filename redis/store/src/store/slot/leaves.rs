@@ -82,7 +82,7 @@ impl Leaves {
         let next = &mut Arc::make_mut(&mut branch.leaves)[place];
         let leaf = Arc::make_mut(&mut next.leaf);
         let answer = change(leaf);
-        next.first = leaf.rows.first().map_or(next.first, |row| row.hash);
+        next.first = leaf.rows.first().map_or(next.first, |row| row.hash());
         if std::mem::replace(&mut next.due, leaf.due) != leaf.due {
             branch.due = due_of(&branch.leaves);
         }
@@ -94,7 +94,7 @@ impl Leaves {
         if self.0.is_empty() {
             self.0.push(Branch::new(0, vec![]));
         }
-        let next = Next { first: leaf.rows[0].hash, due: leaf.due, leaf: Arc::new(leaf) };
+        let next = Next { first: leaf.rows[0].hash(), due: leaf.due, leaf: Arc::new(leaf) };
         self.resize(at, |leaves, place| leaves.insert(place, next));
     }
 

@@ -1,11 +1,16 @@
 //! The entries of one database in one hash slot, ordered by key hash.
 //!
 //! Leaves hold up to [`LEAF_MAX`] entry references. Most tables have a single inline leaf; one
-//! with a family or a popular hash tag has many. Each reference is stored with its hash, so a lookup usually
+//! with a family or a popular hash tag has many. Each reference has its hash, so a lookup usually
 //! reads a few cache lines and only the matching entry. Hash order also lets SCAN resume despite
 //! concurrent changes.
 
-use std::{cmp::Ordering, hint::black_box, iter, sync::Arc};
+use std::{
+    cmp::Ordering,
+    hint::black_box,
+    iter,
+    sync::{Arc, OnceLock},
+};
 
 use super::{
     Totals,
@@ -22,27 +27,16 @@ use crate::{
 const LEAF_MAX: usize = 64;
 pub(super) const NEVER: Earliest = Earliest::NEVER;
 
-#[derive(Clone, Debug)]
-pub(super) struct Row {
-    pub(super) hash: u32,
-    pub(super) used: AccessStats,
-    pub(super) entry: Entry,
-}
-
-impl Row {
-    /// Keys with the same hash are ordered by their bytes.
-    fn cmp(&self, hash: u32, key: &[u8]) -> Ordering {
-        self.hash.cmp(&hash).then_with(|| self.entry.key().cmp(key))
-    }
-
-    fn due(&self) -> Earliest {
-        self.entry.due()
-    }
+/// Keys with the same hash are ordered by their bytes.
+fn compare(row: &Entry, hash: u32, key: &[u8]) -> Ordering {
+    row.hash().cmp(&hash).then_with(|| row.key().cmp(key))
 }
 
 #[derive(Debug)]
 pub(super) struct Leaf {
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<Entry>,
+    /// Each row's statistics, once one was needed. A store without eviction has none.
+    uses: OnceLock<Vec<AccessStats>>,
     /// Each row's deadline, or empty if no row has one. This avoids a cache miss per entry.
     deadlines: Vec<Earliest>,
     /// The earliest of these deadlines, or [`NEVER`].
@@ -51,7 +45,7 @@ pub(super) struct Leaf {
 
 impl Default for Leaf {
     fn default() -> Leaf {
-        Leaf { rows: vec![], deadlines: vec![], due: NEVER }
+        Leaf { rows: vec![], uses: OnceLock::new(), deadlines: vec![], due: NEVER }
     }
 }
 
@@ -77,21 +71,37 @@ fn copy<T: Clone>(row: &[T]) -> Vec<T> {
 
 impl Clone for Leaf {
     fn clone(&self) -> Leaf {
-        Leaf { rows: copy(&self.rows), deadlines: copy(&self.deadlines), due: self.due }
+        let uses = self.uses.get().map_or_else(OnceLock::new, |uses| copy(uses).into());
+        Leaf { rows: copy(&self.rows), uses, deadlines: copy(&self.deadlines), due: self.due }
     }
 }
 
 impl Leaf {
-    fn of(rows: Vec<Row>) -> Leaf {
-        let deadlines = rows.iter().map(Row::due).collect();
-        let mut leaf = Leaf { rows, deadlines, due: NEVER };
+    fn of(rows: Vec<Entry>, uses: Option<Vec<AccessStats>>) -> Leaf {
+        let (deadlines, uses) = (
+            rows.iter().map(Entry::due).collect(),
+            uses.map_or_else(OnceLock::new, OnceLock::from),
+        );
+        let mut leaf = Leaf { rows, uses, deadlines, due: NEVER };
         leaf.find_due();
         leaf
     }
 
+    fn uses(&self) -> &[AccessStats] {
+        self.uses.get_or_init(|| copy(&vec![AccessStats::default(); self.rows.len()]))
+    }
+
+    /// Appends the rows of the next leaf.
+    fn append(&mut self, next: Leaf) {
+        let has_uses = self.uses.get().is_some() || next.uses.get().is_some();
+        let uses = has_uses.then(|| [self.uses(), next.uses()].concat());
+        *self =
+            Leaf::of(std::mem::take(&mut self.rows).into_iter().chain(next.rows).collect(), uses);
+    }
+
     /// Returns a key's index, or its insertion point as `Err`.
     fn find(&self, hash: u32, key: &[u8]) -> Result<usize, usize> {
-        self.rows.binary_search_by(|row| row.cmp(hash, key))
+        self.rows.binary_search_by(|row| compare(row, hash, key))
     }
 
     fn find_due(&mut self) {
@@ -117,9 +127,9 @@ impl Leaf {
         }
     }
 
-    fn replace(&mut self, place: usize, row: Row) -> Entry {
+    fn replace(&mut self, place: usize, row: Entry) -> Entry {
         self.set_deadline(place, row.due());
-        std::mem::replace(&mut self.rows[place], row).entry
+        std::mem::replace(&mut self.rows[place], row)
     }
 
     /// See [`Entry::renew`].
@@ -130,19 +140,23 @@ impl Leaf {
         version: Version,
         deadline: Option<Deadline>,
     ) -> bool {
-        let is_renewed = self.rows[place].entry.renew(content, version, deadline);
+        let is_renewed = self.rows[place].renew(content, version, deadline);
         if is_renewed {
             self.set_deadline(place, Earliest::of(deadline));
         }
         is_renewed
     }
 
-    fn insert(&mut self, place: usize, row: Row) {
+    fn insert(&mut self, place: usize, row: Entry) {
         let deadline = row.due();
         self.expect(deadline);
         if self.due != NEVER {
             grow(&mut self.deadlines);
             self.deadlines.insert(place, deadline);
+        }
+        if let Some(uses) = self.uses.get_mut() {
+            grow(uses);
+            uses.insert(place, AccessStats::default());
         }
         grow(&mut self.rows);
         self.rows.insert(place, row);
@@ -152,7 +166,8 @@ impl Leaf {
         if self.due != NEVER && self.deadlines.remove(place).meets(self.due) {
             self.find_due();
         }
-        self.rows.remove(place).entry
+        self.uses.get_mut().map(|uses| uses.remove(place));
+        self.rows.remove(place)
     }
 
     /// Removes the first expired entries, up to `most`.
@@ -160,14 +175,19 @@ impl Leaf {
         let mut room = most;
         let goes = self.deadlines.iter().zip(&self.rows).map(|(due, row)| {
             // Keep the row if a hash field has expired but the key has not.
-            let goes = due.has_passed(now) && room > 0 && row.entry.has_expired(now);
+            let goes = due.has_passed(now) && room > 0 && row.has_expired(now);
             room -= usize::from(goes);
             goes
         });
         let goes: Vec<bool> = goes.collect();
         let mut rows = goes.iter();
         let taken = self.rows.extract_if(..goes.len(), |_| rows.next() == Some(&true));
-        let taken = taken.map(|row| row.entry).collect();
+        let taken = taken.collect();
+        let mut rows = goes.iter();
+        self.uses
+            .get_mut()
+            .into_iter()
+            .for_each(|uses| uses.retain(|_| rows.next() != Some(&true)));
         let mut rows = goes.iter();
         self.deadlines.retain(|_| rows.next() == Some(&false));
         self.find_due();
@@ -178,9 +198,10 @@ impl Leaf {
     fn split(&mut self) -> Leaf {
         let mut upper = Vec::with_capacity(room(self.rows.len() / 2 + 1));
         upper.extend(self.rows.drain(self.rows.len() / 2..));
-        let upper = Leaf::of(upper);
+        let mut uses = self.uses.take();
+        let upper = Leaf::of(upper, uses.as_mut().map(|uses| uses.split_off(self.rows.len())));
         self.rows.shrink_to(room(self.rows.len() + 1));
-        *self = Leaf::of(std::mem::take(&mut self.rows));
+        *self = Leaf::of(std::mem::take(&mut self.rows), uses.as_deref().map(copy));
         upper
     }
 }
@@ -198,7 +219,6 @@ pub(super) struct Table {
 /// A key's leaf and row. An `Err` row is the insertion point of an absent key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
-    hash: u32,
     leaf: usize,
     row: Result<usize, usize>,
 }
@@ -229,36 +249,42 @@ impl Table {
     }
 
     /// The rows that probably contain a key with this hash.
-    fn rows_near(&self, hash: u32) -> &[Row] {
+    fn rows_near(&self, hash: u32) -> &[Entry] {
         let leaf = self.leaf(self.rest.partition_point(|next| next.first <= hash));
         leaf.map_or(&[], |leaf| &leaf.rows)
     }
 
     /// Prefetches the rows that a search for this hash reads.
     pub(super) fn touch_rows(&self, hash: u32) {
-        let lines = self.rows_near(hash).iter().step_by(LINE_BYTES / size_of::<Row>());
-        black_box(lines.fold(0, |all, row| all ^ row.hash));
+        let lines = self.rows_near(hash).iter().step_by(LINE_BYTES / size_of::<Entry>());
+        black_box(lines.fold(0, |all, row| all ^ row.hash()));
     }
 
     /// Returns an entry with this hash, without reading it.
     pub(super) fn guess(&self, hash: u32) -> Option<&Entry> {
         let rows = self.rows_near(hash);
-        Some(&rows[rows.binary_search_by_key(&hash, |row| row.hash).ok()?].entry)
+        Some(&rows[rows.binary_search_by_key(&hash, Entry::hash).ok()?])
     }
 
     /// Returns a key's position or insertion point.
     pub(super) fn place(&self, key: &[u8]) -> Place {
         let hash = hash(key);
         let is_before = |next: &Next| match next.first.cmp(&hash) {
-            Ordering::Equal => next.leaf.rows[0].cmp(hash, key).is_le(),
+            Ordering::Equal => compare(&next.leaf.rows[0], hash, key).is_le(),
             order => order.is_lt(),
         };
         let leaf = self.rest.partition_point(is_before);
-        Place { hash, leaf, row: self.leaf(leaf).map_or(Err(0), |leaf| leaf.find(hash, key)) }
+        Place { leaf, row: self.leaf(leaf).map_or(Err(0), |leaf| leaf.find(hash, key)) }
     }
 
-    pub(super) fn row(&self, place: Place) -> Option<&Row> {
+    pub(super) fn row(&self, place: Place) -> Option<&Entry> {
         Some(&self.leaf(place.leaf)?.rows[place.row.ok()?])
+    }
+
+    /// The access statistics of the entry at `place`.
+    pub(super) fn uses(&self, place: Place) -> Option<&AccessStats> {
+        let row = place.row.ok()?;
+        Some(&self.leaf(place.leaf)?.uses()[row])
     }
 
     /// See [`Entry::renew`].
@@ -283,7 +309,7 @@ impl Table {
     ) -> Option<T> {
         let row = place.row.ok()?;
         let (answer, before, after) = self.change(place.leaf, |leaf| {
-            let entry = &mut leaf.rows[row].entry;
+            let entry = &mut leaf.rows[row];
             let before = (entry.value_bytes(), ColdTotals::of(entry));
             let answer = entry.change(version, change);
             let after = (entry.value_bytes(), ColdTotals::of(entry));
@@ -297,12 +323,9 @@ impl Table {
     }
 
     /// Inserts an entry and returns the one it replaces.
-    pub(super) fn insert(&mut self, place: Place, entry: Entry) -> Option<Entry> {
-        let Place { hash, leaf: at, row: found } = place;
-        let former = self.leaf(at).and_then(|leaf| leaf.rows.get(found.ok()?));
-        let used = former.map(|row| row.used.clone()).unwrap_or_default();
-        self.held.add(&Totals::of(&entry));
-        let row = Row { hash, used, entry };
+    pub(super) fn insert(&mut self, place: Place, row: Entry) -> Option<Entry> {
+        let Place { leaf: at, row: found } = place;
+        self.held.add(&Totals::of(&row));
         let place = match found {
             Ok(place) => {
                 let former = self.change(at, |leaf| leaf.replace(place, row));
@@ -328,7 +351,7 @@ impl Table {
     }
 
     /// Removes an entry. Copies nothing if it is absent.
-    pub(super) fn remove(&mut self, Place { leaf: at, row, .. }: Place) -> Option<Entry> {
+    pub(super) fn remove(&mut self, Place { leaf: at, row }: Place) -> Option<Entry> {
         let row = row.ok()?;
         let removed = self.change(at, |leaf| leaf.remove(row));
         self.held.subtract(&Totals::of(&removed));
@@ -345,10 +368,7 @@ impl Table {
             self.rest.remove(at - 1);
         } else if next.is_some_and(|next| len == 0 || is_small && len + next <= LEAF_MAX / 2) {
             let next = Arc::unwrap_or_clone(self.rest.remove(at));
-            self.change(at, |leaf| {
-                let rows = std::mem::take(&mut leaf.rows).into_iter().chain(next.rows);
-                *leaf = Leaf::of(rows.collect());
-            });
+            self.change(at, |leaf| leaf.append(next));
         }
     }
 
@@ -364,7 +384,7 @@ impl Table {
     }
 
     /// The rows that have expired or have an expired field.
-    pub(super) fn overdue_rows(&self, now: Now) -> impl Iterator<Item = &Row> {
+    pub(super) fn overdue_rows(&self, now: Now) -> impl Iterator<Item = &Entry> {
         let leaves = self.overdue(now).filter_map(|at| self.leaf(at));
         let rows = leaves.flat_map(|leaf| leaf.deadlines.iter().zip(&leaf.rows));
         rows.filter(move |(due, _)| due.has_passed(now)).map(|(_, row)| row)
@@ -387,10 +407,10 @@ impl Table {
     }
 
     /// Iterates over the rows, starting at `hash`.
-    pub(super) fn rows_since(&self, hash: u32) -> impl Iterator<Item = &Row> {
+    pub(super) fn rows_since(&self, hash: u32) -> impl Iterator<Item = &Entry> {
         let mut at = self.rest.partition_point(|next| next.first < hash);
         let mut rows = self.leaf(at).map_or(&[][..], |leaf| &leaf.rows);
-        rows = &rows[rows.partition_point(|row| row.hash < hash)..];
+        rows = &rows[rows.partition_point(|row| row.hash() < hash)..];
         iter::from_fn(move || {
             if rows.is_empty() {
                 at += 1;
