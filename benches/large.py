@@ -31,6 +31,7 @@ WORKER = Path(__file__).parent / "queues" / "worker.mjs"
 COLLECTIONS = {
     "hash": b"HSET user:%d name n%d age 42 city Berlin plan free visits %d",
     "hash whose fields expire": b"HSETEX login:%d EX 99999 FIELDS 5 name n%d age 42 city Berlin plan free visits %d",
+    "hash with one field": b"HSET last:%d %d %d",
     "set": b"SADD tags:%d red green blue t%d u%d",
     "set of numbers": b"SADD ids:%d 1 2 3 %d 9%d",
     "set of long numbers": b"SADD posts:%d 1612345678901234567 1698765432109876543 1723456789012345678 175%016d 179%016d",

@@ -308,7 +308,7 @@ impl<M: StateMachine> ReplicatedMachine for M {
             Input::Report => effects.changes = self.take_changes(),
             Input::Flush => effects.outbox = self.take_outbox(),
             Input::Initiative { chance } => effects.proposal = self.initiative(chance),
-            Input::Chore => {}
+            Input::Chore | Input::Saved => {}
         }
     }
 

@@ -78,6 +78,7 @@ impl ReplicatedMachine for KvMachine {
             Input::Chore => {
                 machine.store.build_indexes_further();
             }
+            Input::Saved => machine.store.drop_saved(),
             Input::Listener(is_present) => machine.store.note_changes(is_present),
             Input::Report => effects.changes = machine.store.take_changes(),
             Input::Flush => effects.outbox = machine.take_envelopes(),

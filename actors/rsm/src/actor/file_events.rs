@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     core::{Inbound, RsmCore, Timer},
-    machine::ReplicatedMachine,
+    machine::{Effects, Input, ReplicatedMachine},
     replica::{Restored, check_level},
 };
 
@@ -103,7 +103,11 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
 
     fn on_saved(&mut self, index: Index, written: (Vec<Image>, u64), ctx: &mut Context<Self>) {
         // The engine takes a checkpoint with replayed entries like a fetched one.
-        let skips_log = self.is_ahead_of_engine() && self.shell.checkpoints.saving() == Some(index);
+        let is_last = self.shell.checkpoints.saving() == Some(index);
+        let skips_log = self.is_ahead_of_engine() && is_last;
+        if is_last {
+            self.driver.core_mut().state_mut().0.notify(Input::Saved, &mut Effects::default());
+        }
         let Shell { checkpoints, ports, .. } = &mut self.shell;
         if skips_log {
             checkpoints.discard_log(ports);

@@ -50,6 +50,8 @@ pub enum Input {
     Flush,
     /// The machine may take a short step of work that changes no replicated state: see `Signals::has_chores`.
     Chore,
+    /// The last checkpoint is durable, so it will not be repeated.
+    Saved,
     /// This replica leads, and no earlier proposal is pending. The rsm takes `proposal` next.
     Initiative {
         /// A random number, which differs each time.

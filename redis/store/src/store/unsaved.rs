@@ -182,6 +182,12 @@ impl Store {
         *regions = both.map(|(former, later)| Some(former?.followed_by(later?))).collect();
     }
 
+    /// Frees the changes that were taken last, because they are saved.
+    #[doc(hidden)]
+    pub fn drop_saved(&mut self) {
+        self.unsaved.taken = vec![];
+    }
+
     /// Returns how much memory the record has gained, once that is at least `bytes_min`. A checkpoint frees it.
     pub fn take_unsaved_memory(&mut self, bytes_min: u64) -> u64 {
         let bytes = &mut self.unsaved.memory_bytes;

@@ -49,9 +49,10 @@ impl Default for Leaf {
     }
 }
 
-/// Rounds a length up to one of a few size classes, so that freed buffers can be reused.
+/// Rounds a length up to one of a few size classes. All slots grow together, so each class that they pass leaves pages that are
+/// nearly empty.
 fn room(length: usize) -> usize {
-    length.next_multiple_of(if length <= 4 { 4 } else { 8 })
+    length.next_multiple_of(length.next_power_of_two().clamp(4, 16))
 }
 
 /// Makes room for one more element.
