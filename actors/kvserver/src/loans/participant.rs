@@ -187,7 +187,6 @@ fn refusal(
 }
 
 fn held(read: &Places, turn: &Turn<'_>) -> Status {
-    let sizes = read.all().iter().map(|place| (*place, place.bytes_in(turn.store)));
-    let sizes = sizes.filter(|(_, bytes)| *bytes > SMALL_BYTES).collect();
+    let sizes = read.sizes_in(turn.store).filter(|(_, bytes)| *bytes > SMALL_BYTES).collect();
     Status::Held { is_full: turn.store.is_full(), sizes }
 }

@@ -31,11 +31,6 @@ impl Place {
     pub(super) fn slot(self) -> u16 {
         (self.0 >> u32::BITS) as u16
     }
-
-    /// The size of its keys and values, in all databases.
-    pub(super) fn bytes_in(self, store: &Store) -> u64 {
-        store.bytes_at(HashSlot::numbered(self.slot()), self.hash())
-    }
 }
 
 /// A set of places.
@@ -54,6 +49,13 @@ impl From<Vec<Place>> for Places {
 impl Places {
     pub(super) fn all(&self) -> &[Place] {
         &self.0
+    }
+
+    /// The size of each one's keys and values, in all databases.
+    pub(super) fn sizes_in(&self, store: &Store) -> impl Iterator<Item = (Place, u64)> {
+        let parts = |place: &Place| (HashSlot::numbered(place.slot()), place.hash());
+        store.prefetch_places(self.0.iter().map(parts), 0);
+        self.0.iter().map(move |place| (*place, store.bytes_at(parts(place).0, place.hash())))
     }
 
     pub(super) fn contains(&self, place: Place) -> bool {

@@ -453,16 +453,22 @@ impl Store {
     /// Loads the entries of these keys into the processor's cache. A lookup misses the cache three
     /// times in a row. Here each step runs for all keys before the next, so their misses overlap.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
-        let slot_of =
-            |key: &Key| Some((self.slots[self.slot_of(key).index()].as_ref()?, hash(key)));
+        self.prefetch_places(keys.map(|key| (self.slot_of(key), hash(key))), PREFETCH_BYTES);
+    }
+
+    /// Like `prefetch`, for the first `bytes` of the entries with these hash slots and hashes.
+    #[doc(hidden)]
+    pub fn prefetch_places(&self, places: impl Iterator<Item = (HashSlot, u32)>, bytes: usize) {
+        let found =
+            |(slot, hash): (HashSlot, u32)| Some((self.slots[slot.index()].as_ref()?, hash));
         let slots: Vec<(&Arc<Slot>, u32)> =
-            keys.take(PREFETCH_KEYS_MAX).filter_map(slot_of).collect();
+            places.take(PREFETCH_KEYS_MAX).filter_map(found).collect();
         slots.iter().for_each(|(slot, _)| Slot::touch(slot));
         slots.iter().for_each(|(slot, hash)| slot.touch_rows(*hash));
         let entries: Vec<&Entry> =
             slots.iter().filter_map(|(slot, hash)| slot.guess(*hash)).collect();
         entries.iter().for_each(|entry| entry.touch(1));
-        entries.iter().for_each(|entry| entry.touch(PREFETCH_BYTES));
+        entries.iter().for_each(|entry| entry.touch(bytes));
     }
 
     /// Returns a key's entry unless it has expired.
