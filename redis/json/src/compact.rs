@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, io::Write};
 
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use crate::{DEPTH_MAX, DOCUMENT_BYTES_MAX, Error, Node, Type};
+use crate::{DEPTH_MAX, DOCUMENT_BYTES_MAX, Error, Node, Type, text::ESCAPED};
 
 /// Returns the compact text of a JSON value. A name that stands twice keeps its first place and its last value.
 ///
@@ -36,8 +36,8 @@ pub fn put_string(text: &mut Vec<u8>, mut string: &[u8]) {
             break;
         };
         text.extend_from_slice(&string[..at]);
-        match b"\"\\\x08\x0c\n\r\t".iter().position(|it| *it == string[at]) {
-            Some(known) => text.extend([b'\\', b"\"\\bfnrt"[known]]),
+        match ESCAPED[0].iter().position(|it| *it == string[at]) {
+            Some(known) => text.extend([b'\\', ESCAPED[1][known]]),
             None => _ = write!(text, "\\u{:04x}", string[at]),
         }
         string = &string[at + 1..];

@@ -4,7 +4,7 @@ use std::{borrow::Cow, cmp::Ordering, collections::BTreeSet, iter, ops::Range};
 
 use crate::{
     DEPTH_MAX, DOCUMENT_BYTES_MAX, Items,
-    text::{string_end, unquoted, value_end},
+    text::{string_end, unescaped, unquoted, value_end},
     tree::{self, ELEMENT, Item, MEMBER, Prefix, Summary},
 };
 
@@ -373,8 +373,27 @@ impl<'a> Node<'a> {
         match (self.number(), other.number()) {
             (Some(Number::Integer(one)), Some(Number::Integer(other))) => Some(one.cmp(&other)),
             (Some(one), Some(other)) => one.to_f64().partial_cmp(&other.to_f64()),
-            _ => Some(self.string()?.cmp(&other.string()?)),
+            _ if self.kind() != Type::String || other.kind() != Type::String => None,
+            _ if self.branch().or(other.branch()).is_none() => {
+                Some(self.string()?.cmp(&other.string()?))
+            }
+            _ => Some(self.string_bytes().cmp(other.string_bytes())),
         }
+    }
+
+    /// The bytes of a string. It reads only the pieces that the caller reaches.
+    fn string_bytes(self) -> impl Iterator<Item = u8> {
+        let whole = self
+            .stored()
+            .get(1..self.stored().len().saturating_sub(1))
+            .filter(|_| self.branch().is_none());
+        let pieces = self
+            .branch()
+            .into_iter()
+            .flat_map(|(items, number)| items.range(tree::indexes(items, number, ELEMENT)));
+        unescaped(
+            whole.into_iter().chain(pieces.map(|it| &it[Item::parse(it).value])).flatten().copied(),
+        )
     }
 
     /// Whether both have the same value and the same types. The order of members does not count.

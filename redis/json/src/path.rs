@@ -98,8 +98,10 @@ impl<'a> Walk<'a> {
                 let len = elements.count() as i64;
                 let place = |at: i64| (if at < 0 { at + len } else { at }).clamp(0, len) as usize;
                 let range = place(from.unwrap_or(0))..place(to.unwrap_or(len));
-                self.spend(if is_branch { CHILD_BYTES * range.len() } else { 0 })?;
-                found.extend(elements.range(range).step_by(*stride));
+                match *stride {
+                    1 => found.extend(elements.range(range)),
+                    stride => found.extend(range.step_by(stride).filter_map(|at| elements.get(at))),
+                }
             }
             Step::All => found.extend(node.children()),
             Step::Descent if node.depth() < DEPTH_MAX => {

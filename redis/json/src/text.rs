@@ -47,6 +47,23 @@ pub(crate) fn long_values(text: &[u8], bytes: usize) -> BTreeMap<usize, usize> {
     ends
 }
 
+/// The characters that have an escape of their own, and the letters of those escapes.
+pub(crate) const ESCAPED: [&[u8; 7]; 2] = [b"\"\\\x08\x0c\n\r\t", b"\"\\bfnrt"];
+
+/// The bytes of a compact string, from the text between its quotes.
+pub(crate) fn unescaped(mut text: impl Iterator<Item = u8>) -> impl Iterator<Item = u8> {
+    std::iter::from_fn(move || match text.next()? {
+        b'\\' => match text.next()? {
+            b'u' => text
+                .by_ref()
+                .take(4)
+                .try_fold(0, |all, digit| Some(all << 4 | char::from(digit).to_digit(16)? as u8)),
+            letter => ESCAPED[1].iter().position(|it| *it == letter).map(|at| ESCAPED[0][at]),
+        },
+        plain => Some(plain),
+    })
+}
+
 /// The value of a string.
 pub(crate) fn unquoted(text: &[u8]) -> Cow<'_, [u8]> {
     match text {

@@ -291,6 +291,29 @@ fn edit_touches_no_more_bytes_in_a_larger_document() {
 }
 
 #[test]
+fn long_strings_compare_like_their_values() {
+    let mut rng = ChaCha8Rng::seed_from_u64(4);
+    for _ in 0..500 {
+        let common = "a\u{1}\"\n".repeat(*[0, 157, 158, 500].choose(&mut rng).unwrap());
+        let [one, other] = [(); 2].map(|()| {
+            let parts = ["\u{1f}", "\t", "\\", "!", "é", &"z".repeat(3000)].map(str::to_owned);
+            common.clone() + &String::from_iter(parts.choose_multiple(&mut rng, 2).cloned())
+        });
+        let stored = Stored::of(&text(&json!([one, other])));
+        for (sign, holds) in [("<", one < other), ("==", one == other)] {
+            let (document, path) = (
+                Document::of(&stored),
+                Path::parse(format!("$[?($[0]{sign}$[1])]").as_bytes()).unwrap(),
+            );
+            assert_eq!(
+                !path.select(document.root(), &Default::default()).unwrap().is_empty(),
+                holds
+            );
+        }
+    }
+}
+
+#[test]
 fn damaged_tree_causes_no_panic() {
     let mut rng = ChaCha8Rng::seed_from_u64(3);
     for _ in 0..3000 {
