@@ -27,6 +27,23 @@ impl DeadlineTree {
         Some((earliest, node - SLOTS))
     }
 
+    /// The slots from `first` on that have a deadline.
+    pub(super) fn slots_from(&self, first: usize) -> impl Iterator<Item = usize> {
+        let has_any = |node: usize| self.0.get(node).is_some_and(|it| *it != Earliest::NEVER);
+        let next = move |from: usize| {
+            let mut node = (from < SLOTS).then_some(SLOTS + from)?;
+            while !has_any(node) {
+                // Go to the subtree that follows this one.
+                node = Some((node + 1) >> (node + 1).trailing_zeros()).filter(|node| *node > 1)?;
+            }
+            while node < SLOTS {
+                node = 2 * node + usize::from(!has_any(2 * node));
+            }
+            Some(node - SLOTS)
+        };
+        std::iter::successors(next(first), move |last| next(last + 1))
+    }
+
     /// Updates a slot's earliest deadline.
     pub(super) fn set(&mut self, slot: usize, due: Earliest) {
         if self.0.is_empty() {
@@ -74,6 +91,9 @@ mod tests {
             });
             due.set(slot, Earliest::of(deadline));
             assert_eq!(due.first(Unix(500)), model.first().copied());
+            let from = rng.random_range(0..SLOTS);
+            let later = model.iter().map(|(_, slot)| *slot).filter(|slot| *slot >= from);
+            assert_eq!(due.slots_from(from).next(), later.min());
         }
     }
 }

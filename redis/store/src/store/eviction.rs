@@ -4,10 +4,10 @@
 //! only one replica, usually the leader, serves each read. So the leader chooses the keys to evict,
 //! and a log entry removes them.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use super::{
-    ANSWER_BYTES_MAX, Address, ENTRY_BYTES, Entry, EvictionPolicy, Neighbours, Share, Slot, Store,
+    ANSWER_BYTES_MAX, Address, ENTRY_BYTES, Entry, EvictionPolicy, Neighbours, Share, Store,
     limit::AccessStats,
 };
 use crate::{Key, Watched, number::mix};
@@ -156,13 +156,22 @@ impl Store {
         is_volatile: bool,
     ) -> impl Iterator<Item = (&Entry, &AccessStats)> {
         let first = (chance >> 32) as usize % self.slots.len();
-        let has_any = move |slot: &&Arc<Slot>| !is_volatile || slot.totals().deadlines > 0;
-        let (before, behind) = self.slots.split_at(first);
-        let slots = behind.iter().chain(before).chain(&behind[..1]).enumerate();
-        slots.flat_map(move |(nth, slot)| {
-            // Start the first slot at a random hash, and visit it again in full at the end.
-            let from = if nth == 0 { chance as u32 } else { 0 };
-            slot.iter().filter(has_any).flat_map(move |slot| slot.used_since(from, is_volatile))
+        let slots_from = move |first: usize| {
+            let (volatile, all) = if is_volatile {
+                (Some(self.due.slots_from(first)), 0..0)
+            } else {
+                (None, first..self.slots.len())
+            };
+            volatile.into_iter().flatten().chain(all)
+        };
+        // Start the first slot at a random hash, and visit it again in full at the end.
+        let later =
+            slots_from(first).map(move |at| (at, if at == first { chance as u32 } else { 0 }));
+        let earlier = slots_from(0).take_while(move |at| *at <= first).map(|at| (at, 0));
+        later.chain(earlier).flat_map(move |(at, from)| {
+            let slot =
+                self.slots[at].iter().filter(move |it| !is_volatile || it.totals().deadlines > 0);
+            slot.flat_map(move |slot| slot.used_since(from, is_volatile))
         })
     }
 

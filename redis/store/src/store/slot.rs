@@ -258,9 +258,14 @@ impl Slot {
         hash: u32,
         is_volatile: bool,
     ) -> impl Iterator<Item = (&Entry, &AccessStats)> {
-        let entries =
-            self.since_hash(hash).filter(move |it| !is_volatile || it.deadline().is_some());
-        entries.filter_map(|entry| self.find(entry.address()))
+        let volatile =
+            is_volatile.then(|| merged(self.tables.iter().map(Table::rows_with_deadlines)));
+        let volatile = volatile
+            .into_iter()
+            .flatten()
+            .filter(move |it| it.hash() >= hash && it.deadline().is_some());
+        let all = (!is_volatile).then(|| self.since_hash(hash)).into_iter().flatten();
+        volatile.chain(all).filter_map(|entry| self.find(entry.address()))
     }
 
     /// All entries, in the order of database and key.

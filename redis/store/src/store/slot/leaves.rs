@@ -75,6 +75,12 @@ impl Leaves {
         leaves.filter(move |(next, _)| next.due.has_passed(now)).map(|(_, at)| at)
     }
 
+    /// The leaves that have a deadline.
+    pub(super) fn with_deadlines(&self) -> impl Iterator<Item = &Leaf> {
+        let leaves = self.0.iter().filter(|it| it.due != NEVER).flat_map(|it| it.leaves.iter());
+        leaves.filter(|next| next.due != NEVER).map(|next| &*next.leaf)
+    }
+
     /// Modifies a leaf. Copies it and its branch first if a snapshot shares them.
     pub(super) fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Leaf) -> T) -> T {
         let (branch, place) = self.find(at);

@@ -391,6 +391,14 @@ impl Table {
         rows.filter(move |(due, _)| due.has_passed(now)).map(|(_, row)| row)
     }
 
+    /// The rows that have a deadline, or a field with one. It reads no entry.
+    pub(super) fn rows_with_deadlines(&self) -> impl Iterator<Item = &Entry> {
+        let rows = iter::once(&self.first)
+            .chain(self.rest.with_deadlines())
+            .flat_map(|leaf| leaf.deadlines.iter().zip(&leaf.rows));
+        rows.filter(|(due, _)| **due != NEVER).map(|(_, row)| row)
+    }
+
     /// Removes the first expired entries, up to `most`.
     pub(super) fn take_expired(&mut self, now: Now, most: usize) -> Vec<Entry> {
         let (mut taken, mut changed) = (vec![], vec![]);
