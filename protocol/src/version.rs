@@ -78,7 +78,7 @@ impl Protocol {
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 /// | 10 | 4f0e5fde | JSON documents; indexes and searches |
-/// | 11 | unreleased | long JSON documents as trees |
+/// | 11 | unreleased | long JSON documents as trees; transactions and `WATCH` in chains |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -108,6 +108,8 @@ impl FeatureLevel {
     pub const DOCUMENTS: FeatureLevel = FeatureLevel(10);
     /// The first level at which a long JSON document is a tree, so that a command costs only its path.
     pub const TREES: FeatureLevel = FeatureLevel(11);
+    /// The first level at which a pipeline's `WATCH` and its transaction can share a log entry with the commands between them.
+    pub const CHAINED_WATCH: FeatureLevel = FeatureLevel(11);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

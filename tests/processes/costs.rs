@@ -111,6 +111,43 @@ fn watch_and_reads_without_a_key_share_their_rounds_with_the_writes_around_them(
 }
 
 #[test]
+fn pipeline_of_watched_transactions_takes_few_rounds_whatever_stands_before_each_multi() {
+    let cluster = one_group();
+    let (mut wire, before) = (Wire::to(&cluster), cluster.entries(0));
+    let three = "WATCH k;GET w;SET u 1;MULTI;SET k 1;EXEC;WATCH u;WATCH k;DEL k;MULTI;SET w 1;EXEC;MULTI;DEL u;EXEC;";
+    wire.check(
+        &three.repeat(100),
+        &"+OK $-1 +OK +OK +QUEUED +OK +OK +OK :1 +OK +QUEUED *-1 +OK +QUEUED :1 ".repeat(100),
+    );
+    assert!(cluster.entries(0) < before + 50, "{} entries", cluster.entries(0) - before);
+
+    // A write without effect changes no version, and a refused command aborts its transaction.
+    wire.check("SET a 1;WATCH a;SETNX a 2;MULTI;INCR a;EXEC;", "+OK +OK :0 +OK +QUEUED :2");
+    wire.check(
+        "WATCH a;GET a;MULTI;INCR a b;INCR a;EXEC;GET a;",
+        "+OK 2 +OK -ERR +QUEUED -EXECABORT 2",
+    );
+    // A full store executes the requests one by one.
+    wire.check("CONFIG SET maxmemory 1;", "+OK");
+    wire.check("WATCH a;SET b 1;MULTI;DEL a;EXEC;", "+OK -OOM +OK +QUEUED :1");
+}
+
+#[test]
+fn watch_outlasts_the_round_that_a_blocked_command_ends() {
+    let cluster = one_group();
+    let mut wire = Wire::to(&cluster);
+    for (changed, reply) in [("other", "+OK"), ("a", "*-1")] {
+        wire.check("WATCH a;BLPOP l 0;MULTI;SET n 1;EXEC;", "+OK");
+        let blocked =
+            || ask::<String>(&cluster, 0, &["INFO", "clients"]).contains("blocked_clients:1");
+        wait_until("it blocks", || blocked().then_some(()));
+        let _: () = ask(&cluster, 0, &["SET", changed, "1"]);
+        let _: u32 = ask(&cluster, 0, &["RPUSH", "l", "x"]);
+        wire.check("", &format!("l x +OK +QUEUED {reply}"));
+    }
+}
+
+#[test]
 fn endless_script_is_undone_and_does_not_run_again_at_a_restart() {
     let mut cluster = Cluster::new(1).fixed("one group");
     // The tests' size would cause a checkpoint anyway.

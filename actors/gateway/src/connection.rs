@@ -56,6 +56,8 @@ pub struct Connection {
     /// Requests that have left the decoder before their turn. The first `shares_users` of them need no query for the users.
     ahead: VecDeque<Result<Vec<Bytes>, ProtocolError>>,
     shares_users: usize,
+    /// No `WATCH` begins a chain until this many more requests are read, because the last chain has returned them.
+    unchained: usize,
     /// How many of them lead up to the `EXEC` of a `WATCH` that has not asked the store.
     until_exec: Option<usize>,
     replies: ReplyQueue,
@@ -96,6 +98,7 @@ impl Connection {
             decoder: Decoder::new(),
             ahead: VecDeque::new(),
             shares_users: 0,
+            unchained: 0,
             until_exec: None,
             replies: ReplyQueue::new(),
             held: None,
@@ -204,6 +207,7 @@ impl Connection {
             let request = self.again.take().map(Ok).or_else(|| {
                 self.session.asked_users.take_if(|_| self.shares_users == 0);
                 self.shares_users = self.shares_users.saturating_sub(1);
+                self.unchained = self.unchained.saturating_sub(1);
                 self.approach_exec();
                 self.decoder.bound_stranger(self.session.needs_login(node));
                 self.ahead.pop_front().or_else(|| self.decoder.decode().transpose())
@@ -627,6 +631,13 @@ impl Connection {
             }
             Action::Watch(_) if self.joins_exec() => {
                 return self.answer_now(begun.command, &Value::OK, silent);
+            }
+            Action::Watch(call)
+                if !silent && let Some((op, links)) = self.chain_watch(&call, node) =>
+            {
+                self.awaits = true;
+                let (footprint, bytes) = (Footprint::of(&op), op.weight());
+                (Work::Operate(op), Responder::Chain(links), footprint, bytes)
             }
             Action::Watch(call) => {
                 let token = self.replies.next_seq().0;

@@ -55,7 +55,8 @@ impl Op {
     pub fn bundled(&self) -> Option<&[Op]> {
         let Op::Atomic { ops, .. } = self else { return None };
         let (mark, commands) = ops.split_last()?;
-        matches!(mark, Op::Atomic { .. }).then_some(commands)
+        (matches!(mark, Op::Atomic { .. }) && !crate::chain::has_transaction(ops))
+            .then_some(commands)
     }
 
     /// Whether this is a bundle whose values are too large, given the size of each key.

@@ -71,7 +71,10 @@ impl Op {
             Op::Redis(call) => encoding::feature_level(call),
             Op::Fetch { .. } => Op::LOANS,
             Op::Once { op, .. } => Op::ONCE.max(op.feature_level()),
-
+            Op::Atomic { ops, .. } if crate::chain::has_transaction(ops) => ops
+                .iter()
+                .map(Op::feature_level)
+                .fold(FeatureLevel::CHAINED_WATCH, FeatureLevel::max),
             Op::Atomic { ops, .. } => {
                 ops.iter().map(Op::feature_level).fold(Op::ATOMIC, FeatureLevel::max)
             }

@@ -147,7 +147,11 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
         Op::Once { op, .. } => apply(store, op),
         Op::Atomic { conditions, ops } => {
             if let Some(ops) = crate::chain::commands_of(op, store.level()) {
-                return Reply::Each(crate::chain::apply(ops, |op| apply_at_once(store, op)));
+                // A command that runs at its key in another group leaves the version of the copy as it is.
+                let sees_versions = !store.records_access();
+                return Reply::Each(crate::chain::apply(ops, sees_versions, |op| {
+                    apply_at_once(store, op)
+                }));
             }
             match conditions.iter().all(|watched| store.is_unchanged(watched)) {
                 true if is_planted(Bug::TransactionCutShort) => {

@@ -1,6 +1,6 @@
 //! The commands of one pipeline keep their order, as other clients see it.
 
-use std::env;
+use std::{cell::Cell, env, rc::Rc};
 
 use quorate_protocol::NodeId;
 use quorate_sim::Options;
@@ -113,4 +113,39 @@ fn flush_gets_a_later_stamp_than_a_write_of_the_same_millisecond() {
         }
         assert_eq!((node.stamp_ms(), node.wall_ms()), (stamp_ms + 1, wall_ms));
     });
+}
+
+/// A transaction that commits must still see what its client has read behind the `WATCH`.
+#[test]
+fn pipelined_watch_guards_the_reads_before_its_transaction() {
+    for options in [Options::servers(3), grown()] {
+        on_each_engine(options, async |world| {
+            let commits = Rc::new(Cell::new(0));
+            let work = |number: u32| -> Task {
+                let (mut client, commits) = (Redis::at(world, 1 + number % 3), commits.clone());
+                Box::pin(async move {
+                    for turn in 0..20 {
+                        // The `PING` keeps a transaction out of a chain.
+                        let between =
+                            if (number + turn).is_multiple_of(3) { "PING" } else { "SET other 1" };
+                        let one = format!(
+                            "SET own{number} 1; WATCH n; GET n; {between}; MULTI; INCR n; EXEC"
+                        );
+                        let replies = client.run(&pipeline([one.clone(), one])).await;
+                        for [_, _, read, .., counted] in
+                            Vec::from_iter(replies.split("; ")).as_chunks::<7>().0
+                        {
+                            if let Ok(counted) = counted.parse::<u32>() {
+                                assert_eq!(read.parse().unwrap_or(0) + 1, counted, "{replies}");
+                                commits.update(|it| it + 1);
+                            }
+                        }
+                    }
+                })
+            };
+            all(world, (0..6).map(work)).await;
+            assert!((20..240).contains(&commits.get()), "{} commits", commits.get());
+            assert_eq!(Redis::at(world, 1).run("GET n").await, commits.get().to_string());
+        });
+    }
 }

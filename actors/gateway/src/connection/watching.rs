@@ -3,7 +3,10 @@
 //! Such a `WATCH` takes effect right before its `EXEC`, so no key can change in between. That is true only if the client
 //! does not see its reply any earlier.
 
-use super::{Connection, chains::bytes_of};
+use super::{
+    Connection,
+    chains::{bytes_of, is},
+};
 use crate::limits::{CHAIN_BYTES_MAX, CHAIN_REQUESTS_MAX};
 
 impl Connection {
@@ -20,11 +23,8 @@ impl Connection {
     fn requests_until_exec(&mut self) -> Option<usize> {
         let (mut is_open, mut bytes) = (false, 0);
         for at in 0..CHAIN_REQUESTS_MAX {
-            if at == self.ahead.len() {
-                self.ahead.push_back(self.decoder.decode().transpose()?);
-            }
-            let args = self.ahead[at].as_ref().ok()?;
-            let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
+            let args = self.peek(at)?;
+            let is = |name: &str| is(args, name);
             bytes += bytes_of(args);
             match is_open {
                 _ if bytes > CHAIN_BYTES_MAX => return None,

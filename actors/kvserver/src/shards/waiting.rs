@@ -96,7 +96,7 @@ impl Machine {
             self.store.apply_part(op)
         };
         Reply::Each(match chained {
-            Some(commands) => chain::apply(commands, apply),
+            Some(commands) => chain::apply(commands, true, apply),
             None => ops.iter().map(apply).collect(),
         })
     }

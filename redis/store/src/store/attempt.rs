@@ -120,7 +120,8 @@ impl Store {
     }
 
     /// Whether an attempt is running, so that a command may access any key.
-    pub(crate) fn records_access(&self) -> bool {
+    #[doc(hidden)]
+    pub fn records_access(&self) -> bool {
         self.access.is_some()
     }
 
