@@ -18,6 +18,10 @@ fn run(command: Vec<Bytes>) -> bool {
     let mut store = OfflineStore::new(0);
     let mut run = |args| store.execute(Database::FIRST, args);
     run(words(format!("JSON.SET|k|$|{DOCUMENT}").as_bytes(), b'|'));
+    // Half of the inputs meet a tree.
+    if command.concat().len().is_multiple_of(2) {
+        run(words(format!("JSON.ARRAPPEND|k|$.o.n|\"{}\"", "x".repeat(3000)).as_bytes(), b'|'));
+    }
     run(words(format!("FT.CREATE {SCHEMA}").as_bytes(), b' '));
     let is_accepted = !matches!(run(command), Value::Error(_));
     if let Value::Bulk(text) = run(words(b"JSON.GET k", b' ')) {

@@ -9,7 +9,7 @@
 use quorate_protocol::FeatureLevel;
 use quorate_redis::commands;
 
-use crate::{Op, Reply, Value, limits::CHAIN_BYTES_MAX};
+use crate::{Form, Op, Reply, Value, limits::CHAIN_BYTES_MAX};
 
 /// A chain begins with an empty transaction.
 const MARK: Op = Op::Atomic { conditions: Vec::new(), ops: Vec::new() };
@@ -23,7 +23,14 @@ pub fn chain(links: Vec<Op>) -> Op {
             command => all.push(command),
         }
     }
-    Op::Atomic { conditions: vec![], ops: all }
+    let mut chain = Op::Atomic { conditions: vec![], ops: all };
+    // The oldest encoding would get the oldest replies, which no clerk could pair with their commands.
+    chain.change_calls(&mut |call| {
+        if call.form == Form::Readable {
+            call.form = Form::Named;
+        }
+    });
+    chain
 }
 
 /// Whether these are the operations of a chain that has a transaction.

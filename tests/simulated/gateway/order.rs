@@ -115,6 +115,49 @@ fn flush_gets_a_later_stamp_than_a_write_of_the_same_millisecond() {
     });
 }
 
+#[test]
+fn pipelines_with_watch_get_the_replies_of_their_commands_one_by_one() {
+    let commands = [
+        "GET #",
+        "SET # 5",
+        "SETNX # 7",
+        "INCR #",
+        "DEL #",
+        "RPUSH # x",
+        "LPOP #",
+        "MGET # #",
+        "RENAME # #",
+        "WATCH #",
+    ];
+    let rare = ["PING", "DBSIZE", "UNWATCH", "INCR", "DISCARD", "MULTI", "EXEC", "BLPOP # 0.001"];
+    on_each_engine(Options::servers(3), async |world| {
+        let pick = |all: &[&'static str]| all[world.below(all.len() as u64) as usize];
+        let some = || {
+            (0..world.below(4)).map(|_| pick(if world.below(12) == 0 { &rare } else { &commands }))
+        };
+        let (mut client, mut aborts) = (Redis::at(world, 2), 0);
+        for _ in 0..sized(60, 600) {
+            let mut lines = vec!["FLUSHALL"];
+            for _ in 0..4 {
+                lines.extend(["WATCH #"].into_iter().take(world.below(4) as usize).chain(some()));
+                lines.extend(["MULTI"].into_iter().chain(some()).chain(["EXEC"]));
+            }
+            lines.extend(["UNWATCH", "MGET a b c"]);
+            let word = |word| if word == "#" { pick(&["a", "b", "c"]) } else { word };
+            let lines = Vec::from_iter(
+                lines.iter().map(|it| Vec::from_iter(it.split(' ').map(word)).join(" ")),
+            );
+            let mut singly = vec![];
+            for line in &lines {
+                singly.push(client.ask(line).await);
+                aborts += usize::from(line == "EXEC" && singly.ends_with(&["(nil)".into()]));
+            }
+            assert_eq!(client.ask(&lines.join("; ")).await, singly.join("; "), "{lines:?}");
+        }
+        assert!(aborts > 10, "{aborts}");
+    });
+}
+
 /// A transaction that commits must still see what its client has read behind the `WATCH`.
 #[test]
 fn pipelined_watch_guards_the_reads_before_its_transaction() {
