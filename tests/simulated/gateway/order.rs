@@ -129,7 +129,17 @@ fn pipelines_with_watch_get_the_replies_of_their_commands_one_by_one() {
         "RENAME # #",
         "WATCH #",
     ];
-    let rare = ["PING", "DBSIZE", "UNWATCH", "INCR", "DISCARD", "MULTI", "EXEC", "BLPOP # 0.001"];
+    let rare = [
+        "PING",
+        "DBSIZE",
+        "UNWATCH",
+        "INCR",
+        "DISCARD",
+        "MULTI",
+        "MULTI now",
+        "EXEC",
+        "BLPOP # 0.001",
+    ];
     on_each_engine(Options::servers(3), async |world| {
         let pick = |all: &[&'static str]| all[world.below(all.len() as u64) as usize];
         let some = || {

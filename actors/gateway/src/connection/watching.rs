@@ -32,7 +32,8 @@ impl Connection {
                 false if is("watch") => {}
                 false => return None,
                 true if is("exec") => return Some(at + 1),
-                true if ["discard", "reset", "quit"].into_iter().any(is) => return None,
+                // A second `MULTI` takes effect if the first is refused.
+                true if ["discard", "multi", "reset", "quit"].into_iter().any(is) => return None,
                 true => {}
             }
         }

@@ -339,9 +339,12 @@ fn transactions_that_arrive_with_their_watch_share_a_round() {
 
 #[test]
 fn watch_asks_the_store_unless_its_whole_transaction_follows() {
-    for rest in
-        [&["MULTI", "INCR a"][..], &["GET a", "MULTI", "EXEC"], &["MULTI", "DISCARD", "EXEC"]]
-    {
+    for rest in [
+        &["MULTI", "INCR a"][..],
+        &["GET a", "MULTI", "EXEC"],
+        &["MULTI", "DISCARD", "EXEC"],
+        &["MULTI now", "MULTI", "EXEC"],
+    ] {
         let submissions = send(&mut connection(), &[&["WATCH a"], rest].concat());
         let is_query = |it: &Submission| matches!(&it.work, Work::Operate(op) if op.is_read());
         assert_eq!(submissions.len(), 1 + usize::from(rest[0] == "GET a"), "{rest:?}");
