@@ -30,13 +30,13 @@ use crate::{
 /// on the same disk run between steps.
 pub const STEP_BYTES: u64 = 1024 * 1024;
 /// The pause after each step of a Save. It limits a checkpoint to 64 MiB a second, so other work gets the disk and the
-/// processor first. [`FilesMessage::Hurry`] removes the pause.
+/// processor first. [`FilesMessage::Hurry`] removes the pause, and lengthens the steps.
 pub const SAVE_PAUSE: Duration = Duration::from_millis(16);
 /// A transfer has one part under way, so steps that read cold values would starve it. After each slow one, it gets as
 /// much time, up to this.
 const YIELD_MAX: Duration = Duration::from_secs(1);
-/// Multiplier for the checkpoint step size while the journal is idle and does not need the disk.
-const QUIET_STEPS: u64 = 8;
+/// A checkpoint's steps are this much longer while short ones would help no write.
+const LONG_STEP: u64 = 8;
 /// Maximum number of concurrent long requests. Each requester has only a few, for its own files. A
 /// new request for a file replaces the previous one.
 const JOBS_MAX: usize = 64;
@@ -192,12 +192,15 @@ impl FilesActor {
         Ok(())
     }
 
-    /// Returns how many checkpoint bytes to write in the next step.
-    fn checkpoint_step_bytes(&mut self) -> u64 {
-        let Some((journal, before)) = &mut self.journal else { return self.step_bytes };
-        let syncs = journal.syncs();
-        match std::mem::replace(before, syncs) == syncs {
-            true => QUIET_STEPS * self.step_bytes,
+    /// Returns how many bytes of this checkpoint to write in the next step. Each step costs a sync, which is wasted while the
+    /// journal is idle, or while the writes wait for the checkpoint itself.
+    fn checkpoint_step_bytes(&mut self, path: &Path) -> u64 {
+        let is_idle = self.journal.as_mut().is_some_and(|(journal, before)| {
+            let syncs = journal.syncs();
+            std::mem::replace(before, syncs) == syncs
+        });
+        match is_idle || self.awaited.contains(path) {
+            true => LONG_STEP * self.step_bytes,
             false => self.step_bytes,
         }
     }
@@ -264,7 +267,7 @@ impl FilesActor {
                 saved => saved?,
             },
             Work::Checkpoint(mut saving) => {
-                let step_bytes = self.checkpoint_step_bytes();
+                let step_bytes = self.checkpoint_step_bytes(&path);
                 match saving.step(self.disk.as_ref(), step_bytes) {
                     Ok(None) => Step::More(Work::Checkpoint(saving)),
                     Ok(Some((images, bytes))) => {

@@ -146,7 +146,7 @@ fn damaged_value_stops_its_node_and_returns_from_the_peers() {
 fn clients_of_other_nodes_wait_for_a_node_whose_checkpoints_lag() {
     // Returns the most bytes that were written while one checkpoint of the first node was.
     let unsaved = |seed, engine, budget| {
-        let (log_bytes_max, step_bytes) = (1 << 20, 64 << 10);
+        let (log_bytes_max, step_bytes) = (1 << 20, 8 << 10);
         let options = Options { engine, log_bytes_max, step_bytes, ..Options::servers(3) };
         run(seed, options, async |world| {
             world.servers().into_iter().for_each(|node| world.install(node, FeatureLevel::NEWEST));

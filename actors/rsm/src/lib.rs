@@ -31,8 +31,7 @@
 //! RSM-5. The log is compacted only below a durable checkpoint. One generation, the entries between the last two
 //!     checkpoints, is kept for replicas that lag slightly. It is also discarded when the group is idle, or when the
 //!     log would exceed `log_bytes_max`. While another replica fetches and loads a large checkpoint, the log may grow
-//!     to 16 times that limit. With values on disk, a checkpoint waits for half as much log as its manifest has bytes,
-//!     up to four times the replica's allowance. A replica takes no entries while those that wait for it have spent their room in the
+//!     to 16 times that limit. A replica takes no entries while those that wait for it have spent their room in the
 //!     node's ledger. Held by `what-is-forgotten-is-saved`, `logs-are-bounded`, `idle_group_drops_its_retained_log`,
 //!     `each_further_fetch_doubles_the_kept_log_up_to_a_bound` and
 //!     `log_stays_bounded_while_a_replica_loads_under_writes`.

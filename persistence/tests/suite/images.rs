@@ -364,6 +364,27 @@ fn transfer_requests_only_missing_images_and_a_sweep_keeps_shared_ones() {
 }
 
 #[test]
+fn checkpoint_that_writes_wait_for_takes_fewer_syncs() {
+    let syncs = |is_hurried: bool| {
+        let disk = SimDisk::new(3);
+        disk.set_sync_delay(Duration::from_millis(1)..=Duration::from_millis(1));
+        Harness::with_steps(&disk, STEP, async |harness| {
+            let (writer, reply) = (writer(vec![7; 100 * STEP as usize]), harness.reply());
+            let (path, kept, fresh) = (manifest(10), vec![], vec![]);
+            harness.send(FilesMessage::Checkpoint { path, id: 10, kept, fresh, writer, reply });
+            if is_hurried {
+                harness.send(FilesMessage::Hurry { path: manifest(10) });
+            }
+            harness.sleep().await;
+            assert!(matches!(harness.answered()[..], [FileEvent::Checkpointed { id: 10, .. }]));
+        });
+        disk.counters().syncs
+    };
+    let (hurried, usual) = (syncs(true), syncs(false));
+    assert!(4 * hurried < usual, "{hurried} syncs, and {usual} without hurry");
+}
+
+#[test]
 fn sweep_keeps_the_images_of_a_checkpoint_in_progress() {
     let disk = SimDisk::new(3);
     disk.set_sync_delay(Duration::from_millis(1)..=Duration::from_millis(2));

@@ -69,8 +69,6 @@ pub(crate) struct Checkpoints {
     tag: u32,
     /// The bytes that the last local checkpoint wrote. Its manifest may be larger than its images.
     written_bytes: u64,
-    /// The size of that manifest, which each checkpoint writes anew.
-    manifest_bytes: u64,
     /// The first retained log index. It may precede the checkpoint.
     kept_from: Index,
     /// Discard all of the log that the last checkpoint, or the one being written, covers.
@@ -104,7 +102,6 @@ impl Checkpoints {
             last: Position::default(),
             images: vec![],
             written_bytes: 0,
-            manifest_bytes: 0,
             kept_from: Index(1),
             discards_log: false,
             retention: Retention::default(),
@@ -173,12 +170,7 @@ impl Checkpoints {
     pub(crate) fn is_needed(&self, now: Duration, ports: &Ports) -> bool {
         let log_bytes_max = self.log_bytes_max(now, ports);
         let bytes = self.unsaved_bytes().saturating_add(self.garbage_bytes);
-        // With values on disk, writes slow down during a checkpoint. So one for little log must not follow the other.
-        let worth = ports.cold.as_ref().map_or(0, |tier| {
-            (self.manifest_bytes / 2).min(tier.log_bytes_max().saturating_mul(COLD_LOGS_MAX))
-        });
-        let least = (log_bytes_max / 2).max(worth).max(1);
-        log_bytes_max != u64::MAX && bytes >= least && !self.is_unloading
+        log_bytes_max != u64::MAX && bytes >= (log_bytes_max / 2).max(1) && !self.is_unloading
     }
 
     /// Whether a whole log has been applied since the checkpoint in progress began.
@@ -363,9 +355,6 @@ impl Checkpoints {
             self.allows_deltas = true;
             self.compaction.on_ended(true, now);
             (self.taken, self.written_bytes) = (self.taken + 1, written_bytes);
-            let find = |name| images.binary_search_by_key(name, |it| (it.part, it.index)).ok();
-            let fresh = self.fresh.iter().filter_map(find).map(|at| images[at].bytes);
-            self.manifest_bytes = written_bytes.saturating_sub(fresh.sum());
             ports.config.stages.snapshots.observe(now.saturating_sub(self.started_at));
             // Under load, the entries appended during a checkpoint already cover the lag of a
             // healthy replica.
@@ -373,8 +362,8 @@ impl Checkpoints {
                 !self.discards_log && self.log_bytes() <= self.log_bytes_max(now, ports);
             self.kept_from = if keeps_generation { self.last.index.next() } else { index.next() };
             // An rsm that has restarted may get the answer to its former request, which wrote other deltas.
-            self.is_unloading =
-                ports.cold.is_some() && self.fresh.iter().all(|it| find(it).is_some());
+            let has = |name| images.binary_search_by_key(name, |it| (it.part, it.index)).is_ok();
+            self.is_unloading = ports.cold.is_some() && self.fresh.iter().all(has);
             (self.last, self.images) = (position, images);
             self.announce(ports);
         } else if index < self.last.index {
