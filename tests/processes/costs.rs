@@ -81,6 +81,15 @@ fn pipeline_of_changes_of_users_takes_few_rounds_and_each_command_sees_those_bef
 }
 
 #[test]
+fn reads_of_users_share_their_rounds_with_the_writes_around_them() {
+    let cluster = one_group();
+    let (mut wire, before) = (Wire::to(&cluster), cluster.entries(0));
+    let commands = "SET k v;ACL USERS;SET k w;QUORATE.ORDER ON;";
+    wire.check(&commands.repeat(200), &"+OK default +OK +OK ".repeat(200));
+    assert!(cluster.entries(0) < before + 50, "{} entries", cluster.entries(0) - before);
+}
+
+#[test]
 fn pipelined_watch_comes_before_the_commands_behind_it() {
     let cluster = one_group();
     let mut wire = Wire::to(&cluster);

@@ -53,9 +53,8 @@ use crate::{
 pub struct Connection {
     session: Session,
     decoder: Decoder,
-    /// Requests that have left the decoder before their turn. The first `shares_users` of them need no query for the users.
+    /// Requests that have left the decoder before their turn.
     ahead: VecDeque<Result<Vec<Bytes>, ProtocolError>>,
-    shares_users: usize,
     /// No `WATCH` begins a chain until this many more requests are read, because the last chain has returned them.
     unchained: usize,
     /// How many of them lead up to the `EXEC` of a `WATCH` that has not asked the store.
@@ -97,7 +96,6 @@ impl Connection {
             session,
             decoder: Decoder::new(),
             ahead: VecDeque::new(),
-            shares_users: 0,
             unchained: 0,
             until_exec: None,
             replies: ReplyQueue::new(),
@@ -134,6 +132,7 @@ impl Connection {
 
     /// The buffer for bytes read from the socket.
     pub fn buffer(&mut self) -> &mut BytesMut {
+        self.session.knows_users = false;
         self.decoder.buffer()
     }
 
@@ -205,8 +204,7 @@ impl Connection {
                 break;
             }
             let request = self.again.take().map(Ok).or_else(|| {
-                self.session.asked_users.take_if(|_| self.shares_users == 0);
-                self.shares_users = self.shares_users.saturating_sub(1);
+                self.session.asked_users = None;
                 self.unchained = self.unchained.saturating_sub(1);
                 self.approach_exec();
                 self.decoder.bound_stranger(self.session.needs_login(node));
@@ -256,6 +254,7 @@ impl Connection {
     pub fn learned_users(&mut self, store_replied: bool) {
         if std::mem::take(&mut self.wants_users) {
             self.awaits = false;
+            self.session.knows_users &= store_replied;
             self.session.asked_users = self.again.is_some().then_some(store_replied);
             if let Some((seq, answers)) = self.changed_users.take() {
                 self.answer_each(seq, answers);
@@ -595,7 +594,7 @@ impl Connection {
                 return values.iter().for_each(|value| self.push_local(value, false));
             }
             Action::AskUsers(args) => {
-                self.share_users(&args);
+                self.session.knows_users = true;
                 (self.session.replies, self.again) = (replies, Some(args));
                 self.again_since = Some(begun);
                 (self.awaits, self.wants_users) = (true, true);

@@ -93,6 +93,8 @@ pub struct Session {
     pub(crate) monitors: bool,
     /// Set once the current request has queried the users: whether the store replied.
     pub(crate) asked_users: Option<bool>,
+    /// Whether all input had arrived before the last query for the users, so that its answer is recent enough for all of it.
+    pub(crate) knows_users: bool,
     pub(crate) outbox: Outbox,
 }
 
@@ -160,6 +162,7 @@ impl Session {
             tracking: None,
             monitors: false,
             asked_users: None,
+            knows_users: false,
             outbox: Outbox::default(),
         }
     }

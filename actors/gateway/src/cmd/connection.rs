@@ -73,7 +73,7 @@ fn order(call: &mut Call<'_>) -> ParseResult {
         return Err(error::fixed(error::SYNTAX));
     }
     // Earlier commands keep the setting that they were sent with, and no later one overtakes them.
-    if call.session.has_outstanding {
+    if call.session.has_outstanding && !(call.session.is_ordered && call.is(1, "ON")) {
         return Ok(Action::Hold(std::mem::take(&mut call.args)));
     }
     call.session.is_ordered = call.is(1, "ON");

@@ -193,7 +193,8 @@ fn with_latest_users(
     call: &mut Call<'_>,
     answer: impl FnOnce(&Users, &[Bytes]) -> ParseResult,
 ) -> ParseResult {
-    ask_first(call).unwrap_or_else(|| answer(call.node.access.users(), &call.args))
+    let first = if call.session.knows_users { None } else { ask_first(call) };
+    first.unwrap_or_else(|| answer(call.node.access.users(), &call.args))
 }
 
 fn list(call: &mut Call<'_>) -> ParseResult {

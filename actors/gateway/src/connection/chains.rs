@@ -39,22 +39,6 @@ fn is_on_keys(args: &[Bytes]) -> bool {
 }
 
 impl Connection {
-    /// Lets the `ACL` commands behind this request use its query for the users. They have arrived before the query begins.
-    pub(super) fn share_users(&mut self, args: &[Bytes]) {
-        let mut bytes = 0;
-        while is(args, "acl")
-            && self.ahead.len() == self.shares_users
-            && self.shares_users < CHAIN_REQUESTS_MAX
-            && bytes < CHAIN_BYTES_MAX
-        {
-            let Some(next) = self.peek(self.shares_users).filter(|it| is(it, "acl")) else {
-                return;
-            };
-            bytes += bytes_of(next);
-            self.shares_users += 1;
-        }
-    }
-
     /// Whether requests may be read before their turn. One that is not executed is read again, so reading it must have no other effect.
     fn may_chain(&self, node: &NodeInfo, level: FeatureLevel) -> bool {
         let is_plain = self.session.tracking.is_none()
