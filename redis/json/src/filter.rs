@@ -2,16 +2,14 @@
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 
-use regex_lite::{Regex, RegexBuilder};
-
 use crate::{
-    DEPTH_MAX, Error, Node, compact,
+    DEPTH_MAX, Error, Node, Type, compact,
     path::{Parser, Step, Walk},
+    pattern::{self, Pattern},
     put_string,
 };
 
-/// The size of a compiled regular expression, and their number in one path.
-const REGEX_BYTES_MAX: usize = 64 * 1024;
+/// The number of regular expressions in one path.
 const PATTERNS_MAX: usize = 64;
 
 const COMPARISONS: [(&str, &[Ordering]); 5] = [
@@ -30,7 +28,7 @@ pub(crate) enum Filter {
     Exists(Operand),
     Compare(Operand, &'static [Ordering], Operand),
     /// The expression is compiled in advance, unless the document has it.
-    Matches(Operand, Operand, Option<Regex>),
+    Matches(Operand, Operand, Option<Pattern>),
 }
 
 #[derive(Clone, Debug)]
@@ -39,13 +37,6 @@ pub(crate) enum Operand {
     Literal(Vec<u8>),
     Relative(Vec<Step>),
     Absolute(Vec<Step>),
-}
-
-fn regex(pattern: Node<'_>) -> Option<Regex> {
-    RegexBuilder::new(str::from_utf8(&pattern.string()?).ok()?)
-        .size_limit(REGEX_BYTES_MAX)
-        .build()
-        .ok()
 }
 
 impl Operand {
@@ -85,11 +76,11 @@ impl Filter {
             }),
             Filter::Matches(one, other, compiled) => {
                 let Some((text, pattern)) = both(one, other)? else { return Ok(false) };
-                let compiling = if compiled.is_some() { 0 } else { REGEX_BYTES_MAX };
+                let compiling = if compiled.is_some() { 0 } else { pattern::BYTES_MAX / 16 };
                 walk.spend(compiling + 8 * text.bytes().saturating_mul(pattern.bytes()))?;
-                let own = compiled.is_none().then(|| regex(pattern)).flatten();
-                let pair = compiled.as_ref().or(own.as_ref()).zip(text.string());
-                pair.is_some_and(|(regex, text)| regex.is_match(&String::from_utf8_lossy(&text)))
+                let own = compiled.is_none().then(|| Pattern::new(pattern)).flatten();
+                let pattern = compiled.as_ref().or(own.as_ref());
+                text.kind() == Type::String && pattern.is_some_and(|it| it.is_in(text))
             }
         })
     }
@@ -129,7 +120,9 @@ impl Parser<'_> {
             let other = self.operand()?;
             let compiled = match &other {
                 _ if self.patterns > PATTERNS_MAX => return Err(Error::TooManySteps),
-                Operand::Literal(text) => Some(regex(Node::of(text)).ok_or_else(|| self.error())?),
+                Operand::Literal(text) => {
+                    Some(Pattern::new(Node::of(text)).ok_or_else(|| self.error())?)
+                }
                 _ => None,
             };
             return Ok(Filter::Matches(one, other, compiled));

@@ -20,6 +20,7 @@ mod edits;
 mod filter;
 mod node;
 mod path;
+mod pattern;
 mod text;
 mod tree;
 mod writer;

@@ -377,12 +377,12 @@ impl<'a> Node<'a> {
             _ if self.branch().or(other.branch()).is_none() => {
                 Some(self.string()?.cmp(&other.string()?))
             }
-            _ => Some(self.string_bytes().cmp(other.string_bytes())),
+            _ => Some(self.string_pieces().flatten().cmp(other.string_pieces().flatten())),
         }
     }
 
     /// The bytes of a string. It reads only the pieces that the caller reaches.
-    fn string_bytes(self) -> impl Iterator<Item = u8> {
+    pub(crate) fn string_pieces(self) -> impl Iterator<Item = &'a [u8]> {
         let whole = self
             .stored()
             .get(1..self.stored().len().saturating_sub(1))
@@ -391,9 +391,7 @@ impl<'a> Node<'a> {
             .branch()
             .into_iter()
             .flat_map(|(items, number)| items.range(tree::indexes(items, number, ELEMENT)));
-        unescaped(
-            whole.into_iter().chain(pieces.map(|it| &it[Item::parse(it).value])).flatten().copied(),
-        )
+        unescaped(whole.into_iter().chain(pieces.map(|it| &it[Item::parse(it).value])))
     }
 
     /// Whether both have the same value and the same types. The order of members does not count.

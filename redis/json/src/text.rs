@@ -50,17 +50,35 @@ pub(crate) fn long_values(text: &[u8], bytes: usize) -> BTreeMap<usize, usize> {
 /// The characters that have an escape of their own, and the letters of those escapes.
 pub(crate) const ESCAPED: [&[u8; 7]; 2] = [b"\"\\\x08\x0c\n\r\t", b"\"\\bfnrt"];
 
-/// The bytes of a compact string, from the text between its quotes.
-pub(crate) fn unescaped(mut text: impl Iterator<Item = u8>) -> impl Iterator<Item = u8> {
-    std::iter::from_fn(move || match text.next()? {
-        b'\\' => match text.next()? {
-            b'u' => text
-                .by_ref()
-                .take(4)
-                .try_fold(0, |all, digit| Some(all << 4 | char::from(digit).to_digit(16)? as u8)),
-            letter => ESCAPED[1].iter().position(|it| *it == letter).map(|at| ESCAPED[0][at]),
-        },
-        plain => Some(plain),
+/// The bytes of a compact string, from the pieces of the text between its quotes. An escape may span pieces.
+pub(crate) fn unescaped<'a>(
+    mut pieces: impl Iterator<Item = &'a [u8]>,
+) -> impl Iterator<Item = &'a [u8]> {
+    const CONTROLS: &[u8; 32] = b"\0\x01\x02\x03\x04\x05\x06\x07\x08\t\n\x0b\x0c\r\x0e\x0f\
+                                  \x10\x11\x12\x13\x14\x15\x16\x17\x18\x19\x1a\x1b\x1c\x1d\x1e\x1f";
+    let mut rest: &[u8] = &[];
+    std::iter::from_fn(move || {
+        while rest.is_empty() {
+            rest = pieces.next()?;
+        }
+        let plain = memchr::memchr(b'\\', rest).unwrap_or(rest.len());
+        if plain > 0 {
+            return rest.split_off(..plain);
+        }
+        let mut escape = std::iter::from_fn(|| {
+            while rest.is_empty() {
+                rest = pieces.next()?;
+            }
+            rest.split_off_first()
+        });
+        let byte = match escape.nth(1)? {
+            b'u' => {
+                let add = |all: u32, digit: &u8| Some(all << 4 | char::from(*digit).to_digit(16)?);
+                CONTROLS.get(escape.take(4).try_fold(0, add)? as usize)?
+            }
+            letter => &ESCAPED[0][ESCAPED[1].iter().position(|it| it == letter)?],
+        };
+        Some(std::slice::from_ref(byte))
     })
 }
 

@@ -313,6 +313,36 @@ fn long_strings_compare_like_their_values() {
     }
 }
 
+fn matches(stored: &Stored, pattern: &str) -> bool {
+    let path = Path::parse(format!("$[?(@=~{})]", json!(pattern)).as_bytes()).unwrap();
+    !path.select(Document::of(stored).root(), &Default::default()).unwrap().is_empty()
+}
+
+#[test]
+fn pattern_finds_its_match_wherever_the_pieces_of_a_string_end() {
+    for before in (2030..2050).chain([0, 1, 4090]) {
+        let stored = Stored::of(&text(&json!(["-".repeat(before) + "ab\u{1}\"é cd\nef"])));
+        let found =
+            ["ab\u{1}\"é", "xy|ab.", "[a-b][b-c]", "(?i)É", r"\bcd\b", "(?m)^ef$", "f$", ""];
+        let absent = ["ab\"", "[c-d][a-b]", r"\bd", "^ef", "d$", r#""\B"#];
+        for pattern in found.into_iter().chain(absent) {
+            assert_eq!(matches(&stored, pattern), found.contains(&pattern), "{before} {pattern}");
+        }
+    }
+}
+
+#[test]
+fn anchored_pattern_reads_no_more_of_a_longer_string() {
+    let read = |size: usize| {
+        let stored = Stored::of(&text(&json!(["ab".repeat(size)])));
+        stored.1.set(0);
+        assert!(matches(&stored, "^a") && !matches(&stored, "^b"));
+        stored.1.get()
+    };
+    let (small, large) = (read(4096), read(256 * 1024));
+    assert!(large < small + 200, "{small} bytes, and then {large}");
+}
+
 #[test]
 fn damaged_tree_causes_no_panic() {
     let mut rng = ChaCha8Rng::seed_from_u64(3);
