@@ -33,7 +33,7 @@ impl Pattern {
             .unicode_word_boundary(true)
             .skip_cache_capacity_check(true);
         let automaton = DFA::builder().configure(config).build_from_nfa(nfa).ok()?.into();
-        Some(Pattern { automaton, starts: starts.flatten().filter(Prefilter::is_fast) })
+        Some(Pattern { automaton, starts: starts.flatten() })
     }
 
     /// Whether it matches a part of a string.
