@@ -440,6 +440,8 @@ pub(crate) mod flaws {
         PartsRunTwice,
         /// Other commands get their replies while only some parts have run.
         KeysNotHeld,
+        /// A clerk sends the members of a joint write again, although that has taken effect.
+        JointRepeated,
         /// An index keeps a document whose key was removed.
         IndexStale,
         /// A group gives its part of a search without checking what has changed since the first round.

@@ -28,7 +28,8 @@ use serde::{Deserialize, Serialize};
 /// | 20 | 9f17ba15 | `Dispatch` and `Report` between kvservers; its nodes support feature level 8 |
 /// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
 /// | 22 | 4f0e5fde | no message; its nodes support feature level 10 |
-/// | 23 | unreleased | no message; its nodes support feature level 11 |
+/// | 23 | 21015f96 | no message; its nodes support feature level 11 |
+/// | 24 | unreleased | no message; its nodes support feature level 12 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -37,7 +38,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(23);
+    pub const NEWEST: Protocol = Protocol(24);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -78,7 +79,8 @@ impl Protocol {
 /// | 8 | 9f17ba15 | a sequencer runs operations on several groups in batches |
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 /// | 10 | 4f0e5fde | JSON documents; indexes and searches |
-/// | 11 | unreleased | long JSON documents as trees; transactions and `WATCH` in chains |
+/// | 11 | 21015f96 | long JSON documents as trees; transactions and `WATCH` in chains |
+/// | 12 | unreleased | a sequencer refuses a joint write that would have to wait |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -91,7 +93,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(11);
+    pub const NEWEST: FeatureLevel = FeatureLevel(12);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -110,6 +112,8 @@ impl FeatureLevel {
     pub const TREES: FeatureLevel = FeatureLevel(11);
     /// The first level at which a pipeline's `WATCH` and its transaction can share a log entry with the commands between them.
     pub const CHAINED_WATCH: FeatureLevel = FeatureLevel(11);
+    /// The first level at which writes that a clerk has joined never wait for each other's keys.
+    pub const JOINT_WRITES: FeatureLevel = FeatureLevel(12);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

@@ -30,6 +30,8 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 const NODES: usize = 3;
 const CLIENTS: u64 = 8;
+/// Each node has enough of them to join their writes.
+const TELLERS: u64 = 24;
 /// The duration in a soak. The nodes share their CPUs with the clients.
 const SECONDS: u64 = 30;
 
@@ -165,7 +167,7 @@ fn everything_befalls_transfers(engine: Engine, has_families: bool) {
         }
         assert_eq!(settled(cluster.resp(0), NODES).groups.len(), 3);
     }
-    let (tellers, threads) = Tellers::start(CLIENTS, &cluster, seed);
+    let (tellers, threads) = Tellers::start(TELLERS, &cluster, seed);
     let (nodes, stop) =
         ((0..NODES).map(|node| cluster.resp(node)).collect(), Arc::<AtomicBool>::default());
     let pace = (stop.clone(), 2000);

@@ -1,6 +1,7 @@
 //! Pending operations: their serials, retries, deadlines and outcomes.
 
 mod joint_reads;
+mod joint_writes;
 mod ordering;
 mod put_off;
 
@@ -27,6 +28,7 @@ use quorate_shardmaster::ShardId;
 
 use self::{
     joint_reads::JointReads,
+    joint_writes::JointWrites,
     put_off::{Kept, PutOff, SHORT_BYTES_MAX},
 };
 use crate::{
@@ -36,7 +38,7 @@ use crate::{
     messages::{Outbound, Outcome, Refusal, Stream},
     order::{Order, Predecessor},
     retry_time::RetryTime,
-    routes::{Lane, Routes},
+    routes::{Lane, Routes, SEQUENCER_TAG},
     session::{AnswerContext, Attempts, BEFORE_SPLIT, Decision, FORMATION, Session, serial_of},
     spanning::{self, Next, Spanning},
     submission::{Completion, Header, Server, Submission, UNORDERED},
@@ -124,7 +126,8 @@ pub(crate) struct Operations<U> {
     /// The operations that have ended in this turn.
     completed: Vec<Completion<U>>,
     spanning: Spanning,
-    joint: JointReads<U>,
+    reads: JointReads<U>,
+    writes: JointWrites<U>,
     /// What decides the shards of the pending operations.
     families: Arc<Families>,
     shards: u16,
@@ -154,7 +157,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             fresh: vec![],
             completed: vec![],
             spanning: Spanning::default(),
-            joint: JointReads::new(),
+            reads: JointReads::new(),
+            writes: JointWrites::new(),
             families: Arc::default(),
             shards: 1,
             split: None,
@@ -175,7 +179,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Their number. An operation on several shards counts once.
     pub(crate) fn len(&self) -> usize {
-        self.pending.len() - self.parts + self.spanning.len() + self.joint.len()
+        self.pending.len() - self.parts + self.spanning.len() + self.reads.len() + self.writes.len()
     }
 
     /// Returns the error for a request that the node's memory cannot take.
@@ -232,6 +236,13 @@ impl<U: Clone + PartialEq> Operations<U> {
         };
         let Some(Submission { op, header }) = rest else { return };
         let anchor = anchor.filter(|_| header.since >= self.spanning.lacks_sequencer_until);
+        if let Some(anchor) = anchor.as_ref().filter(|_| tag == Some(SEQUENCER_TAG))
+            && joint_writes::may_join(&op)
+            && let spans = spanning::spans_groups(&op, routes, shards)
+            && (spans || self.is_sequencing())
+        {
+            return self.join_write((Submission { op, header }, (anchor.clone(), spans)), routes);
+        }
         let next = self.spanning.begin((op, header.may_bundle), anchor, (routes, shards));
         self.follow(next, header, None);
     }
@@ -333,12 +344,14 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
-        !self.fresh.is_empty() || self.joint.is_forming() || self.order.has_advances()
+        let has_joints = self.reads.is_forming() || self.writes.is_forming();
+        !self.fresh.is_empty() || has_joints || self.order.has_advances()
     }
 
     /// Takes the serials of the unparked and the unsent operations.
     pub(crate) fn take_fresh(&mut self, routes: &Routes) -> Vec<u64> {
         self.close_joint_reads();
+        self.close_joint_write(routes);
         let mut fresh = std::mem::take(&mut self.fresh);
         // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;
@@ -436,7 +449,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             if let (true, Answer::Done(reply)) = (token & ASKS_SIZE != 0, &answer)
                 && let Some(bytes) = reply.noticed_size()
             {
-                self.on_size((serial, token), bytes.into(), routes, &mut next);
+                self.on_size((serial, token), bytes.into(), (routes, now), &mut next);
                 continue;
             }
             let (op, age) = (&pending.op, now - pending.header.since);
@@ -524,7 +537,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                     }
                     let server =
                         pending.server.filter(|_| pending.attempts.is_sole(token) && !is_detached);
-                    self.finish(serial, (outcome, server), routes);
+                    self.finish(serial, (outcome, server), (routes, now));
                     continue;
                 }
             };
@@ -544,7 +557,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         &mut self,
         (serial, token): (u64, u64),
         bytes: u64,
-        routes: &Routes,
+        (routes, now): (&Routes, Duration),
         next: &mut FollowUp,
     ) {
         let Some(pending) = self.pending.get_mut(&serial).filter(|it| it.attempts.is_last(token))
@@ -554,7 +567,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         // The size counts the keys too.
         let values = bytes.saturating_sub(pending.op.weight() as u64);
         if pending.first_part.is_some_and(|first| !self.spanning.accepts(first, values)) {
-            return self.finish(serial, (gather::too_many_values(), None), routes);
+            return self.finish(serial, (gather::too_many_values(), None), (routes, now));
         }
         pending.asks_size = false;
         pending.attempts.on_refusal(Duration::ZERO);
@@ -565,7 +578,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         &mut self,
         serial: u64,
         (outcome, server): (Outcome, Option<Server>),
-        routes: &Routes,
+        (routes, now): (&Routes, Duration),
     ) {
         let Some(pending) = self.remove(serial) else { return };
         let Pending { op, header, stream, first_part, .. } = *pending;
@@ -580,7 +593,10 @@ impl<U: Clone + PartialEq> Operations<U> {
         let Some(first) = first_part else {
             return self.follow(Next::Finish(op, outcome), header, server);
         };
-        if self.joint.has(first) {
+        if self.writes.has(first) {
+            return self.on_joint_write(first, outcome, (routes, now));
+        }
+        if self.reads.has(first) {
             return self.on_glance(first, (serial - first) as usize, outcome, routes);
         }
         let server = server.filter(|_| self.spanning.is_whole(first));
@@ -655,6 +671,7 @@ impl<U: Clone + PartialEq> Operations<U> {
     /// Gives up the operations whose deadline is at or before `time`.
     pub(crate) fn give_up(&mut self, time: Duration, reason: Refusal, routes: &Routes) {
         self.close_joint_reads();
+        self.close_joint_write(routes);
         self.follow_progress();
         let limit = self.limit();
         for serial in
@@ -667,7 +684,11 @@ impl<U: Clone + PartialEq> Operations<U> {
                 Refusal::NoQuorum if is_later_round => Refusal::KeysUnavailable,
                 reason => reason,
             };
-            self.finish(serial, (pending.attempts.give_up(&pending.op, reason), None), routes);
+            self.finish(
+                serial,
+                (pending.attempts.give_up(&pending.op, reason), None),
+                (routes, time),
+            );
         }
     }
 

@@ -19,6 +19,9 @@ const AWAY_MAX: Duration = Duration::from_secs(30);
 /// dissolved, which takes three seconds; a request to a dissolved group would time out.
 const HINT: Duration = Duration::from_secs(1);
 
+/// The hash tag whose group is the sequencer, as long as it answers.
+pub(crate) const SEQUENCER_TAG: [u8; 1] = *b"0";
+
 /// A class of requests with its own choice of server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
@@ -245,9 +248,9 @@ impl Routes {
         let has_majority = |[Turn { nodes, .. }, ..]: &[Turn; 3]| {
             2 * nodes.iter().filter(|node| self.down.contains(node)).count() < nodes.len()
         };
-        let usual = group(b"0").filter(|group| !self.silent.contains(group));
+        let usual = group(&SEQUENCER_TAG).filter(|group| !self.silent.contains(group));
         if usual.and_then(|group| self.groups.get(&group)).is_some_and(has_majority) {
-            return Some(*b"0");
+            return Some(SEQUENCER_TAG);
         }
         let own = BTreeSet::from_iter(own.map(|shard| self.group(shard)));
         (b'0'..=b'z').map(|tag| [tag]).find(|tag| own.contains(&group(tag)))

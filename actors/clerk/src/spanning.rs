@@ -55,7 +55,7 @@ pub(crate) struct Round {
 }
 
 /// An anchor, and whether its operation has keys in several groups.
-type Anchor = (Watched, bool);
+pub(crate) type Anchor = (Watched, bool);
 
 /// What the clerk does next for an operation.
 pub(crate) enum Next {
@@ -103,6 +103,13 @@ pub(crate) fn may_ride(op: &Op, families: &Families) -> bool {
         && op.key().is_none()
         && only_shard(op, families, HASH_SLOT_COUNT).1.is_none()
         && are_divisible(bundle::commands(op))
+}
+
+/// Whether an operation has keys in several groups.
+pub(crate) fn spans_groups(op: &Op, routes: &Routes, shards: u16) -> bool {
+    let mut groups = shards_of(op, &routes.families, shards).map(|shard| routes.owner(shard));
+    let first = groups.next().flatten();
+    groups.any(|group| group != first)
 }
 
 /// The shard whose group executes an operation.
@@ -223,10 +230,7 @@ impl Spanning {
                 in_parts(op, shards)
             };
         }
-        let mut groups = shards_of(&op, &routes.families, shards).map(|shard| routes.owner(shard));
-        let first = groups.next().flatten();
-        let spans = groups.any(|group| group != first);
-        drop(groups);
+        let spans = spans_groups(&op, routes, shards);
         let anchor = anchor.filter(|_| spans || self.is_sequencing() && !op.is_read());
         let anchor = anchor.map(|anchor| (anchor, spans));
         if bundle::only_reads(&op) || op.is_read() && spans && (is_one_store || self.is_supported())
@@ -250,6 +254,11 @@ impl Spanning {
             _ => {}
         }
         self.rounds.insert(first, round);
+    }
+
+    /// Notes a joint write, of whose members this many have keys in several groups.
+    pub(crate) fn on_joined(&mut self, spanning: usize) {
+        self.riders = if spanning > 0 { RIDERS_MAX } else { self.riders / 2 };
     }
 
     /// Whether batches are under way. A write on several hash slots of one group then costs less in a batch than by itself.

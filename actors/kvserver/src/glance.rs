@@ -3,6 +3,7 @@
 //! Below feature level 8, a group takes a glance for an ordinary fetch, and returns copies.
 
 use bytes::Bytes;
+use quorate_redis::internal::{PREFETCH_KEYS_MAX, hash};
 
 use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version, limits::GLANCE_BYTES_MAX};
 
@@ -78,8 +79,13 @@ pub(crate) fn answer(
     let keys = &call.args[1..];
     let (mut versions, mut values) = (Vec::with_capacity(size_of::<u64>() * keys.len()), vec![]);
     let mut room = if need == Need::Version { 0 } else { GLANCE_BYTES_MAX };
-    for keys in keys.chunks(quorate_redis::internal::PREFETCH_KEYS_MAX) {
-        store.prefetch(keys.iter());
+    for keys in keys.chunks(PREFETCH_KEYS_MAX) {
+        match need {
+            Need::Version => {
+                store.prefetch_places(keys.iter().map(|key| (store.slot_of(key), hash(key))), 0)
+            }
+            _ => store.prefetch(keys.iter()),
+        }
         for key in keys {
             let (version, value) = match is_free(key) {
                 Some(true) => store.glance(call.database, key, room.min(store.small_bytes_max())),

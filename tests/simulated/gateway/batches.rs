@@ -171,6 +171,88 @@ fn batches_need_no_repetition_beside_a_script() {
     });
 }
 
+/// Sends each command on a connection of its own to one node, at one moment. Returns the replies, each with its time.
+async fn at_once(world: &World, commands: &[String]) -> Vec<(String, Duration)> {
+    let mut clients = Vec::from_iter(commands.iter().map(|_| Redis::at(world, 2)));
+    for client in &mut clients {
+        client.run("EXISTS nothing").await;
+    }
+    let tasks = Vec::from_iter(clients.into_iter().zip(commands).map(|(mut client, command)| {
+        let (clock, command, began) = (world.clone(), command.clone(), world.elapsed());
+        world.spawn(async move { (client.ask(&command).await, clock.elapsed() - began) })
+    }));
+    let mut replies = vec![];
+    for task in tasks {
+        replies.push(task.await.unwrap());
+    }
+    replies
+}
+
+#[test]
+fn writes_of_many_clients_share_a_request_and_get_their_own_replies() {
+    on_each_engine(apart(2), async |world| {
+        let [(sequencer, a), (_, b)] = tags(world).await[..] else { panic!() };
+        let requests = async || world.status(world.members(sequencer)[0]).await.unwrap().commands;
+        let (commands, expected): (Vec<_>, Vec<_>) = (1..=30)
+            .map(|n| match n % 3 {
+                0 => (format!("MSET {{{a}}}{n} 1 {{{b}}}{n} 1"), "OK".into()),
+                1 => (
+                    format!("MULTI; INCRBY {{{b}}}{n} {n}; DECRBY {{{a}}}{n} {n}; EXEC"),
+                    format!("OK; QUEUED; QUEUED; {n} -{n}"),
+                ),
+                _ => (
+                    format!("SET {{{a}}}{n} x; SET {{{b}}}{n} {n}; MGET {{{b}}}{n} {{{a}}}{n}; DEL {{{a}}}{n} {{{b}}}{n}"),
+                    format!("OK; OK; {n} x; 2"),
+                ),
+            })
+            .unzip();
+        let before = requests().await;
+        let replies = at_once(world, &commands).await;
+        assert_eq!(Vec::from_iter(replies.into_iter().map(|(reply, _)| reply)), expected);
+        // The reports count too, and the admission lets the commands in by turns.
+        assert!(requests().await < before + 20, "{} requests", requests().await - before);
+    });
+}
+
+#[test]
+fn full_store_refuses_only_the_growing_ones_of_joined_writes() {
+    on_each_engine(apart(2), async |world| {
+        let [(_, a), (_, b)] = tags(world).await[..] else { panic!() };
+        let fill =
+            format!("MSET {{{a}}}old 1 {{{b}}}old 1 {{{a}}} 1 {{{b}}} 1; CONFIG SET maxmemory 1");
+        Redis::at(world, 1).run(&fill).await;
+        let commands =
+            [format!("MSET {{{a}}}new 1 {{{b}}}new 1"), format!("DEL {{{a}}}old {{{b}}}old")];
+        let [(set, _), (deleted, _)] = &at_once(world, &commands).await[..] else { panic!() };
+        assert!(set.starts_with("(error) OOM") && deleted == "2", "{set}; {deleted}");
+    });
+}
+
+#[test]
+fn write_does_not_wait_for_the_keys_of_those_that_it_has_joined() {
+    // The other write needs a dead group, or a key that a script has lent to it.
+    for is_lent in [false, true] {
+        on_each_engine(apart(3), async |world| {
+            let [(_, a), (_, b), (victim, lost)] = tags(world).await[..] else { panic!() };
+            let borrower = Redis::at(world, 1);
+            if is_lent {
+                let script = "EVAL return(redis.call('incr',KEYS[2])) 2";
+                borrower.send(&format!("{script} {{{lost}}} {{{b}}}other")).await;
+                let lender = world.members(tags(world).await[1].0)[0];
+                while world.status(lender).await.unwrap().figures["lent_keys"] == 0 {
+                    world.sleep_ms(1).await;
+                }
+            }
+            world.members(victim).into_iter().for_each(|node| world.kill(node));
+            let other = transfer("other", [a, if is_lent { b } else { lost }]);
+            let replies = at_once(world, &[other, transfer("own", [a, b])]).await;
+            let [(refusal, _), (reply, took)] = &replies[..] else { panic!() };
+            assert!(refusal.contains("(error)"), "{refusal}");
+            assert!(reply.ends_with("-1 1") && took.as_millis() < 1000, "{reply} after {took:?}");
+        });
+    }
+}
+
 /// The log entries of all groups so far.
 async fn entries(world: &World, groups: &[(GroupId, u32)]) -> u64 {
     let mut sum = 0;

@@ -134,7 +134,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             refusal: None,
         };
         let JointRead { members, glances, .. } =
-            self.joint.forming.entry(id.clone()).or_insert_with(new);
+            self.reads.forming.entry(id.clone()).or_insert_with(new);
         let unix_us = bundle::calls(&submission.op).map(|call| call.unix_us).max().unwrap_or(0);
         glances.iter_mut().for_each(|glance| glance.unix_us = glance.unix_us.max(unix_us));
         let add = |(key, owner): (&Key, GroupId)| {
@@ -144,9 +144,9 @@ impl<U: Clone + PartialEq> Operations<U> {
         };
         let keys = keys().zip(owners).map(add).collect();
         members.push(Member { submission, anchor: anchor.clone(), keys, reply: None });
-        self.joint.members += 1;
+        self.reads.members += 1;
         if glances.iter().map(|glance| glance.args.len()).sum::<usize>() >= JOINT_KEYS_MAX
-            && let Some(full) = self.joint.forming.remove(&id)
+            && let Some(full) = self.reads.forming.remove(&id)
         {
             self.send_glances(full, Need::Small);
         }
@@ -155,7 +155,7 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Begins the joint reads of this turn.
     pub(super) fn close_joint_reads(&mut self) {
-        for read in std::mem::take(&mut self.joint.forming).into_values() {
+        for read in std::mem::take(&mut self.reads.forming).into_values() {
             self.send_glances(read, Need::Small);
         }
     }
@@ -171,19 +171,19 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
         read.open = read.glances.len();
         read.sights.resize_with(read.open, Sights::default);
-        self.joint.sent.insert(first, read);
+        self.reads.sent.insert(first, read);
     }
 
     /// Records the outcome of a glance, and takes the next step once its round is complete.
     pub(super) fn on_glance(&mut self, first: u64, part: usize, outcome: Outcome, routes: &Routes) {
-        let Some(read) = self.joint.sent.get_mut(&first) else { return };
+        let Some(read) = self.reads.sent.get_mut(&first) else { return };
         match outcome {
             Outcome::Done(reply) => read.sights[part] = Sights::of(reply).unwrap_or_default(),
             Outcome::Refused(refusal) => read.refusal = Some(refusal),
             Outcome::Unknown | Outcome::Maybe => {}
         }
         read.open -= 1;
-        let Some(mut read) = (read.open == 0).then(|| self.joint.sent.remove(&first)).flatten()
+        let Some(mut read) = (read.open == 0).then(|| self.reads.sent.remove(&first)).flatten()
         else {
             return;
         };
@@ -208,7 +208,7 @@ impl<U: Clone + PartialEq> Operations<U> {
                     Err(sight) => Err(sight),
                 },
             };
-            self.joint.members -= 1;
+            self.reads.members -= 1;
             let (Submission { op, header }, anchor) =
                 (member.submission, Some((member.anchor, true)));
             let next = match found {

@@ -23,6 +23,8 @@
 //! SEQUENCER-4. A batch keeps its place in a queue that moves. Otherwise it goes on without the operations that hold it
 //!     up. Held by `batch_waits_once_for_the_scripts_that_are_queued_for_its_key` and
 //!     `batches_go_on_beside_a_dead_group`.
+//! SEQUENCER-5. A joint write that leaves a batch is refused, and never waits for a key or a group alone. Held by
+//!     `sequencer::set_aside` and `write_does_not_wait_for_the_keys_of_those_that_it_has_joined`.
 
 mod channel;
 mod operation;
@@ -136,7 +138,8 @@ impl Sequencer {
         }
         let (number, level) = (coordinator.next_number(), turn.store.level());
         let one = Waiting::new(caller, op, &turn.table.families, level);
-        if self.len() + coordinator.len() == 0 && one.uses.len() <= BORROWED_KEYS_MAX {
+        let is_lone = self.len() + coordinator.len() == 0 && !one.is_joint;
+        if is_lone && one.uses.len() <= BORROWED_KEYS_MAX {
             return coordinator.adopt(number, one.caller, undivided(one.op, level), turn);
         }
         self.bytes += one.bytes;
@@ -252,7 +255,7 @@ impl Sequencer {
             .filter(|(number, _)| **number >= self.contested_below)
             .chain(self.waiting.range(self.contested_below..));
         // The queue may only be slow. While nobody gains by leaving it, one turn for the batch is better than one for each.
-        if new.all(|(_, one)| is_contested(one)) {
+        if new.all(|(_, one)| is_contested(one) && !one.is_joint) {
             let last =
                 self.batch.last().map(|(number, _)| number).max(self.waiting.keys().next_back());
             self.contested_below = last.map_or(0, |last| last + 1);
@@ -342,9 +345,17 @@ impl Sequencer {
         self.waiting.extend(batch);
     }
 
+    /// Takes a waiting operation that no batch can run now, unless SEQUENCER-5 refuses it.
+    fn set_aside(&mut self, number: u64, turn: &mut Turn<'_>) -> Option<Waiting> {
+        if self.waiting.get(&number)?.is_joint {
+            self.on_abort(number, turn);
+        }
+        self.waiting.remove(&number)
+    }
+
     /// Lets a waiting operation borrow its keys instead.
     fn lend(&mut self, number: u64, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
-        if let Some(one) = self.waiting.remove(&number) {
+        if let Some(one) = self.set_aside(number, turn) {
             self.bytes -= one.bytes;
             coordinator.adopt(number, one.caller, undivided(one.op, turn.store.level()), turn);
         }
@@ -352,7 +363,8 @@ impl Sequencer {
 
     /// Keeps a waiting operation out of the batches for a short time.
     fn park(&mut self, number: u64, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
-        self.parked.extend(self.waiting.remove_entry(&number));
+        let Some(one) = self.set_aside(number, turn) else { return };
+        self.parked.insert(number, one);
         if self.pause.is_none() {
             let pause = *self.pause.insert(coordinator.next_number());
             turn.post(Envelope::new(&turn.table.own(), resume(pause)));
@@ -421,7 +433,9 @@ impl Sequencer {
                 self.waiting.insert(number, one);
                 self.park(number, coordinator, turn);
             } else if self.needs_silent(&one) {
-                self.parked.insert(number, Waiting { is_patient: true, ..one });
+                self.waiting.insert(number, Waiting { is_patient: true, ..one });
+                let parked = self.set_aside(number, turn);
+                self.parked.extend(parked.map(|one| (number, one)));
             } else {
                 for (it, group) in &one.uses {
                     let [all, read] = places.entry(*group).or_default();

@@ -4,6 +4,7 @@
 //! divided   NAME | epoch of the families u64, flags u8 | for each share: its uses, its commands
 //! use       hash slot u16 | hash u32 | shows u16 | adds u32                                        little-endian
 //! ```
+//! A *joint* one has the commands of several clients, and requires feature level 12 to be treated as such.
 //! It travels as the only command of a transaction with an anchor. A group without a sequencer does not know that command.
 
 use bytes::{BufMut, Bytes};
@@ -26,6 +27,7 @@ const USE_BYTES: usize = 12;
 const IS_BUNDLE: u8 = 1;
 const MAY_GROW: u8 = 2;
 const SHOWS_VALUES: u8 = 4;
+const IS_JOINT: u8 = 8;
 
 /// One mention of a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -112,6 +114,11 @@ impl<'a> Divided<'a> {
         self.flags & MAY_GROW != 0
     }
 
+    /// Whether it has the commands of several clients.
+    pub(super) fn is_joint(self) -> bool {
+        self.flags & IS_JOINT != 0
+    }
+
     /// Whether its reply may have stored values.
     pub(crate) fn shows_values(self) -> bool {
         self.flags & SHOWS_VALUES != 0
@@ -156,14 +163,17 @@ struct Draft<'a> {
 }
 
 /// Divides commands by the groups of their hash slots. Returns the shares with their groups and their encoded uses.
-pub(super) fn shares(
-    commands: &[Op],
+pub(super) fn shares<'a>(
+    commands: impl IntoIterator<Item = &'a Op>,
     families: &Families,
     mut group_of: impl FnMut(u16) -> GroupId,
 ) -> (Vec<(GroupId, Bytes, Share)>, Division) {
     let (mut drafts, mut owners) = (Vec::<Draft<'_>>::new(), vec![]);
-    let mut division = Division { parts: Vec::with_capacity(commands.len()), keys: vec![] };
-    for (command, op) in commands.iter().enumerate() {
+    let commands = commands.into_iter();
+    let count = commands.size_hint().0;
+    let mut division =
+        Division { parts: Vec::with_capacity(count), keys: Vec::with_capacity(count) };
+    for (command, op) in commands.enumerate() {
         owners.clear();
         let Some(call) = op.call() else {
             division.keys.push(0);
@@ -204,13 +214,29 @@ pub fn divide(
     group_of: impl FnMut(u16) -> GroupId,
 ) -> (Op, Division) {
     let commands = if let Op::Atomic { ops, .. } = op { ops } else { std::slice::from_ref(op) };
-    let (shares, division) = shares(commands, families, group_of);
-    let flags = [
-        (IS_BUNDLE, op.bundled().is_some()),
-        (MAY_GROW, op.may_grow()),
-        (SHOWS_VALUES, op.calls().any(returns_values)),
-    ];
-    let flags = flags.iter().map(|(flag, is_set)| flag * u8::from(*is_set)).sum();
+    let kind = if op.bundled().is_some() { IS_BUNDLE } else { 0 };
+    divide_as(kind, (commands.iter(), anchor), families, group_of)
+}
+
+/// Like [`divide`], for the commands of several clients. A sequencer refuses them where it would let an operation wait.
+pub fn divide_joint<'a>(
+    joint: (impl Iterator<Item = &'a Op> + Clone, Watched),
+    families: &Families,
+    group_of: impl FnMut(u16) -> GroupId,
+) -> (Op, Division) {
+    divide_as(IS_JOINT, joint, families, group_of)
+}
+
+fn divide_as<'a>(
+    kind: u8,
+    (commands, anchor): (impl Iterator<Item = &'a Op> + Clone, Watched),
+    families: &Families,
+    group_of: impl FnMut(u16) -> GroupId,
+) -> (Op, Division) {
+    let (shares, division) = shares(commands.clone(), families, group_of);
+    let flags = kind
+        | (MAY_GROW * u8::from(commands.clone().any(Op::may_grow)))
+        | (SHOWS_VALUES * u8::from(commands.flat_map(Op::calls).any(returns_values)));
     let head = [&families.epoch().to_le_bytes()[..], &[flags]].concat();
     let shares = shares.into_iter().flat_map(|(_, uses, Share(commands))| [uses, commands]);
     let args = [Bytes::from_static(NAME), head.into()].into_iter().chain(shares).collect();

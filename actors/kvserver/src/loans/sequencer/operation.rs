@@ -25,6 +25,9 @@ pub(super) struct Waiting {
     pub(super) uses: Vec<(Use, GroupId)>,
     /// Whether it has left a batch because a group was silent. That group is only slow if it is in a batch again.
     pub(super) is_patient: bool,
+    /// Whether its clerk would rather send its members alone than let it wait. Requires feature level 12.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_joint: bool,
 }
 
 /// A committed operation.
@@ -46,6 +49,8 @@ pub(super) type Origin = (u64, usize);
 impl Waiting {
     pub(super) fn new(caller: Caller, op: Op, families: &Families, level: FeatureLevel) -> Waiting {
         let mut uses = vec![];
+        let is_joint =
+            level >= FeatureLevel::JOINT_WRITES && Divided::of(&op).is_some_and(Divided::is_joint);
         let op = match Divided::of(&op).filter(|divided| divided.epoch == families.epoch()) {
             Some(divided) => {
                 for (_, own) in divided.shares() {
@@ -60,7 +65,7 @@ impl Waiting {
                 op
             }
         };
-        Waiting { caller, bytes: op.weight(), op, uses, is_patient: false }
+        Waiting { caller, bytes: op.weight(), op, uses, is_patient: false, is_joint }
     }
 
     pub(super) fn may_grow(&self) -> bool {
