@@ -442,6 +442,8 @@ pub(crate) mod flaws {
         KeysNotHeld,
         /// A clerk sends the members of a joint write again, although that has taken effect.
         JointRepeated,
+        /// A group answers a glance that no second one checks without a barrier.
+        OnlyGlanceStale,
         /// An index keeps a document whose key was removed.
         IndexStale,
         /// A group gives its part of a search without checking what has changed since the first round.

@@ -18,8 +18,10 @@ pub(crate) const CALLS_MAX: usize = 256;
 pub(crate) const BUNDLE_KEYS_MAX: usize = 256;
 /// The maximum size of a bundle. The memory limit is checked only once for all of it.
 pub(crate) const BUNDLE_BYTES_MAX: usize = 256 * 1024;
-/// A joint read or write takes no further member from this number of keys on.
+/// A joint write takes no further member from this number of keys on. A read with twice as many goes by itself.
 pub(crate) const JOINT_KEYS_MAX: usize = 512;
+/// The same for a glance. Its reply leaves out the values beyond a megabyte.
+pub(crate) const GLANCE_KEYS_MAX: usize = JOINT_KEYS_MAX / 2;
 /// The most bundles with scripts that are in flight. They borrow their keys, so those that overlap wait for each other.
 pub(crate) const SCRIPT_BUNDLES_MAX: usize = 8;
 /// The maximum number of writes in flight on several shards. If those shards part, each write may take a round.

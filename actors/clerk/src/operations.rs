@@ -597,7 +597,7 @@ impl<U: Clone + PartialEq> Operations<U> {
             return self.on_joint_write(first, outcome, (routes, now));
         }
         if self.reads.has(first) {
-            return self.on_glance(first, (serial - first) as usize, outcome, routes);
+            return self.on_glance(first, outcome, routes);
         }
         let server = server.filter(|_| self.spanning.is_whole(first));
         if let Some(next) =

@@ -248,11 +248,17 @@ impl Routes {
         let has_majority = |[Turn { nodes, .. }, ..]: &[Turn; 3]| {
             2 * nodes.iter().filter(|node| self.down.contains(node)).count() < nodes.len()
         };
-        let usual = group(&SEQUENCER_TAG).filter(|group| !self.silent.contains(group));
-        if usual.and_then(|group| self.groups.get(&group)).is_some_and(has_majority) {
+        let is_up = |group: Option<GroupId>| {
+            group.and_then(|it| self.groups.get(&it)).is_some_and(has_majority)
+        };
+        if is_up(group(&SEQUENCER_TAG).filter(|group| !self.silent.contains(group))) {
             return Some(SEQUENCER_TAG);
         }
-        let own = BTreeSet::from_iter(own.map(|shard| self.group(shard)));
+        let mut own = BTreeSet::from_iter(own.map(|shard| self.group(shard)));
+        // A group with a majority can refuse the operation. Any other would leave its outcome unknown.
+        if own.iter().any(|group| is_up(*group)) {
+            own.retain(|group| is_up(*group));
+        }
         (b'0'..=b'z').map(|tag| [tag]).find(|tag| own.contains(&group(tag)))
     }
 
@@ -283,6 +289,11 @@ impl Routes {
     pub(crate) fn has(&self, (group, node): (GroupId, NodeId)) -> bool {
         let nodes = self.configuration.as_ref().and_then(|known| known.groups.get(&group));
         nodes.is_some_and(|nodes| nodes.contains(&node))
+    }
+
+    /// Whether the clerk's own node has a replica of a group.
+    pub(crate) fn is_local(&self, group: GroupId) -> bool {
+        self.groups.get(&group).is_some_and(|[turn, ..]| turn.local.is_some())
     }
 
     /// How many nodes a group has.

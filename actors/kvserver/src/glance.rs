@@ -3,6 +3,7 @@
 //! Below feature level 8, a group takes a glance for an ordinary fetch, and returns copies.
 
 use bytes::Bytes;
+use quorate_protocol::internal::{Flaw, has_flaw};
 use quorate_redis::internal::{PREFETCH_KEYS_MAX, hash};
 
 use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version, limits::GLANCE_BYTES_MAX};
@@ -11,7 +12,8 @@ use crate::{Database, Key, Need, Op, RedisCall, Reply, Store, Version, limits::G
 const LOCKED: Version = Version(0);
 const ELSEWHERE: Version = Version(u64::MAX);
 
-/// Creates the command of a glance. Its keys are added as arguments. A fetch with [`Need::Version`] brings no values.
+/// Creates the command of a glance. Its keys are added as arguments. A fetch with [`Need::Version`] brings no values,
+/// and one with [`Need::String`] brings the small ones that are current.
 pub fn glance(database: Database, unix_us: u64) -> RedisCall {
     RedisCall { database, unix_us, ..RedisCall::new(vec![Bytes::from_static(b"mget")]) }
 }
@@ -23,7 +25,9 @@ pub fn is_glance(op: &Op) -> bool {
 
 /// Whether an operation is the first of two glances. The second one proves that its versions are current, so it needs no barrier.
 pub(crate) fn may_be_stale(op: &Op) -> bool {
-    matches!(op, Op::Fetch { need: Need::Small, .. }) && is_glance(op)
+    let is_first =
+        |need| need == Need::Small || need == Need::String && has_flaw(Flaw::OnlyGlanceStale);
+    matches!(op, Op::Fetch { need, .. } if is_first(*need)) && is_glance(op)
 }
 
 /// What a glance has found at one key.

@@ -106,6 +106,17 @@ fn another_group_replaces_a_dead_sequencer() {
 }
 
 #[test]
+fn write_that_needs_the_keys_of_a_dead_sequencer_is_refused() {
+    on_each_engine(apart(2), async |world| {
+        let [(sequencer, lost), (_, kept)] = tags(world).await[..] else { panic!() };
+        world.members(sequencer).into_iter().skip(1).for_each(|node| world.kill(node));
+        world.sleep_ms(1000).await;
+        let reply = Redis::at(world, 1).ask(&transfer("late", [lost, kept])).await;
+        assert!(reply.contains("(error) TRYAGAIN"), "{reply}");
+    });
+}
+
+#[test]
 fn another_group_replaces_a_frozen_sequencer() {
     others_survive(0, |world, node, is_frozen| freeze(world, node.0, is_frozen));
 }
@@ -251,6 +262,65 @@ fn write_does_not_wait_for_the_keys_of_those_that_it_has_joined() {
             assert!(reply.ends_with("-1 1") && took.as_millis() < 1000, "{reply} after {took:?}");
         });
     }
+}
+
+/// Counts the reads that see no single moment, at nodes that have only one of two groups. Each reader has two keys, which
+/// another client writes by turns.
+#[cfg(debug_assertions)]
+fn torn_reads() -> u32 {
+    let torn = Rc::new(Cell::new(0));
+    on_each_engine(apart(2), async |world| {
+        let [(one, a), (other, b)] = tags(world).await[..] else { panic!() };
+        world.net.set_delay(Duration::from_millis(1), Duration::from_millis(8));
+        let [first, second, lagging] = world.members(other)[..] else { panic!() };
+        let links = [(first, lagging), (second, lagging)].into_iter();
+        world.net.set_slow(links.map(|link| (link, Duration::from_millis(60))).collect());
+        let nodes = [one, other].into_iter().flat_map(|group| world.members(group));
+        let pair = |(pair, node): (usize, NodeId)| -> Task {
+            let (mut writer, mut reader) = (Redis::at(world, 1), Redis::at(world, node.0));
+            let (keys, torn) = ([a, b].map(|tag| format!("{{{tag}}}{pair}")), torn.clone());
+            Box::pin(async move {
+                writer.run(&format!("SET {} 0; SET {} 1", keys[0], keys[1])).await;
+                let acknowledged = Cell::new(1);
+                let write = async {
+                    for number in 2..=40 {
+                        writer.run(&format!("SET {} {number}", keys[number % 2])).await;
+                        acknowledged.set(number);
+                    }
+                };
+                let read = async {
+                    while let before @ ..40 = acknowledged.get() {
+                        let reply = reader.run(&format!("MGET {}", keys.join(" "))).await;
+                        let (a, b) = reply.split_once(' ').unwrap();
+                        let [a, b] = [a, b].map(|it| it.parse::<usize>().unwrap());
+                        let is_torn = a.abs_diff(b) != 1 || a.max(b) < before;
+                        torn.update(|count| count + u32::from(is_torn));
+                    }
+                };
+                tokio::join!(biased; write, read);
+            })
+        };
+        all(world, nodes.flat_map(|node| [node; 6]).enumerate().map(pair)).await;
+    });
+    torn.get()
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn read_that_asks_one_group_only_once_sees_one_moment() {
+    use quorate_protocol::{
+        internal::{Flaw, plant_flaw},
+        planted_bugs::{Bug, plant},
+    };
+
+    assert_eq!(torn_reads(), 0);
+    plant_flaw(Some(Flaw::OnlyGlanceStale));
+    let stale = torn_reads();
+    plant_flaw(None);
+    plant(Some(Bug::VersionsReadOnce));
+    let unchecked = torn_reads();
+    plant(None);
+    assert!(stale > 0 && unchecked > 0, "the planted errors show in {stale} and {unchecked} reads");
 }
 
 /// The log entries of all groups so far.

@@ -11,7 +11,8 @@ use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
 use crate::{
-    Form, OPERATION_BYTES_MAX, Op, Reply, Store, commands,
+    Form, Need, OPERATION_BYTES_MAX, Op, Reply, Store, commands,
+    glance::is_glance,
     loans::{Divided, undivided},
 };
 
@@ -48,8 +49,10 @@ impl ColdValues<Command, Reply> for Machine {
     fn find_missing(&mut self, command: &Command, blocks: &mut Vec<MissingBlock>) -> bool {
         let mut is_long = false;
         match command {
-            Command::Op(Op::Fetch { call, need }) => {
-                self.store.find_missing_for_copies(call, *need, blocks)
+            Command::Op(op @ Op::Fetch { call, need }) => {
+                // A glance shows only small values.
+                let most = if is_glance(op) { Need::Small } else { Need::Whole };
+                self.store.find_missing_for_copies(call, most.min(*need), blocks)
             }
             Command::Op(op) if Divided::of(op).is_some() => {
                 let whole = undivided(op.clone(), self.store.level());
