@@ -24,7 +24,7 @@
 //!     up. Held by `batch_waits_once_for_the_scripts_that_are_queued_for_its_key` and
 //!     `batches_go_on_beside_a_dead_group`.
 //! SEQUENCER-5. A joint write that leaves a batch is refused, and never waits for a key or a group alone. Held by
-//!     `sequencer::set_aside` and `write_does_not_wait_for_the_keys_of_those_that_it_has_joined`.
+//!     `write_does_not_wait_for_the_keys_of_those_that_it_has_joined`.
 
 mod channel;
 mod operation;
