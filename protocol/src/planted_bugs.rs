@@ -442,6 +442,10 @@ pub(crate) mod flaws {
         KeysNotHeld,
         /// A clerk sends the members of a joint write again, although that has taken effect.
         JointRepeated,
+        /// A batch runs a command although its session has had it.
+        SessionUnchecked,
+        /// A command that has waited for its keys runs although a batch has run its copy meanwhile.
+        SessionCheckedEarly,
         /// A group answers a glance that no second one checks without a barrier.
         OnlyGlanceStale,
         /// An index keeps a document whose key was removed.

@@ -29,7 +29,8 @@ use serde::{Deserialize, Serialize};
 /// | 21 | 2ce2bc92 | news between gateways; its nodes support feature level 9 |
 /// | 22 | 4f0e5fde | no message; its nodes support feature level 10 |
 /// | 23 | 21015f96 | no message; its nodes support feature level 11 |
-/// | 24 | unreleased | no message; its nodes support feature level 12 |
+/// | 24 | de240f6d | no message; its nodes support feature level 12 |
+/// | 25 | unreleased | sessions in `Dispatch` and `Report`; its nodes support feature level 13 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -38,7 +39,7 @@ impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
     /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(24);
+    pub const NEWEST: Protocol = Protocol(25);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -80,7 +81,8 @@ impl Protocol {
 /// | 9 | 2ce2bc92 | groups queue the blocked clients; calls have attachments; keyspace events and the idle timeout as settings |
 /// | 10 | 4f0e5fde | JSON documents; indexes and searches |
 /// | 11 | 21015f96 | long JSON documents as trees; transactions and `WATCH` in chains |
-/// | 12 | unreleased | a sequencer refuses a joint write that would have to wait |
+/// | 12 | de240f6d | a sequencer refuses a joint write that would have to wait |
+/// | 13 | unreleased | commands with a client's session in batches |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -93,7 +95,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(12);
+    pub const NEWEST: FeatureLevel = FeatureLevel(13);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -114,6 +116,8 @@ impl FeatureLevel {
     pub const CHAINED_WATCH: FeatureLevel = FeatureLevel(11);
     /// The first level at which writes that a clerk has joined never wait for each other's keys.
     pub const JOINT_WRITES: FeatureLevel = FeatureLevel(12);
+    /// The first level at which commands under `QUORATE.ONCE` run in batches.
+    pub const BATCHED_SESSIONS: FeatureLevel = FeatureLevel(13);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

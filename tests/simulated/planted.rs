@@ -299,7 +299,14 @@ fn simulator_finds_every_planted_bug() {
 #[test]
 #[ignore = "long"]
 fn simulator_finds_the_bugs_that_are_planted_in_batches() {
-    for flaw in [Flaw::PartsReversed, Flaw::PartsRunTwice, Flaw::KeysNotHeld, Flaw::JointRepeated] {
+    for flaw in [
+        Flaw::PartsReversed,
+        Flaw::PartsRunTwice,
+        Flaw::KeysNotHeld,
+        Flaw::JointRepeated,
+        Flaw::SessionUnchecked,
+        Flaw::SessionCheckedEarly,
+    ] {
         let schedules = (0..DRAWS).map(|turn| {
             draw(ENGINES[turn as usize % 2], turn, (3, false), "newest,loss,delays,partitions")
         });

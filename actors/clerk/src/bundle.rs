@@ -5,7 +5,7 @@
 
 use quorate_kvserver::{
     Op, RedisCall, Reply,
-    internal::{may_have_long_reply, runs_in_parts},
+    internal::{are_divisible, may_have_long_reply, runs_in_parts},
 };
 
 use crate::{
@@ -42,6 +42,16 @@ pub(crate) fn only_reads(op: &Op) -> bool {
     op.bundled().is_some_and(|commands| commands.iter().all(Op::is_read))
 }
 
+/// Whether an operation is a command with a client's session, or a bundle with one.
+pub(crate) fn has_session(op: &Op) -> bool {
+    commands(op).iter().any(|command| matches!(command, Op::Once { .. }))
+}
+
+/// Whether an operation is a bundle with sessions. Only a batch checks those, and a transaction would ignore them.
+pub(crate) fn needs_batch(op: &Op) -> bool {
+    op.bundled().is_some() && has_session(op)
+}
+
 /// The calls of a bundle, or the only call of a command.
 pub(crate) fn calls(op: &Op) -> impl Iterator<Item = &RedisCall> {
     commands(op).iter().filter_map(Op::call)
@@ -49,12 +59,12 @@ pub(crate) fn calls(op: &Op) -> impl Iterator<Item = &RedisCall> {
 
 /// How many of the first submissions fit into one bundle.
 pub(crate) fn fitting<'a, U: 'a>(
-    submissions: impl Iterator<Item = &'a Submission<U>>,
+    submissions: impl Iterator<Item = &'a Submission<U>> + Clone,
     takes_scripts: bool,
 ) -> usize {
     let (mut keys, mut bytes) = (0, 0);
     let mut fits = |op: &Op| {
-        let Op::Redis(call) = op else { return false };
+        let (Op::Redis(_) | Op::Once { .. }, Some(call)) = (op, op.call()) else { return false };
         keys += match call.only_key() {
             Some(_) => 1,
             None if call.may_stray() => SCRIPT_KEYS,
@@ -67,8 +77,13 @@ pub(crate) fn fitting<'a, U: 'a>(
     };
     // Blocked clients are served between a bundle's commands, which must not happen within a transaction.
     let is_whole = |ops: &[Op]| !ops.iter().rev().skip(1).filter_map(Op::call).any(may_unblock);
-    let commands = submissions.take_while(|one| one.header.may_bundle).map(|one| commands(&one.op));
-    commands.take_while(|ops| is_whole(ops) && ops.iter().all(&mut fits)).count()
+    let all = submissions.take_while(|one| one.header.may_bundle).map(|one| &one.op);
+    let each = all.clone().map(commands);
+    let length = each.clone().take_while(|ops| is_whole(ops) && ops.iter().all(&mut fits)).count();
+    match all.take(length).position(has_session) {
+        Some(first) => first.max(each.take(length).take_while(|ops| are_divisible(ops)).count()),
+        None => length,
+    }
 }
 
 /// How many of the first submissions are writes with short replies that fit into one bundle, if there is only one shard.

@@ -32,6 +32,7 @@ use self::{
     put_off::{Kept, PutOff, SHORT_BYTES_MAX},
 };
 use crate::{
+    bundle,
     config::Config,
     gather,
     limits::{AGE_MAX, SILENCE_MAX, WAIT_MAX},
@@ -214,7 +215,8 @@ impl<U: Clone + PartialEq> Operations<U> {
             }
             let Submission { op, header } = &submission;
             let rides = header.is_alone && header.may_bundle && self.is_sequencing();
-            shard.filter(|_| !rides || !spanning::may_ride(op, &self.families))
+            let rides = || rides && spanning::may_ride(op, &self.families);
+            shard.filter(|_| !rides() && !bundle::needs_batch(op))
         };
         if only.is_none() || submission.header.may_bundle {
             spanning::name_commands(&mut submission.op);
@@ -239,7 +241,7 @@ impl<U: Clone + PartialEq> Operations<U> {
         if let Some(anchor) = anchor.as_ref().filter(|_| tag == Some(SEQUENCER_TAG))
             && joint_writes::may_join(&op)
             && let spans = spanning::spans_groups(&op, routes, shards)
-            && (spans || self.is_sequencing())
+            && (spans || self.is_sequencing() || bundle::needs_batch(&op))
         {
             return self.join_write((Submission { op, header }, (anchor.clone(), spans)), routes);
         }

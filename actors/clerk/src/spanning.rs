@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
     Form, HASH_SLOT_COUNT, HashSlot, KvError, Op, RedisCall, Reply, Store, Value, Watched,
-    internal::{Division, Probing, Progress, are_divisible, divide},
+    internal::{Division, JoinError, Probing, Progress, are_divisible, divide},
 };
 use quorate_protocol::families::Families;
 use quorate_shardmaster::ShardId;
@@ -132,9 +132,14 @@ pub(crate) fn name_commands(op: &mut Op) {
     }
 }
 
-/// Sends an operation to the sequencer if it can, or else to the group of its first key.
+/// Sends an operation to the sequencer if it can, or else to the group of its first key. Sessions reach a batch only in a
+/// joint write, so a bundle with one is rejected.
 pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Anchor>) -> Next {
-    let (method, part) = match anchor.filter(|_| are_divisible(bundle::commands(&op))) {
+    if bundle::needs_batch(&op) {
+        return Next::Finish(op, Outcome::Refused(Refusal::KeysUnavailable));
+    }
+    let may_divide = || !bundle::has_session(&op) && are_divisible(bundle::commands(&op));
+    let (method, part) = match anchor.filter(|_| may_divide()) {
         Some((anchor, spans)) => {
             let group = |slot| routes.group(ShardId::of_slot(slot, shards)).unwrap_or_default();
             let (part, division) = divide((&op, anchor), &routes.families, group);
@@ -148,10 +153,12 @@ pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Anc
 /// Converts the outcome of an operation's shares. Returns `None` if the groups have no sequencer.
 fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
     Some(match outcome {
-        Outcome::Done(Reply::Each(replies)) => Outcome::Done(match division.join(replies)? {
-            mut only if op.call().is_some() => only.pop()?,
-            replies => Reply::Each(replies),
-        }),
+        Outcome::Done(Reply::Each(replies)) => match division.join(replies) {
+            Ok(mut only) if op.call().is_some() => Outcome::Done(only.remove(0)),
+            Ok(replies) => Outcome::Done(Reply::Each(replies)),
+            Err(JoinError::Unreadable) => joined(op, division, Outcome::Unknown)?,
+            Err(JoinError::NoSequencer) => return None,
+        },
         Outcome::Unknown if op.is_read() => Outcome::Refused(Refusal::NoQuorum),
         outcome => outcome,
     })

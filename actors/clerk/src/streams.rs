@@ -195,6 +195,7 @@ impl<U: Clone + PartialEq> Queue<U> {
             let is_pipeline = self.last_length.is_none()
                 && waiting.len() >= PIPELINE_MIN
                 && !waiting.iter().all(|one| one.op.is_read())
+                && !waiting.iter().any(|one| bundle::has_session(&one.op))
                 && bundle::fitting(waiting.iter(), true) == waiting.len();
             let under_way = waiting.len() + self.last_length.unwrap_or(0);
             if is_pipeline || under_way < BULK_MIN {

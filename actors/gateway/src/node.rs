@@ -159,9 +159,14 @@ impl NodeInfo {
 
     /// Whether blocked clients, caches and settings are those of the whole store.
     pub(crate) fn shares_connections(&self) -> bool {
+        self.has_level(FeatureLevel::CONNECTIONS)
+    }
+
+    /// Whether the store is known to have a feature level.
+    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
         match self.replicas.groups().next() {
-            Some(_) => self.replicas.have_level(FeatureLevel::CONNECTIONS),
-            None => self.replicas.shardmaster_level >= Some(FeatureLevel::CONNECTIONS),
+            Some(_) => self.replicas.have_level(level),
+            None => self.replicas.shardmaster_level >= Some(level),
         }
     }
 

@@ -33,7 +33,17 @@ pub fn runs_in_parts(call: &RedisCall) -> bool {
 pub fn are_divisible(commands: &[Op]) -> bool {
     let (mut bytes, mut keys) = (0, 0);
     commands.iter().all(|op| {
-        let Op::Redis(call) = op else { return false };
+        let call = match op {
+            Op::Redis(call) => call,
+            // The group of the first key keeps the reply, so that must not depend on other groups.
+            Op::Once { op, .. }
+                if let Op::Redis(call) = &**op
+                    && (call.only_key().is_some() || op.kind() == "mset") =>
+            {
+                call
+            }
+            _ => return false,
+        };
         bytes += call.weight();
         keys += if call.only_key().is_some() { 1 } else { call.keys().count() };
         // A sequencer cannot see what level the commands of a share need.

@@ -128,7 +128,7 @@ pub mod internal {
         chain::chain,
         divisible::{anchor, are_divisible, gatherer, has_anchor, runs_in_parts},
         glance::{Sight, Sights, glance, is_glance},
-        loans::{Division, divide, divide_joint, undivided},
+        loans::{Division, JoinError, divide, divide_joint, undivided},
         long_replies::may_have_long_reply,
         shards::replicated::KvMachine,
         waiters::Notice,

@@ -26,17 +26,27 @@ pub fn client_id(user: &[u8], session: &[u8]) -> u64 {
 pub(crate) fn check(
     scopes: &mut Scopes<Reply>,
     scope: u16,
-    (client_id, serial): (u64, u64),
+    id @ (client_id, _): (u64, u64),
     time_ms: u64,
 ) -> Option<Reply> {
-    match scopes.get(scope).map_or(Verdict::Apply, |sessions| sessions.check(client_id, serial)) {
-        _ if is_planted(Bug::NamedCarriedOutTwice) => {}
-        Verdict::Replay(reply) => return Some(reply),
-        Verdict::Forgotten => return Some(Reply::Error(KvError::AnswerNotKept)),
-        Verdict::Apply => {}
+    former_reply(scopes, scope, id).or_else(|| {
+        let has_room = scopes.admits(scope, client_id, CLIENTS_MAX, time_ms);
+        (!has_room).then_some(Reply::Error(KvError::TooManySessions))
+    })
+}
+
+/// Returns the reply to a command that its session has already had.
+pub(crate) fn former_reply(
+    scopes: &Scopes<Reply>,
+    scope: u16,
+    (client_id, serial): (u64, u64),
+) -> Option<Reply> {
+    match scopes.get(scope)?.check(client_id, serial) {
+        _ if is_planted(Bug::NamedCarriedOutTwice) => None,
+        Verdict::Replay(reply) => Some(reply),
+        Verdict::Forgotten => Some(Reply::Error(KvError::AnswerNotKept)),
+        Verdict::Apply => None,
     }
-    let has_room = scopes.admits(scope, client_id, CLIENTS_MAX, time_ms);
-    (!has_room).then_some(Reply::Error(KvError::TooManySessions))
 }
 
 /// Keeps the reply of an executed command for its retries.

@@ -130,10 +130,7 @@ impl Op {
 
     /// Returns the command, or those of a transaction.
     pub fn calls(&self) -> impl Iterator<Item = &RedisCall> {
-        self.parts().1.iter().filter_map(|op| match op {
-            Op::Redis(call) | Op::Fetch { call, .. } => Some(call),
-            _ => None,
-        })
+        self.parts().1.iter().filter_map(Op::call)
     }
 
     /// Returns the command, unless this is a transaction.

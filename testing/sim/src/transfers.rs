@@ -116,6 +116,9 @@ impl Tellers {
             11 => _ = self.read(client, &pair[..1], command(["get", &from]), false).await,
             13 => self.post_in_order(client, number, chance).await,
             12 | 14 if self.is_enabled => self.transfer_in_crowd(client, number, chance).await,
+            15 if self.is_enabled && number % 3 > 0 => {
+                self.post_twice(client, number, chance).await
+            }
             _ => self.transfer(id, &pair, None, self.attempt(client, atomic(both))).await,
         }
     }
@@ -250,6 +253,29 @@ impl Tellers {
         (first..).zip(transfers).for_each(|(id, transfer)| self.end(id, transfer, outcomes.next()));
     }
 
+    /// Pipelines empty postings with sessions through two clerks at once. The second one may not bundle them.
+    async fn post_twice(&self, client: &Client, number: u64, chance: u64) {
+        let first = PIPELINED_IDS + number * PIPELINE_MAX;
+        let post = |at: u64| {
+            let (id, key) = (first + at, account(chance >> (3 * at)));
+            let op = command(["append", &key, &posting(id, 0, 0)]).into();
+            (Op::Once { client_id: !id, serial: 1, op }, self.begin(id, &[key], None))
+        };
+        let (ops, transfers): (Vec<Op>, Vec<Transfer>) = (0..PIPELINE_MAX).map(post).unzip();
+        let other = Client::new(&self.world, self.world.servers());
+        let send = async |client: &Client, stream| {
+            let outcomes = timeout(PATIENCE, client.pipeline_in(stream, ops.clone())).await;
+            outcomes.ok().flatten().into_iter().flatten()
+        };
+        let stream = if number.is_multiple_of(2) { 1 | MAY_BUNDLE } else { 1 };
+        let (mut own, mut others) =
+            tokio::join!(biased; send(client, 1 | MAY_BUNDLE), send(&other, stream));
+        other.end(&self.world);
+        for (id, transfer) in (first..).zip(transfers) {
+            self.end(id, transfer, most_specific(own.next(), others.next()));
+        }
+    }
+
     /// Reads two accounts, and overwrites them under WATCH.
     async fn transfer_if_unchanged(
         &self,
@@ -273,16 +299,20 @@ impl Tellers {
         self.transfer(id, pair, None, client.attempt(op)).await;
     }
 
-    /// Sends an operation through two clerks at once. Returns the most specific outcome.
+    /// Sends an operation through two clerks at once.
     async fn twice(&self, client: &Client, op: Op) -> Option<ClerkOutcome> {
-        let other = Client::new(&self.world, vec![]);
+        let other = Client::new(&self.world, self.world.servers());
         let outcomes = tokio::join!(client.attempt(op.clone()), other.attempt(op));
         other.end(&self.world);
-        let rank = |outcome: &Option<ClerkOutcome>| match outcome {
-            Some(ClerkOutcome::Done(Reply::Redis(_))) => 2,
-            Some(ClerkOutcome::Done(_) | ClerkOutcome::Refused(_)) => 0,
-            _ => 1,
-        };
-        std::cmp::max_by_key(outcomes.0, outcomes.1, rank)
+        most_specific(outcomes.0, outcomes.1)
     }
+}
+
+/// The outcome of an operation that two clerks have sent.
+fn most_specific(one: Option<ClerkOutcome>, other: Option<ClerkOutcome>) -> Option<ClerkOutcome> {
+    std::cmp::max_by_key(one, other, |outcome| match outcome {
+        Some(ClerkOutcome::Done(Reply::Redis(_))) => 2,
+        Some(ClerkOutcome::Done(_) | ClerkOutcome::Refused(_)) => 0,
+        _ => 1,
+    })
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_history::transfers::{Bank, Outcome, Transfer, posting};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use redis::{Connection, RedisResult};
 
 use super::{Cluster, ask, connect, http_get, load::certainly_not, now, pause, wait_until};
@@ -42,11 +42,10 @@ fn accounts(branch: u64) -> Vec<String> {
     (0..ACCOUNTS).map(|number| format!("account:{branch}:{number}")).collect()
 }
 
-/// Sends a pipeline. Only its last command's error counts.
-fn last_reply(connection: &mut Connection, all: &redis::Pipeline) -> RedisResult<redis::Value> {
+/// Sends a pipeline, and returns its replies, also those that are errors.
+fn replies(connection: &mut Connection, all: &redis::Pipeline) -> RedisResult<Vec<redis::Value>> {
     connection.send_packed_command(&all.get_packed_pipeline())?;
-    (1..all.len()).try_for_each(|_| connection.recv_response().map(drop))?;
-    connection.recv_response()?.extract_error()
+    (0..all.len()).map(|_| connection.recv_response()).collect()
 }
 
 impl Tellers {
@@ -132,7 +131,7 @@ impl Tellers {
         let ([from, to], [debit, credit]) =
             (&pair, [-amount, amount].map(|amount| posting(id, amount, bytes)));
         let mut transaction = redis::pipe();
-        match rng.random_range(0..10) {
+        match rng.random_range(0..12) {
             0..3 => self.read(connection, &all).map(drop),
             3..5 => self.transfer(id, &pair, || {
                 transaction.atomic().append(from, debit).append(to, credit).query(connection)
@@ -140,7 +139,7 @@ impl Tellers {
             5 => self.transfer(id, &pair, || {
                 transaction.exists(&all).exists(from).exists(to);
                 transaction.cmd("MULTI").append(from, debit).append(to, credit).cmd("EXEC");
-                last_reply(connection, &transaction)
+                replies(connection, &transaction)?.pop().expect("EXEC").extract_error()
             }),
             6..9 => self.transfer(id, &pair, || {
                 redis::cmd("EVAL")
@@ -152,6 +151,7 @@ impl Tellers {
                     .arg(to)
                     .query(connection)
             }),
+            kind @ 9..11 => self.post_in_order(connection, &all, kind == 9, rng),
             _ => {
                 redis::cmd("WATCH").arg(&pair).exec(connection)?;
                 let found = self.read(connection, &pair)?;
@@ -163,6 +163,45 @@ impl Tellers {
                 self.transfer(id, &pair, || transaction.query(connection))
             }
         }
+    }
+
+    /// Pipelines empty postings to accounts of any groups. Each must follow the one before it, and one with a session is retried.
+    fn post_in_order(
+        &self,
+        connection: &mut Connection,
+        accounts: &[String],
+        has_sessions: bool,
+        rng: &mut StdRng,
+    ) -> RedisResult<()> {
+        let (count, mut all) = (rng.random_range(2..10), redis::pipe());
+        let first = self.last_id.fetch_add(count, SeqCst) + 1;
+        let keys = Vec::from_iter((0..count).filter_map(|_| accounts.choose(rng)));
+        for (id, key) in (first..).zip(&keys) {
+            match has_sessions {
+                true => all.cmd("QUORATE.ONCE").arg(id).arg(1).arg("APPEND"),
+                false => all.cmd("APPEND"),
+            };
+            all.arg(key).arg(posting(id, 0, 0));
+        }
+        let invoked = self.micros();
+        let replies = replies(connection, &all);
+        for (at, (id, key)) in (first..).zip(keys).enumerate() {
+            let outcome = match &replies {
+                Ok(replies) => self.outcome(&replies[at].clone().extract_error()),
+                Err(_) => Outcome::Unknown,
+            };
+            let (accounts, follows) = (vec![key.clone()], (at > 0).then(|| id - 1));
+            self.bank
+                .lock()
+                .unwrap()
+                .transfer(id, Transfer { accounts, invoked, outcome, follows });
+        }
+        let done = redis::Value::Array(replies?).extract_error()?;
+        if has_sessions {
+            let again = redis::Value::Array(self::replies(connection, &all)?).extract_error()?;
+            assert_eq!(again, done, "a retry gets the first replies");
+        }
+        Ok(())
     }
 
     fn read(&self, connection: &mut Connection, accounts: &[String]) -> RedisResult<Vec<Vec<u8>>> {
@@ -192,18 +231,22 @@ impl Tellers {
     ) -> RedisResult<()> {
         let invoked = self.micros();
         let answer = send();
-        let outcome = match &answer {
-            // A watched key has changed.
-            Ok(redis::Value::Nil) => Outcome::Refused,
-            Ok(_) => Outcome::Done(self.record_progress()),
-            Err(error) if certainly_not(error) => Outcome::Refused,
-            Err(_) => Outcome::Unknown,
-        };
+        let outcome = self.outcome(&answer);
         self.bank
             .lock()
             .unwrap()
             .transfer(id, Transfer { accounts: pair.into(), invoked, outcome, follows: None });
         answer.map(drop)
+    }
+
+    fn outcome(&self, answer: &RedisResult<redis::Value>) -> Outcome {
+        match answer {
+            // A watched key has changed.
+            Ok(redis::Value::Nil) => Outcome::Refused,
+            Ok(_) => Outcome::Done(self.record_progress()),
+            Err(error) if certainly_not(error) => Outcome::Refused,
+            Err(_) => Outcome::Unknown,
+        }
     }
 }
 

@@ -226,6 +226,45 @@ fn writes_of_many_clients_share_a_request_and_get_their_own_replies() {
 }
 
 #[test]
+fn pipeline_with_sessions_shares_its_rounds_and_can_be_repeated() {
+    on_each_engine(apart(2), async |world| {
+        let groups = tags(world).await;
+        let [(_, a), (_, b)] = groups[..] else { panic!() };
+        let command = |n: u32| match n % 3 {
+            0 => format!("QUORATE.ONCE s{n} 1 MSET {{{b}}}{n} 1 {{{a}}}{n} 1"),
+            1 => format!("QUORATE.ONCE s{n} 1 INCR {{{a}}}"),
+            _ => format!("QUORATE.ONCE s{n} 1 INCR {{{b}}}"),
+        };
+        let reply =
+            |n: u32| if n.is_multiple_of(3) { "OK".into() } else { (n / 3 + 1).to_string() };
+        let (commands, replies) = (pipeline((0..90).map(command)), pipeline((0..90).map(reply)));
+        let before = entries(world, &groups).await;
+        assert_eq!(Redis::at(world, 1).run(&commands).await, replies);
+        let used = entries(world, &groups).await - before;
+        assert!(used < 30, "{used} entries");
+        Redis::at(world, 3).run(&format!("SET {{{a}}}0 2")).await;
+        assert_eq!(Redis::at(world, 2).run(&commands).await, replies);
+        let read = format!("MGET {{{a}}} {{{b}}} {{{a}}}0 {{{b}}}0");
+        assert_eq!(Redis::at(world, 3).run(&read).await, "30 30 2 1");
+    });
+}
+
+#[test]
+fn sessions_that_stand_between_scripts_are_still_checked() {
+    on_each_engine(apart(2), async |world| {
+        let [(_, a), (_, b)] = tags(world).await[..] else { panic!() };
+        let command = |n: u32| match (n % 6, [a, b][n as usize % 2]) {
+            (5, tag) => format!("EVAL return(1) 1 {{{tag}}}"),
+            (_, tag) => format!("QUORATE.ONCE s{n} 1 INCR {{{tag}}}"),
+        };
+        let commands = pipeline((0..60).map(command));
+        let first = Redis::at(world, 1).run(&commands).await;
+        assert_eq!(Redis::at(world, 2).run(&commands).await, first);
+        assert_eq!(Redis::at(world, 3).run(&format!("MGET {{{a}}} {{{b}}}")).await, "30 20");
+    });
+}
+
+#[test]
 fn full_store_refuses_only_the_growing_ones_of_joined_writes() {
     on_each_engine(apart(2), async |world| {
         let [(_, a), (_, b)] = tags(world).await[..] else { panic!() };
@@ -339,7 +378,8 @@ fn thirty_nodes_take_a_fraction_of_an_entry_for_a_command_on_several_groups() {
     const CLIENTS: u32 = 600;
     const TURNS: u32 = 10;
     type Draw = fn(u32) -> String;
-    let loads: [(&str, Draw); 4] = [
+    let loads: [(&str, Draw); 5] = [
+        ("ONCE", |at| format!("QUORATE.ONCE {} {} MSET {at} 1 hot 1", at / TURNS, 1 + at % TURNS)),
         ("MULTI", |at| format!("MULTI; SET key{at} 1; INCR total; EXEC")),
         ("MSET", |at| {
             format!("MSET{}", String::from_iter((0..10).map(|key| format!(" {at}:{key} 1"))))

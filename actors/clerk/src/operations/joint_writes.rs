@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_kvserver::{
     Op, Reply, Watched,
-    internal::{Division, are_divisible, divide_joint},
+    internal::{Division, JoinError, are_divisible, divide_joint},
 };
 use quorate_protocol::internal::{Flaw, has_flaw};
 use quorate_shardmaster::ShardId;
@@ -72,9 +72,14 @@ impl<U: Clone + PartialEq> Operations<U> {
     pub(super) fn close_joint_write(&mut self, routes: &Routes) {
         let members = std::mem::take(&mut self.writes.forming);
         self.writes.size = (0, 0);
-        let [(first, (anchor, _)), _, ..] = &members[..] else {
+        let Some(((first, (anchor, _)), others)) = members.split_first() else { return };
+        // A command with a session would borrow alone, which is quicker only in an idle store.
+        let is_idle = self.writes.sent.is_empty() && self.spanning.len() == 0;
+        let prefers_batch =
+            bundle::needs_batch(&first.op) || bundle::has_session(&first.op) && !is_idle;
+        if others.is_empty() && !prefers_batch {
             return self.send_alone(members, routes);
-        };
+        }
         let group = |slot| routes.group(ShardId::of_slot(slot, self.shards)).unwrap_or_default();
         let commands = members.iter().flat_map(|(one, _)| bundle::commands(&one.op));
         let (op, division) =
@@ -107,9 +112,11 @@ impl<U: Clone + PartialEq> Operations<U> {
     ) {
         let Some((mut members, division)) = self.writes.sent.remove(&serial) else { return };
         let found = match outcome {
-            Outcome::Done(Reply::Each(shares)) => {
-                division.join(shares).map(|all| (all.into_iter(), None))
-            }
+            Outcome::Done(Reply::Each(shares)) => match division.join(shares) {
+                Ok(all) => Some((all.into_iter(), None)),
+                Err(JoinError::Unreadable) => Some((Default::default(), Some(Outcome::Unknown))),
+                Err(JoinError::NoSequencer) => None,
+            },
             outcome if bundle::is_rejected(&outcome) => None,
             failure => Some((Default::default(), Some(failure))),
         };

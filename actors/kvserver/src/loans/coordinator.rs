@@ -10,6 +10,7 @@ use std::{
 
 use quorate_protocol::{
     FeatureLevel, GroupId,
+    internal::{Flaw, has_flaw},
     planted_bugs::{Bug, is_planted},
 };
 use quorate_rsm::{Caller, Scopes};
@@ -489,6 +490,14 @@ impl Coordinator {
         operation: &mut Operation,
         turn: &mut Turn<'_>,
     ) -> Option<Reply> {
+        // SEQUENCER-6. A copy of the command may have run in a batch while this one has waited.
+        if let Some(id) = session_of(&operation.job)
+            && turn.store.level() >= FeatureLevel::SEQUENCER
+            && !has_flaw(Flaw::SessionCheckedEarly)
+            && let Some(reply) = once::former_reply(turn.scopes, operation.caller.scope, id)
+        {
+            return Some(reply);
+        }
         if !operation.has_all_shards(turn.table) {
             // No more shards can leave while the loans are held, so only those already in transit
             // need to arrive.

@@ -1,6 +1,9 @@
 //! The two messages between a sequencer and a group. Both require feature level 8.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,7 +12,7 @@ use super::{
     locks::Slots,
     messages::Peer,
     places::{Place, Places},
-    shares::Share,
+    shares::{Serial, Share},
 };
 
 /// A group reports the size of a place only above this.
@@ -33,6 +36,9 @@ pub(super) struct Reservation {
     pub(super) read: Arc<Places>,
     /// The epoch of the sequencer's families.
     pub(super) epoch: u64,
+    /// Those of the commands whose sessions are in this group, in the batch's order. Requires feature level 13.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) serials: Vec<Serial>,
 }
 
 /// To a sequencer: the outcome of a dispatch. A second report follows if its reservation has had to wait.
@@ -54,8 +60,16 @@ pub(super) enum Status {
     Queued,
     /// It is still queued, and those who want these places make no progress.
     Stuck(Places),
-    /// Its keys are locked. It tells whether the group is at its memory limit, and the sizes of the large places that are read.
-    Held { is_full: bool, sizes: BTreeMap<Place, u64> },
+    /// Its keys are locked.
+    Held {
+        /// Whether the group is at its memory limit.
+        is_full: bool,
+        /// The sizes of the large places that are read.
+        sizes: BTreeMap<Place, u64>,
+        /// The clients whose sessions do not take their serials.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        refused: BTreeSet<u64>,
+    },
     /// It is refused. These hash slots come with the group to ask instead. Without any, the families differ.
     Elsewhere(Vec<(Slots, Peer)>),
 }
@@ -71,7 +85,8 @@ impl Dispatch {
     pub(super) fn weight(&self) -> usize {
         let places = self.reservation.iter().flat_map(|it| [&it.places, &it.read]);
         let places = places.map(|places| size_of_val(places.all()));
-        self.shares.iter().map(|share| share.0.len()).chain(places).sum()
+        let serials = self.reservation.iter().map(|it| size_of_val(&it.serials[..]));
+        self.shares.iter().map(|share| share.0.len()).chain(places).chain(serials).sum()
     }
 }
 

@@ -104,7 +104,7 @@ use self::{
 pub use self::{
     messages::{Envelope, LoanMessage, Peer},
     relay::RelayConfig,
-    shares::{Division, divide, divide_joint, undivided},
+    shares::{Division, JoinError, divide, divide_joint, undivided},
 };
 use crate::{
     Key, Op, Reply, Store, divisible, shards::table::Table, store::Attempt, waiters::Waiters,

@@ -1,6 +1,9 @@
 //! The participant role of a group: it reserves keys for sequencers, and runs their shares.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use quorate_protocol::{
@@ -15,11 +18,10 @@ use super::{
     lender::Lender,
     locks::Ticket,
     messages::{Envelope, Peer, Step},
-    places::Places,
-    shares::Share,
+    shares::{Serial, Share},
     turn::Turn,
 };
-use crate::Op;
+use crate::{Op, once};
 
 /// What a group keeps for one sequencer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -100,7 +102,7 @@ impl Participant {
                     let request = || lender.reserve(*group, wanted.places.clone());
                     let ticket = *account.ticket.get_or_insert_with(request);
                     match lender.locks().is_granted(ticket) {
-                        true => held(&wanted.read, turn),
+                        true => held(wanted, turn),
                         false => Status::Queued,
                     }
                 }
@@ -153,12 +155,21 @@ fn run(shares: &[Share], turn: &mut Turn<'_>) -> Vec<Bytes> {
     let shares = Vec::from_iter(shares.iter().map(|it| Vec::from_iter(it.commands(level))));
     store.prefetch(shares.iter().flatten().filter_map(Op::call).flat_map(|call| call.keys()));
     store.serve_nothing();
+    let mut apply = |command: &Op| {
+        let reply = store.apply_part(command);
+        if let Some(id) = command.session()
+            && let Some(key) = command.keys().next()
+        {
+            once::record(turn.scopes, turn.table.shard_of(key).0, id, &reply, store);
+        }
+        reply
+    };
     let run = |commands: &Vec<Op>| {
         if has_flaw(Flaw::PartsReversed) {
-            let replies = Vec::from_iter(commands.iter().rev().map(|it| store.apply_part(it)));
+            let replies = Vec::from_iter(commands.iter().rev().map(&mut apply));
             return Share::reply(replies.into_iter().rev());
         }
-        Share::reply(commands.iter().map(|command| store.apply_part(command)))
+        Share::reply(commands.iter().map(&mut apply))
     };
     if has_flaw(Flaw::PartsReversed) {
         return Vec::from_iter(shares.iter().rev().map(run)).into_iter().rev().collect();
@@ -186,7 +197,20 @@ fn refusal(
     (!moved.is_empty()).then_some(Status::Elsewhere(moved))
 }
 
-fn held(read: &Places, turn: &Turn<'_>) -> Status {
-    let sizes = read.sizes_in(turn.store).filter(|(_, bytes)| *bytes > SMALL_BYTES).collect();
-    Status::Held { is_full: turn.store.is_full(), sizes }
+fn held(wanted: &Reservation, turn: &mut Turn<'_>) -> Status {
+    let sizes =
+        wanted.read.sizes_in(turn.store).filter(|(_, bytes)| *bytes > SMALL_BYTES).collect();
+    Status::Held { is_full: turn.store.is_full(), sizes, refused: refused(&wanted.serials, turn) }
+}
+
+/// SEQUENCER-6. The clients with a serial that must not run, also if it follows a higher or equal one of the same batch.
+fn refused(serials: &[Serial], turn: &mut Turn<'_>) -> BTreeSet<u64> {
+    let (mut last, time_ms) = (BTreeMap::new(), turn.store.time_ms());
+    let is_refused = |&&Serial { slot, client_id, serial }: &&Serial| {
+        let scope = ShardId::of_slot(slot, turn.table.shards()).0;
+        last.insert((scope, client_id), serial) >= Some(serial)
+            || once::check(turn.scopes, scope, (client_id, serial), time_ms).is_some()
+    };
+    let checked = serials.iter().filter(|_| !has_flaw(Flaw::SessionUnchecked));
+    checked.filter(is_refused).map(|one| one.client_id).collect()
 }

@@ -25,6 +25,9 @@
 //!     `batches_go_on_beside_a_dead_group`.
 //! SEQUENCER-5. A joint write that leaves a batch is refused, and never waits for a key or a group alone. Held by
 //!     `write_does_not_wait_for_the_keys_of_those_that_it_has_joined`.
+//! SEQUENCER-6. A command with a session runs only if that takes its serial while its first key is locked. A batch
+//!     refuses any other, so a retry gets its reply by a loan. Held by
+//!     `command_with_a_session_runs_once_in_batches_and_loans` and `transfers-are-serializable`.
 
 mod channel;
 mod operation;
@@ -48,7 +51,7 @@ use super::{
     dispatch::{Report, Reservation, Status},
     messages::{Envelope, Peer, Step},
     places::Place,
-    shares::{Use, undivided},
+    shares::{Serial, Use, undivided},
     turn::Turn,
 };
 use crate::{
@@ -420,6 +423,7 @@ impl Sequencer {
         }
         let mut routes = vec![GroupId(0); turn.table.shards().into()];
         let mut places: BTreeMap<GroupId, [Vec<Place>; 2]> = BTreeMap::new();
+        let mut serials: BTreeMap<GroupId, Vec<Serial>> = BTreeMap::new();
         let (mut bytes, mut reply_bytes, mut keys) = (0, 0, 0);
         while let Some(first) = self.waiting.first_entry() {
             let [own, own_replies] = first.get().sizes();
@@ -442,6 +446,10 @@ impl Sequencer {
                     all.push(it.place);
                     read.extend((it.shows > 0).then_some(it.place));
                 }
+                for serial in &one.serials {
+                    let shard = ShardId::of_slot(serial.slot, turn.table.shards());
+                    serials.entry(routes[usize::from(shard.0)]).or_default().push(*serial);
+                }
                 (bytes, reply_bytes, keys) = sums;
                 self.batch.push((number, one));
             }
@@ -450,16 +458,21 @@ impl Sequencer {
         let epoch = turn.table.families.epoch();
         for (group, both) in places {
             let [places, read] = both.map(|places| Arc::new(places.into()));
+            let serials = serials.remove(&group).unwrap_or_default();
             self.channels.entry(group).or_default().wanted =
-                Some(Reservation { places, read, epoch });
+                Some(Reservation { places, read, epoch, serials });
         }
     }
 
-    /// Only now may the operations of the batch be refused for their sizes, and never afterwards.
+    /// Only now may the operations of the batch be refused for their sizes or sessions, and never afterwards.
     fn commit(&mut self, coordinator: &mut Coordinator, turn: &mut Turn<'_>) {
         let (mut full, mut sizes) = (vec![], BTreeMap::<Place, u64>::new());
+        let mut spent = BTreeSet::<u64>::new();
         for (group, channel) in &self.channels {
-            if let Some(Status::Held { is_full, sizes: own }) = channel.status(self.batch_number) {
+            if let Some(Status::Held { is_full, sizes: own, refused }) =
+                channel.status(self.batch_number)
+            {
+                spent.extend(refused);
                 full.extend(is_full.then_some(*group));
                 sizes.extend(own);
             }
@@ -480,6 +493,11 @@ impl Sequencer {
         let most = (turn.sharing.storage.loan_bytes_max() as u64).min(BUNDLE_BYTES_MAX);
         let mut reply_bytes = 0;
         for (number, one) in self.end_batch() {
+            if one.serials.iter().any(|serial| spent.contains(&serial.client_id)) {
+                self.waiting.insert(number, one);
+                self.on_abort(number, turn);
+                continue;
+            }
             let bytes = if sizes.is_empty() { 0 } else { one.reply_bytes(&mut sizes) };
             if reply_bytes + bytes > most {
                 self.waiting.insert(number, one);

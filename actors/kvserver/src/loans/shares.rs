@@ -3,6 +3,7 @@
 //! ```text
 //! divided   NAME | epoch of the families u64, flags u8 | for each share: its uses, its commands
 //! use       hash slot u16 | hash u32 | shows u16 | adds u32                                        little-endian
+//! commands  [WITH_SERIALS | the positions and serials of those with a session |] the calls                    MessagePack
 //! ```
 //! A *joint* one has the commands of several clients, and requires feature level 12 to be treated as such.
 //! It travels as the only command of a transaction with an anchor. A group without a sequencer does not know that command.
@@ -24,6 +25,8 @@ const NAME: &[u8] = b"quorate.shares";
 /// The reply of a group without a sequencer, in every version.
 const UNKNOWN: &[u8] = b"ERR this node does not know the command";
 const USE_BYTES: usize = 12;
+/// No list begins with this byte. Requires feature level 13.
+const WITH_SERIALS: u8 = 0xc0;
 const IS_BUNDLE: u8 = 1;
 const MAY_GROW: u8 = 2;
 const SHOWS_VALUES: u8 = 4;
@@ -69,18 +72,60 @@ impl Use {
     }
 }
 
+/// What identifies a command in its client's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Serial {
+    /// That of its first key, whose shard has the session.
+    pub(super) slot: u16,
+    pub(super) client_id: u64,
+    pub(super) serial: u64,
+}
+
+impl Serial {
+    pub(super) fn of(op: &Op, families: &Families) -> Option<Serial> {
+        let (client_id, serial) = op.session()?;
+        Some(Serial { slot: op.hash_slots_among(families).next()?.number(), client_id, serial })
+    }
+}
+
 /// The commands of one share, encoded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Share(pub(super) Bytes);
 
 impl Share {
+    fn new(calls: &[ByNumber<'_>], serials: &[(usize, Serial)]) -> Share {
+        Share(match serials {
+            [] => encode(&calls),
+            _ => [&[WITH_SERIALS], &encode(&(serials, encode(&calls)))[..]].concat().into(),
+        })
+    }
+
+    /// Returns the serials, each with the position of its call, and the encoded calls.
+    fn open(&self) -> (Vec<(usize, Serial)>, &[u8]) {
+        match &self.0[..] {
+            [WITH_SERIALS, both @ ..] => decode(both).unwrap_or_default(),
+            calls => (vec![], calls),
+        }
+    }
+
+    pub(super) fn serials(&self) -> impl Iterator<Item = Serial> {
+        self.open().0.into_iter().map(|(_, serial)| serial)
+    }
+
     /// Decodes it for a group at `level`.
     pub(super) fn commands(&self, level: FeatureLevel) -> impl Iterator<Item = Op> {
-        let calls: Vec<Numbered> = decode(&self.0).unwrap_or_default();
-        calls.into_iter().map(move |Numbered(mut call)| {
+        let (serials, calls) = self.open();
+        let mut serials = serials.into_iter().peekable();
+        let calls: Vec<Numbered> = decode(calls).unwrap_or_default();
+        calls.into_iter().enumerate().map(move |(at, Numbered(mut call))| {
             encoding::enter_log(&mut call, level);
-            Op::Redis(call)
+            match serials.next_if(|(own, _)| *own == at) {
+                Some((_, Serial { client_id, serial, .. })) => {
+                    Op::Once { client_id, serial, op: Op::Redis(call).into() }
+                }
+                None => Op::Redis(call),
+            }
         })
     }
 
@@ -159,6 +204,7 @@ struct Draft<'a> {
     group: GroupId,
     uses: Vec<u8>,
     calls: Vec<ByNumber<'a>>,
+    serials: Vec<(usize, Serial)>,
     parts: Vec<(usize, Vec<usize>)>,
 }
 
@@ -191,18 +237,22 @@ pub(super) fn shares<'a>(
         division.keys.push(owners.len());
         // Such a command treats each key by itself.
         let step = (call.args.len() - 1) / owners.len().max(1);
+        let serial = Serial::of(op, families);
         owners.sort_unstable();
         for own in owners.chunk_by(|one, next| one.0 == next.0) {
             let keys = own.iter().map(|(_, key)| *key).filter(|_| own.len() < owners.len());
             let (keys, draft) = (Vec::from_iter(keys), &mut drafts[own[0].0]);
             let args = keys.iter().flat_map(|key| &call.args[1 + key * step..][..step]);
+            if let (0, Some(serial)) = (own[0].1, serial) {
+                draft.serials.push((draft.calls.len(), serial));
+            }
             draft.calls.push(ByNumber(call, (!keys.is_empty()).then(|| args.collect())));
             draft.parts.push((command, keys));
         }
     }
-    let finish = |Draft { group, uses, calls, parts }| {
+    let finish = |Draft { group, uses, calls, serials, parts }| {
         division.parts.extend(parts);
-        (group, uses.into(), Share(encode(&calls)))
+        (group, uses.into(), Share::new(&calls, &serials))
     };
     (drafts.into_iter().map(finish).collect(), division)
 }
@@ -244,20 +294,34 @@ fn divide_as<'a>(
     (Op::Atomic { conditions: vec![anchor], ops: vec![Op::Redis(call)] }, division)
 }
 
+/// Why the replies of shares cannot be joined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JoinError {
+    /// The group has not known the command for shares, so nothing has run.
+    NoSequencer,
+    /// The shares have run, but their replies cannot be read.
+    Unreadable,
+}
+
 impl Division {
     /// Returns one reply for each command. `replies` has a [`Reply::Piece`] for each share, or else a reply for each of
-    /// their commands. Returns `None` if the group has not known the command for shares.
-    pub fn join(&self, replies: Vec<Reply>) -> Option<Vec<Reply>> {
+    /// their commands.
+    pub fn join(&self, replies: Vec<Reply>) -> Result<Vec<Reply>, JoinError> {
         let mut values = Vec::with_capacity(self.parts.len());
         for reply in replies {
             match reply {
-                Reply::Piece(Some(bytes)) => values.extend(decode::<Vec<Value>>(&bytes).ok()?),
+                Reply::Piece(Some(bytes)) => {
+                    values.extend(decode::<Vec<Value>>(&bytes).or(Err(JoinError::Unreadable))?)
+                }
                 Reply::Redis(Value::Error(text)) if text.starts_with(UNKNOWN) => {
-                    return None;
+                    return Err(JoinError::NoSequencer);
                 }
                 Reply::Redis(value) => values.push(value),
                 _ => {}
             }
+        }
+        if values.len() != self.parts.len() {
+            return Err(JoinError::Unreadable);
         }
         let mut joined = vec![Reply::Each(vec![]); self.keys.len()];
         for ((command, keys), value) in self.parts.iter().zip(values) {
@@ -274,6 +338,6 @@ impl Division {
                 (whole, value) => *whole = Reply::Redis(value),
             }
         }
-        Some(joined)
+        Ok(joined)
     }
 }

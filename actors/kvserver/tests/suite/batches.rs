@@ -2,7 +2,7 @@
 
 use quorate_kvserver::{
     HashSlot, KvError, Machine, Op, Reply, Value,
-    internal::{Division, KvMachine, anchor, divide},
+    internal::{Division, JoinError, KvMachine, anchor, divide},
 };
 use quorate_protocol::{GroupId, families::Families};
 use quorate_rsm::{StateMachine, machine::Policy};
@@ -183,6 +183,50 @@ fn retry_of_a_write_gets_its_stored_reply_and_a_read_runs_again() {
     }
 }
 
+/// The copies come in batches and as loans, with any number of messages between them. Another client overwrites the first one.
+#[test]
+fn command_with_a_session_runs_once_in_batches_and_loans() {
+    let cases =
+        [("append b:key 1", Value::Integer(1)), ("mset b:key 1 c:key 1 a:key 1", Value::OK)];
+    for ((line, reply), kinds) in cases.iter().flat_map(|it| (0..4).map(move |at| (it, at))) {
+        for (gap, is_stale) in (0..16).flat_map(|gap| [(gap, false), (gap, true)]) {
+            let mut store = Store::new();
+            let once = Op::Once { client_id: 99, serial: 1, op: op(line).into() };
+            let copy = |client: u64| match kinds >> (client - 10) & 1 {
+                0 => once.clone(),
+                _ => {
+                    let mark = op("append c:runs x");
+                    divided(&anchored(vec![once.clone(), mark], 0, client), is_stale).0
+                }
+            };
+            let mut replies = vec![store.begin(10, copy(10))];
+            (0..gap).for_each(|_| _ = store.groups.deliver());
+            replies.push(store.begin(11, copy(11)));
+            store.groups.deliver_all();
+            replies.extend(std::mem::take(&mut store.groups.completed).into_values());
+            let case = format!("{line}, {kinds}, {gap}: {replies:?}");
+            let batches = replies.iter().filter(|it| matches!(it, Reply::Each(_))).count();
+            assert_eq!(store.ask("strlen c:runs"), Value::count(batches as u64), "{case}");
+            assert!(batches <= 1, "{case}");
+            // A refused copy comes again by itself.
+            assert_eq!(store.run(once.clone()), Reply::Redis(reply.clone()), "{case}");
+            assert_eq!(store.ask("getset b:key 2"), Value::bulk("1"), "{case}");
+            let late = divided(&anchored(vec![once], 0, 12), is_stale).0;
+            assert_eq!(store.run(late), Reply::Error(KvError::Unavailable), "{case}");
+            assert_eq!(store.ask("get b:key"), Value::bulk("2"), "{case}");
+        }
+    }
+}
+
+#[test]
+fn replies_that_cannot_be_read_are_not_taken_for_a_refusal() {
+    let (_, division) = divided(&anchored(vec![op("set a:key 1")], 0, 1), false);
+    for piece in [&b"\xc1"[..], b"\x90"] {
+        let replies = vec![Reply::Piece(Some(piece.into()))];
+        assert_eq!(division.join(replies), Err(JoinError::Unreadable));
+    }
+}
+
 #[test]
 fn reply_is_foreseen_once_all_groups_have_run_their_shares() {
     let mut store = Store::new();
@@ -206,7 +250,7 @@ fn store_without_a_sequencer_runs_no_share() {
     let (transaction, division) = divided(&anchored(vec![op("set a:key 1")], 0, 1), false);
     let mut store = quorate_kvserver::Store::new();
     let Reply::Each(replies) = store.apply(&transaction) else { panic!("it is a transaction") };
-    assert_eq!((division.join(replies), store.len()), (None, 0));
+    assert_eq!((division.join(replies), store.len()), (Err(JoinError::NoSequencer), 0));
 }
 
 #[test]

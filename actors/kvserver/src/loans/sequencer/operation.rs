@@ -11,7 +11,7 @@ use crate::{
     loans::{
         dispatch::SMALL_BYTES,
         places::Place,
-        shares::{Divided, Division, Share, Use, shares, undivided},
+        shares::{Divided, Division, Serial, Share, Use, shares, undivided},
     },
 };
 
@@ -28,6 +28,9 @@ pub(super) struct Waiting {
     /// Whether its clerk would rather send its members alone than let it wait. Requires feature level 12.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_joint: bool,
+    /// Those of its commands with a session. Requires feature level 13, and makes it joint.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) serials: Vec<Serial>,
 }
 
 /// A committed operation.
@@ -48,12 +51,13 @@ pub(super) type Origin = (u64, usize);
 
 impl Waiting {
     pub(super) fn new(caller: Caller, op: Op, families: &Families, level: FeatureLevel) -> Waiting {
-        let mut uses = vec![];
+        let (mut uses, mut serials) = (vec![], vec![]);
         let is_joint =
             level >= FeatureLevel::JOINT_WRITES && Divided::of(&op).is_some_and(Divided::is_joint);
         let op = match Divided::of(&op).filter(|divided| divided.epoch == families.epoch()) {
             Some(divided) => {
-                for (_, own) in divided.shares() {
+                for (share, own) in divided.shares() {
+                    serials.extend(share.serials());
                     uses.extend(own.map(|one| (one, GroupId(0))));
                 }
                 op
@@ -62,10 +66,15 @@ impl Waiting {
                 let op = undivided(op, level);
                 op.calls()
                     .for_each(|call| Use::of(call, families, |it| uses.push((it, GroupId(0)))));
+                if let Op::Atomic { ops, .. } = &op {
+                    serials.extend(ops.iter().filter_map(|op| Serial::of(op, families)));
+                }
                 op
             }
         };
-        Waiting { caller, bytes: op.weight(), op, uses, is_patient: false, is_joint }
+        // It must never borrow, since a loan knows no sessions of other groups.
+        let is_joint = is_joint || !serials.is_empty();
+        Waiting { caller, bytes: op.weight(), op, uses, is_patient: false, is_joint, serials }
     }
 
     pub(super) fn may_grow(&self) -> bool {
@@ -134,7 +143,7 @@ impl Running {
         let all = Some(std::mem::take(&mut self.replies));
         let all = all.filter(|all| !all.contains(&Reply::Piece(None)));
         let joined = all.and_then(|all| match &self.division {
-            Some(division) => division.join(all),
+            Some(division) => division.join(all).ok(),
             None => Some(all),
         });
         Some(joined.map_or(Reply::Error(KvError::AnswerNotKept), Reply::Each))
