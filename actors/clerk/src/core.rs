@@ -129,7 +129,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
         now: Duration,
         was_busy: impl Fn(NodeId) -> bool,
     ) {
-        self.operations.excuse(time, was_busy);
+        self.operations.excuse(time, was_busy, &mut self.routes);
         for Submission { header, .. } in &mut self.unplaced {
             header.since = now.min(header.since + time);
         }

@@ -635,14 +635,23 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
     }
 
-    /// Extends all deadlines by the time in which a node was busy. The retries at the busy nodes wait as well.
-    pub(crate) fn excuse(&mut self, time: Duration, was_busy: impl Fn(NodeId) -> bool) {
+    /// Extends all deadlines by the time in which a node was busy. The retries at the busy nodes wait as well, and a busy
+    /// sequencer gets no new operation that another group can take.
+    pub(crate) fn excuse(
+        &mut self,
+        time: Duration,
+        was_busy: impl Fn(NodeId) -> bool,
+        routes: &mut Routes,
+    ) {
         for pending in self.pending.values_mut() {
             pending.limit = (pending.limit + time).min(AGE_MAX);
             if pending.attempts.is_last_in_doubt()
-                && pending.server.is_some_and(|(_, node)| was_busy(node))
+                && let Some((group, _)) = pending.server.filter(|(_, node)| was_busy(*node))
             {
                 pending.retry_at = pending.retry_at.saturating_add(time);
+                if pending.lane() == Lane::Sequencer {
+                    routes.suspect(group);
+                }
             }
         }
     }

@@ -106,9 +106,9 @@ impl Scene {
     }
 
     async fn configure(&self, number: u64, owners: [GroupId; 4]) {
-        let groups = [A, B].map(|group| (group, nodes(group)));
+        let groups = [A, B].into_iter().chain(owners).map(|group| (group, nodes(group)));
         let owners = owners.to_vec();
-        let reported = Configuration { splits: 0, number, owners, groups: groups.into() };
+        let reported = Configuration { splits: 0, number, owners, groups: groups.collect() };
         let from = Name::new(NodeId(1), GroupId(0), Role::ShardMaster);
         self.clerk.send(from, Message::Notice(Notice::Told(Arc::new(reported))));
         self.after(1).await;
@@ -776,6 +776,27 @@ fn bundle_of_reads_goes_to_the_sequencer_if_a_key_is_locked() {
         let bundle = undivided(scene.one().request.command, FeatureLevel::NEWEST);
         assert!(has_anchor(&bundle));
         assert_eq!(bundle.bundled().map(<[Op]>::len), Some(4));
+    });
+}
+
+#[test]
+fn batches_of_other_groups_avoid_a_sequencer_while_it_runs_a_long_command() {
+    unplaced(async |scene| {
+        let sequencer = GroupId(102);
+        scene.configure(1, [A, A, B, sequencer]).await;
+        let write = async |stream| {
+            let op = of_keys("del", &[key(0), key(2)]);
+            scene.submit_in(stream | MAY_BUNDLE, [(stream, op)]).await;
+            scene.one()
+        };
+        let first = write(1).await;
+        let is_busy = Message::Served(Served { client_id: 0, answers: vec![] });
+        scene.clerk.send(Name::new(first.node, sequencer, Role::KvServer), is_busy);
+        let second = write(2).await;
+        let counts = [1, 1].map(|count| Reply::Redis(Value::Integer(count)));
+        scene.answer(&first, Answer::Done(Reply::Each(counts.into()))).await;
+        let is_ordered = [first, second, write(3).await].map(|sent| sent.group == sequencer);
+        assert_eq!(is_ordered, [true, false, true]);
     });
 }
 
