@@ -502,7 +502,7 @@ impl Store {
     pub(super) fn put_returned(&mut self, address: Address<'_>, entry: Option<Entry>) {
         let Some(entry) = entry else { return drop(self.remove(address)) };
         self.filled += u64::from(entry.kind() != Kind::String);
-        self.change_key(self.slot_of(address.key).index(), address.key, |slot| slot.insert(entry));
+        self.change_key(self.slot_of(address.key).index(), address, |slot| slot.insert(entry));
         self.note_stored(address);
         if self.counts_uses() {
             // Record the access, or eviction would take the key for the least used one.

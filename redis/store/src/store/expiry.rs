@@ -123,7 +123,7 @@ impl Store {
     /// Removes up to `most` expired fields from a hash. Returns the number removed.
     fn remove_expired_fields(&mut self, address: Address<'_>, most: usize) -> usize {
         let (now, floor) = (self.now(), self.numbering().floor(address.database));
-        let removed = self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
+        let removed = self.change_key(self.slot_of(address.key).index(), address, |slot| {
             slot.change_collection(
                 address,
                 |it| it.max(floor).next(),

@@ -55,7 +55,6 @@ mod unsaved;
 mod watch;
 
 use std::{
-    collections::BTreeMap,
     ops::{Range, RangeInclusive},
     sync::Arc,
 };
@@ -175,7 +174,7 @@ pub struct Store {
     served: RangeInclusive<u16>,
     /// The keys outside `served` that the running attempt has accessed.
     access: Option<Access>,
-    undo: Vec<Undo>,
+    undo: Vec<undo::Undo>,
     /// The maximum size of a value that a lender copies eagerly, before a command needs it.
     small_bytes_max: u64,
     /// The memory limit and eviction policy.
@@ -201,18 +200,6 @@ pub struct Store {
     notes: Option<ChangeTracker>,
     /// `None` if no client is queued for a key.
     touched: Option<changes::Touched>,
-}
-
-/// The state to roll back to. Scripts run within attempts, so these records form a stack.
-#[derive(Clone, Debug)]
-struct Undo {
-    /// The original contents of the hash slots that have changed.
-    slots: BTreeMap<usize, Option<Arc<Slot>>>,
-    events: usize,
-    /// They include the numbers of the databases, which a script may swap.
-    users: Arc<Users>,
-    /// The place of each edit that was added to an edit list.
-    edits: Vec<(u16, u32)>,
 }
 
 /// Compares the data, ignoring which log entries wrote it.
@@ -551,7 +538,7 @@ impl Store {
             return None;
         }
         let pager = self.pager().cloned();
-        let (answer, is_empty) = self.change_key(at, address.key, |slot| {
+        let (answer, is_empty) = self.change_key(at, address, |slot| {
             slot.change_at(place, next(version), |collection| {
                 let answer = C::of_mut(collection).map(change);
                 collection.fit(pager.as_ref());
@@ -566,19 +553,28 @@ impl Store {
     }
 
     /// Modifies one key of hash slot `at`.
-    fn change_key<T>(&mut self, at: usize, key: &[u8], change: impl FnOnce(&mut Slot) -> T) -> T {
-        self.mark_key(at, key);
-        self.change(at, change)
+    fn change_key<T>(
+        &mut self,
+        at: usize,
+        address: Address<'_>,
+        change: impl FnOnce(&mut Slot) -> T,
+    ) -> T {
+        self.mark_key(at, address.key);
+        self.keep_entry(at, address);
+        self.change_kept(at, change)
     }
 
     /// Modifies a hash slot and updates the store-wide bookkeeping. The caller marks the keys that
     /// it changes as dirty (KV-5, STORE-6).
     pub(crate) fn change<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
+        self.keep_slot(at);
+        self.change_kept(at, change)
+    }
+
+    /// Like [`Store::change`], once a rollback has what it needs.
+    fn change_kept<T>(&mut self, at: usize, change: impl FnOnce(&mut Slot) -> T) -> T {
         self.unsaved.touch(at);
         self.changed[unit_of(at)] = self.index;
-        if let Some(undo) = self.undo.last_mut() {
-            undo.slots.entry(at).or_insert_with(|| self.slots[at].clone());
-        }
         let slot = Arc::make_mut(self.slots[at].get_or_insert_default());
         let (totals, due) = (slot.totals(), slot.due());
         self.databases.subtract(at, slot);
@@ -610,7 +606,8 @@ impl Store {
             self.mark_key(at, address.key);
         }
         self.note_if_new(address);
-        let version = self.change(at, |slot| {
+        self.keep_entry(at, address);
+        let version = self.change_kept(at, |slot| {
             let lost = slot.lost.max(floor);
             slot.put(address, content, deadline, |former| match former {
                 Some(former) if !former.has_expired(now) => former.version().max(floor).next(),
@@ -636,7 +633,8 @@ impl Store {
         if !is_planted(Bug::DeletionNotHandedOver) {
             self.mark_key(at, address.key);
         }
-        let removed = self.change(at, |slot| {
+        self.keep_entry(at, address);
+        let removed = self.change_kept(at, |slot| {
             let removed = slot.remove(address)?;
             if lasts {
                 slot.note_deleted(deletion, level);

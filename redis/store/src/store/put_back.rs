@@ -63,10 +63,9 @@ impl Store {
     ) -> bool {
         if part.from > 0 {
             let extend = |stored: &mut Collection| stored.extend(part, items, since);
-            let extended =
-                self.change_key(self.slot_of(address.key).index(), address.key, |slot| {
-                    slot.change_collection(address, |same| same, extend)
-                });
+            let extended = self.change_key(self.slot_of(address.key).index(), address, |slot| {
+                slot.change_collection(address, |same| same, extend)
+            });
             return extended == Some(true);
         }
         let collection = Collection::begin(part, items, since).filter(|_| !self.has(address));
