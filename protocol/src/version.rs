@@ -82,7 +82,7 @@ impl Protocol {
 /// | 10 | 4f0e5fde | JSON documents; indexes and searches |
 /// | 11 | 21015f96 | long JSON documents as trees; transactions and `WATCH` in chains |
 /// | 12 | de240f6d | a sequencer refuses a joint write that would have to wait |
-/// | 13 | unreleased | commands with a client's session in batches |
+/// | 13 | unreleased | JSON commands and those with a client's session in batches |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -116,8 +116,8 @@ impl FeatureLevel {
     pub const CHAINED_WATCH: FeatureLevel = FeatureLevel(11);
     /// The first level at which writes that a clerk has joined never wait for each other's keys.
     pub const JOINT_WRITES: FeatureLevel = FeatureLevel(12);
-    /// The first level at which commands under `QUORATE.ONCE` run in batches.
-    pub const BATCHED_SESSIONS: FeatureLevel = FeatureLevel(13);
+    /// The first level at which JSON commands and those under `QUORATE.ONCE` run in batches.
+    pub const FULL_BATCHES: FeatureLevel = FeatureLevel(13);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

@@ -145,28 +145,23 @@ impl NodeInfo {
         first.filter(|_| groups.all(|other| other == first))
     }
 
-    /// Whether a pipeline may run as one operation. On several groups, that takes a sequencer.
+    /// Whether a pipeline may run as one operation. On several groups, that takes batches that know all its commands.
     pub(crate) fn may_bundle(&self) -> bool {
         let replicas = &self.replicas;
         match replicas.groups().next() {
             Some(_) => {
                 replicas.are_one_store()
-                    && (self.has_one_shard() || replicas.have_level(FeatureLevel::SEQUENCER))
+                    && (self.has_one_shard() || replicas.have_level(FeatureLevel::FULL_BATCHES))
             }
-            None => replicas.shardmaster_level >= Some(FeatureLevel::SEQUENCER),
+            None => replicas.shardmaster_level >= Some(FeatureLevel::FULL_BATCHES),
         }
     }
 
     /// Whether blocked clients, caches and settings are those of the whole store.
     pub(crate) fn shares_connections(&self) -> bool {
-        self.has_level(FeatureLevel::CONNECTIONS)
-    }
-
-    /// Whether the store is known to have a feature level.
-    pub(crate) fn has_level(&self, level: FeatureLevel) -> bool {
         match self.replicas.groups().next() {
-            Some(_) => self.replicas.have_level(level),
-            None => self.replicas.shardmaster_level >= Some(level),
+            Some(_) => self.replicas.have_level(FeatureLevel::CONNECTIONS),
+            None => self.replicas.shardmaster_level >= Some(FeatureLevel::CONNECTIONS),
         }
     }
 

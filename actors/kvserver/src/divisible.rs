@@ -1,6 +1,6 @@
 //! Operations that fall into parts, each of which runs at its own keys. A clerk gathers them at one group, the sequencer.
 
-use quorate_protocol::{FeatureLevel, NodeId};
+use quorate_protocol::NodeId;
 
 use crate::{
     Database, Form, Key, Op, RedisCall, Version, Watched,
@@ -29,6 +29,19 @@ pub fn runs_in_parts(call: &RedisCall) -> bool {
     }
 }
 
+/// Whether a command has no JSON paths that may match several values. Those could multiply its value or its reply.
+fn has_one_match(call: &RedisCall) -> bool {
+    let is_plain = |path: &Key| {
+        !path.iter().any(|byte| b"*?:,".contains(byte))
+            && !path.array_windows().any(|two| two == b"..")
+    };
+    match call.command().filter(|command| command.group == "json") {
+        Some(command) if command.name == "json.get" && call.args.len() > 3 => false,
+        Some(_) => call.args.get(2).is_none_or(is_plain),
+        None => true,
+    }
+}
+
 /// Whether a sequencer can run these commands as one operation.
 pub fn are_divisible(commands: &[Op]) -> bool {
     let (mut bytes, mut keys) = (0, 0);
@@ -46,11 +59,9 @@ pub fn are_divisible(commands: &[Op]) -> bool {
         };
         bytes += call.weight();
         keys += if call.only_key().is_some() { 1 } else { call.keys().count() };
-        // A sequencer cannot see what level the commands of a share need.
-        let is_known = call.command().is_some_and(|it| it.level <= FeatureLevel::SEQUENCER);
         bytes <= BATCH_BYTES_MAX
             && keys <= BATCH_KEYS_MAX
-            && is_known
+            && has_one_match(call)
             && call.form != Form::Old
             && runs_in_parts(call)
     })

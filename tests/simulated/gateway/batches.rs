@@ -250,6 +250,29 @@ fn pipeline_with_sessions_shares_its_rounds_and_can_be_repeated() {
 }
 
 #[test]
+fn transaction_on_documents_borrows_only_for_paths_with_several_matches() {
+    on_each_engine(apart(2), async |world| {
+        let [(sequencer, a), (_, b)] = tags(world).await[..] else { panic!() };
+        let gatherer = world.members(sequencer)[2];
+        let dispatches = async || world.status(gatherer).await.unwrap().figures["dispatches"];
+        for (path, is_batched) in [("$.n", true), ("$..n", false), ("$.*", false)] {
+            let commands = |n: usize| {
+                let key = format!("{{{}}}{n}", [a, b][n % 2]);
+                format!(
+                    "JSON.SET {key} $ {{\"n\":{n}}}; JSON.NUMINCRBY {key} {path} 1; JSON.GET {key} n"
+                )
+            };
+            let replies = |n: usize| format!("OK [{0}] {0}", n + 1);
+            let before = dispatches().await;
+            let transaction = format!("MULTI; {}; EXEC", pipeline((0..20).map(commands)));
+            let found = Redis::at(world, 1).run(&transaction).await;
+            assert!(found.ends_with(&Vec::from_iter((0..20).map(replies)).join(" ")), "{found}");
+            assert_eq!(dispatches().await > before, is_batched, "{path}");
+        }
+    });
+}
+
+#[test]
 fn sessions_that_stand_between_scripts_are_still_checked() {
     on_each_engine(apart(2), async |world| {
         let [(_, a), (_, b)] = tags(world).await[..] else { panic!() };

@@ -12,7 +12,6 @@ use quorate_clerk::{
     MAY_BUNDLE, Message as ToClerk, Outcome, Outcomes, Refusal, Stream, UNORDERED,
 };
 use quorate_kvserver::{KvError, Op, Reply, internal::may_have_long_reply};
-use quorate_protocol::FeatureLevel;
 use quorate_runtime::{Actor, Context, Sender};
 
 use super::{
@@ -119,14 +118,11 @@ impl Requests {
 
     /// The stream of a connection's operation. Only one that is alone in its stream can go to the sequencer.
     fn stream(&self, (id, is_ordered): (ConnectionId, bool), op: &Op, node: &NodeInfo) -> Stream {
-        let is_known =
-            !matches!(op, Op::Once { .. }) || node.has_level(FeatureLevel::BATCHED_SESSIONS);
-        let may_bundle = is_known && node.may_bundle();
-        let flag = if may_bundle { MAY_BUNDLE } else { 0 };
+        let flag = if node.may_bundle() { MAY_BUNDLE } else { 0 };
         match is_ordered {
             true => id.0 | flag,
             // The ids of connections count upwards.
-            false if !node.has_one_shard() && op.keys().nth(1).is_some() && may_bundle => {
+            false if !node.has_one_shard() && op.keys().nth(1).is_some() && node.may_bundle() => {
                 (MAY_BUNDLE - 1 - self.config.counts.next_token()) | flag
             }
             false => UNORDERED,
