@@ -116,7 +116,7 @@ impl Tellers {
             11 => _ = self.read(client, &pair[..1], command(["get", &from]), false).await,
             13 => self.post_in_order(client, number, chance).await,
             12 | 14 if self.is_enabled => self.transfer_in_crowd(client, number, chance).await,
-            15 if self.is_enabled && number % 3 > 0 => {
+            15 if self.is_enabled && !number.is_multiple_of(3) => {
                 self.post_twice(client, number, chance).await
             }
             _ => self.transfer(id, &pair, None, self.attempt(client, atomic(both))).await,
