@@ -55,6 +55,24 @@ fn script_that_scans_all_keys_needs_few_attempts() {
     assert!(messages < 40, "{messages} messages");
 }
 
+/// A script that makes these calls, and is then undone.
+fn undone(calls: &[&str]) -> String {
+    let calls = String::from_iter(calls.iter().map(|words| format!("redis.call({words})~")));
+    format!("eval {calls}string.rep('x',2e9) 0")
+}
+
+#[test]
+fn script_that_is_undone_flushes_no_group() {
+    for flush in ["'flushdb'", "'flushall'"] {
+        let mut store = filled(1000);
+        let replies = format!("{:?}", store.run(atomic(&[&undone(&[flush]), "dbsize"])));
+        assert!(replies.contains("was undone") && replies.contains("Integer(1000)"), "{replies}");
+        assert_eq!(store.ask("dbsize"), Value::Integer(1000));
+        store.run(atomic(&["flushdb", &undone(&[flush])]));
+        assert_eq!(store.ask("dbsize"), Value::Integer(0));
+    }
+}
+
 fn random_line(rng: &mut ChaCha8Rng) -> String {
     let mut key = || format!("k{}", rng.random_range(0..300));
     let (one, many) = (key(), Vec::from_iter((0..40).map(|_| key())));
@@ -72,6 +90,10 @@ fn random_line(rng: &mut ChaCha8Rng) -> String {
         call("'incr',redis.call('randomkey')~or~'none'"),
         call(&format!("'incr','k'..redis.call('dbsize')..'{}'", rng.random_range(0..3))),
         call("'swapdb',0,1"),
+        undone(&[
+            &format!("'incr','{one}'"),
+            ["'flushdb'", "'flushall'", "'swapdb',0,1"].choose(rng).unwrap(),
+        ]),
         format!("eval {} 0", SCAN_ALL.replace(' ', "~")),
     ];
     lines.choose(rng).unwrap().clone()

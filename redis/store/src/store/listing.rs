@@ -353,6 +353,9 @@ impl Store {
         slots: &RangeInclusive<u16>,
     ) {
         if let Some(access) = self.access.as_mut().filter(|it| it.listing.has_stretches()) {
+            if let Some(undo) = self.undo.last_mut() {
+                undo.unlisted.get_or_insert_with(|| access.listing.unlisted.clone());
+            }
             access.listing.unlisted.flush(database, (*slots.start(), *slots.end()));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Address, Deletions, Entry, Slot, Store, Users};
+use super::{Address, Deletions, Entry, Slot, Store, Users, listing::Unlisted};
 use crate::{Database, Key, Version};
 
 /// The state to roll back to. Scripts run within attempts, so these records form a stack.
@@ -14,6 +14,8 @@ pub(super) struct Undo {
     users: Arc<Users>,
     /// The place of each edit that was added to an edit list.
     pub(super) edits: Vec<(u16, u32)>,
+    /// The other groups' keys before the first flush, which those groups would otherwise carry out.
+    pub(super) unlisted: Option<Unlisted>,
 }
 
 /// What the hash slots have held. Most changes keep only their entry, since a change to a shared hash slot copies a hundred
@@ -71,7 +73,13 @@ impl Store {
     /// Starts recording changes for rollback.
     pub(crate) fn keep_undo(&mut self) {
         let (events, users) = (self.events(), self.users.clone());
-        self.undo.push(Undo { contents: Contents::default(), events, users, edits: vec![] });
+        self.undo.push(Undo {
+            contents: Contents::default(),
+            events,
+            users,
+            edits: vec![],
+            unlisted: None,
+        });
     }
 
     /// Must precede a change to one entry of hash slot `at`, or to its deletions.
@@ -94,17 +102,23 @@ impl Store {
 
     /// Stops the last recording, and rolls its changes back if `is_undone` is set.
     pub(crate) fn end_undo(&mut self, is_undone: bool) {
-        let Some(Undo { contents, events, users, edits }) = self.undo.pop() else { return };
+        let Some(Undo { contents, events, users, edits, unlisted }) = self.undo.pop() else {
+            return;
+        };
         self.indexes.end_undo(is_undone);
         if is_undone {
             self.users = users;
             self.truncate_events(events);
             edits.into_iter().for_each(|place| self.undo_edit(place));
             self.bring_back(contents);
+            if let (Some(access), Some(unlisted)) = (&mut self.access, unlisted) {
+                access.listing.unlisted = unlisted;
+            }
             self.withdraw_remote_calls();
         } else if let Some(outer) = self.undo.last_mut() {
             outer.contents.extend(contents);
             outer.edits.extend(edits);
+            outer.unlisted = outer.unlisted.take().or(unlisted);
         }
     }
 
