@@ -443,7 +443,7 @@ fn backup_never_holds_half_of_a_cross_group_transfer() {
     let (tellers, threads) = Tellers::start(8, &cluster, 1);
     for round in 0..10 {
         let done = wait_until("transfers go on", || {
-            Some(tellers.done()).filter(|done| *done > 20 * round)
+            Some(tellers.postings()).filter(|done| *done > 40 * round)
         });
         let (_, pairs) = pairs_in(&backup(&cluster, &format!("{round}.backup")));
         let texts = pairs.values().map(|(text, _)| String::from_utf8_lossy(text).into_owned());
@@ -452,8 +452,8 @@ fn backup_never_holds_half_of_a_cross_group_transfer() {
             texts.collect::<String>().split_terminator(';').map(amount).collect();
         assert_eq!(amounts.iter().sum::<i64>(), 0);
         assert!(
-            amounts.len() >= 2 * done,
-            "{done} were acknowledged, and {} halves are saved",
+            amounts.len() >= done,
+            "{done} postings were acknowledged, and {} are saved",
             amounts.len()
         );
     }

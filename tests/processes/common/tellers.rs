@@ -30,6 +30,7 @@ pub struct Tellers {
     begin: Instant,
     bank: Mutex<Bank>,
     last_id: AtomicU64,
+    postings: AtomicU64,
     is_stopped: AtomicBool,
     /// The time of the last acknowledged transfer, and the longest time without one.
     progress: Mutex<(u64, u64)>,
@@ -56,9 +57,16 @@ impl Tellers {
         seed: u64,
     ) -> (Arc<Tellers>, Vec<JoinHandle<()>>) {
         wait_until("the groups lend keys", || is_at_rest(cluster).then_some(()));
-        let (bank, last_id, is_stopped, progress, errors) = Default::default();
-        let tellers =
-            Arc::new(Tellers { begin: now(), bank, last_id, is_stopped, progress, errors });
+        let (bank, last_id, postings, is_stopped, progress, errors) = Default::default();
+        let tellers = Arc::new(Tellers {
+            begin: now(),
+            bank,
+            last_id,
+            postings,
+            is_stopped,
+            progress,
+            errors,
+        });
         let nodes: Vec<SocketAddr> = (0..cluster.configs.len()).map(|i| cluster.resp(i)).collect();
         let client = |number| {
             let (tellers, nodes) = (tellers.clone(), nodes.clone());
@@ -71,6 +79,11 @@ impl Tellers {
     /// The number of acknowledged transfers.
     pub fn done(&self) -> usize {
         self.bank.lock().unwrap().counts().0
+    }
+
+    /// The number of acknowledged postings. A transfer has two, and a command of a pipeline one.
+    pub fn postings(&self) -> usize {
+        self.postings.load(SeqCst) as usize
     }
 
     /// Stops the clients, waits until no key is lent, reads all accounts, and checks the history.
@@ -187,7 +200,7 @@ impl Tellers {
         let replies = replies(connection, &all);
         for (at, (id, key)) in (first..).zip(keys).enumerate() {
             let outcome = match &replies {
-                Ok(replies) => self.outcome(&replies[at].clone().extract_error()),
+                Ok(replies) => self.outcome(&replies[at].clone().extract_error(), 1),
                 Err(_) => Outcome::Unknown,
             };
             let (accounts, follows) = (vec![key.clone()], (at > 0).then(|| id - 1));
@@ -231,7 +244,7 @@ impl Tellers {
     ) -> RedisResult<()> {
         let invoked = self.micros();
         let answer = send();
-        let outcome = self.outcome(&answer);
+        let outcome = self.outcome(&answer, 2);
         self.bank
             .lock()
             .unwrap()
@@ -239,11 +252,14 @@ impl Tellers {
         answer.map(drop)
     }
 
-    fn outcome(&self, answer: &RedisResult<redis::Value>) -> Outcome {
+    fn outcome(&self, answer: &RedisResult<redis::Value>, postings: u64) -> Outcome {
         match answer {
             // A watched key has changed.
             Ok(redis::Value::Nil) => Outcome::Refused,
-            Ok(_) => Outcome::Done(self.record_progress()),
+            Ok(_) => {
+                self.postings.fetch_add(postings, SeqCst);
+                Outcome::Done(self.record_progress())
+            }
             Err(error) if certainly_not(error) => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         }
