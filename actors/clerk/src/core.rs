@@ -208,9 +208,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
 
     /// Reports the new outcomes, and starts the operations that have waited for them.
     fn advance_streams(&mut self, out: &mut Out<Self>) {
-        for completion in self.operations.take_completed() {
-            self.streams.complete(completion, out.now, &mut out.sends);
-        }
+        self.report_completed(out);
         if !self.streams.has_changed() {
             return;
         }
@@ -229,9 +227,17 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
                     false => self.place(submission),
                 }
             }
+            // A bundle may be rejected before it is sent.
+            self.report_completed(out);
         }
         self.want_fresh_sent(out);
         self.watch(out);
+    }
+
+    fn report_completed(&mut self, out: &mut Out<Self>) {
+        for completion in self.operations.take_completed() {
+            self.streams.complete(completion, out.now, &mut out.sends);
+        }
     }
 
     fn is_full(&self) -> bool {

@@ -801,6 +801,22 @@ fn batches_of_other_groups_avoid_a_sequencer_while_it_runs_a_long_command() {
 }
 
 #[test]
+fn pipeline_with_sessions_goes_in_waves_at_once_while_the_sequencer_is_down() {
+    unplaced(async |scene| {
+        let sequencer = GroupId(102);
+        scene.configure(1, [A, A, B, sequencer]).await;
+        for node in nodes(sequencer) {
+            scene.clerk.send(scene.clerk.name(), Message::Peer(node, false));
+        }
+        let once =
+            |at: u64| Op::Once { client_id: at, serial: 1, op: put(at as u16 % 2 * 2, "v").into() };
+        scene.submit_in(1 | MAY_BUNDLE, (0..8).map(|at| (at, once(at)))).await;
+        let first = scene.one();
+        assert!(matches!(first.request.command, Op::Once { client_id: 0, .. }), "{first:?}");
+    });
+}
+
+#[test]
 fn many_long_pipelines_become_bundles_and_get_no_refusal() {
     scene(async |scene| {
         for stream in 1..=10 {
