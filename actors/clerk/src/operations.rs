@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_kvserver::{
     HASH_SLOT_COUNT, KEY_BYTES_MAX, KvError, Message as ToServer, Op, Reply, VALUE_BYTES_MAX,
-    Value,
+    Value, Watched,
     internal::{anchor, has_anchor, is_glance},
     translated,
 };
@@ -219,16 +219,20 @@ impl<U: Clone + PartialEq> Operations<U> {
             spanning::name_commands(&mut submission.op);
         }
         let stream = submission.header.stream;
+        let Header { may_bundle, is_alone, .. } = submission.header;
+        if (is_alone || stream == UNORDERED)
+            && (may_bundle || self.may_span())
+            && let Some(tag) = spanning::substitute_for(&submission.op, routes, shards)
+        {
+            let next = spanning::anchored(submission.op, self.new_anchor(tag), shards);
+            return self.follow(next, submission.header, None);
+        }
         if let Some(shard) = only {
             return self.add_part(submission, stream, shard, None);
         }
-        let Header { may_bundle, is_alone, .. } = submission.header;
         let own = spanning::shards_of(&submission.op, &self.families, shards);
         let tag = (may_bundle && is_alone).then(|| routes.sequencer_tag(own, shards)).flatten();
-        let anchor = tag.map(|tag| {
-            self.last_anchor = self.last_anchor.wrapping_add(1);
-            anchor(&tag, self.last_anchor)
-        });
+        let anchor = tag.map(|tag| self.new_anchor(tag));
         let rest = match &anchor {
             Some(anchor) => self.join_read(submission, anchor, routes),
             None => Some(submission),
@@ -244,6 +248,11 @@ impl<U: Clone + PartialEq> Operations<U> {
         }
         let next = self.spanning.begin((op, header.may_bundle), anchor, (routes, shards));
         self.follow(next, header, None);
+    }
+
+    fn new_anchor(&mut self, tag: [u8; 1]) -> Watched {
+        self.last_anchor = self.last_anchor.wrapping_add(1);
+        anchor(&tag, self.last_anchor)
     }
 
     /// Counts an operation of a store that has one shard. Further groups would slow down one that is on several hash slots or in a

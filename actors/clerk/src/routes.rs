@@ -242,24 +242,39 @@ impl Routes {
         own: impl Iterator<Item = ShardId>,
         shards: u16,
     ) -> Option<[u8; 1]> {
-        let group = |tag: &[u8; 1]| {
-            self.group(ShardId::of_slot(HashSlot::among(&self.families, tag).number(), shards))
-        };
-        let has_majority = |[Turn { nodes, .. }, ..]: &[Turn; 3]| {
-            2 * nodes.iter().filter(|node| self.down.contains(node)).count() < nodes.len()
-        };
-        let is_up = |group: Option<GroupId>| {
-            group.and_then(|it| self.groups.get(&it)).is_some_and(has_majority)
-        };
-        if is_up(group(&SEQUENCER_TAG).filter(|group| !self.silent.contains(group))) {
+        if self.answers(self.group_of_tag(SEQUENCER_TAG, shards)) {
             return Some(SEQUENCER_TAG);
         }
         let mut own = BTreeSet::from_iter(own.map(|shard| self.group(shard)));
         // A group with a majority can refuse the operation. Any other would leave its outcome unknown.
-        if own.iter().any(|group| is_up(*group)) {
-            own.retain(|group| is_up(*group));
+        if own.iter().any(|group| self.has_majority(*group)) {
+            own.retain(|group| self.has_majority(*group));
         }
-        (b'0'..=b'z').map(|tag| [tag]).find(|tag| own.contains(&group(tag)))
+        self.find_tag(shards, |group| own.contains(&group))
+    }
+
+    /// The hash tag of a group that can stand in for that of a shard, if that one does not answer.
+    pub(crate) fn substitute_tag(&self, shard: ShardId, shards: u16) -> Option<[u8; 1]> {
+        let is_needed = !self.answers(self.group(shard));
+        is_needed.then(|| self.find_tag(shards, |group| self.answers(group)))?
+    }
+
+    fn group_of_tag(&self, tag: [u8; 1], shards: u16) -> Option<GroupId> {
+        self.group(ShardId::of_slot(HashSlot::among(&self.families, &tag).number(), shards))
+    }
+
+    fn find_tag(&self, shards: u16, fits: impl Fn(Option<GroupId>) -> bool) -> Option<[u8; 1]> {
+        (b'0'..=b'z').map(|tag| [tag]).find(|tag| fits(self.group_of_tag(*tag, shards)))
+    }
+
+    fn has_majority(&self, group: Option<GroupId>) -> bool {
+        group.and_then(|it| self.groups.get(&it)).is_some_and(|[Turn { nodes, .. }, ..]| {
+            2 * nodes.iter().filter(|node| self.down.contains(node)).count() < nodes.len()
+        })
+    }
+
+    fn answers(&self, group: Option<GroupId>) -> bool {
+        self.has_majority(group.filter(|group| !self.silent.contains(group)))
     }
 
     /// The group of a shard, and the node to ask there.

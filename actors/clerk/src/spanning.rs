@@ -37,6 +37,8 @@ enum Support {
 enum Method {
     /// The only part is the whole operation. The group of its first key borrows the others.
     Whole,
+    /// The only part is a transaction of the operation's commands, with an anchor.
+    Anchored,
     /// The only part has the operation's shares, for the sequencer. The flag tells whether its keys are in several groups.
     Sequenced(bool, Division),
     Gather(Box<Gather>),
@@ -150,18 +152,47 @@ pub(crate) fn whole(op: Op, (routes, shards): (&Routes, u16), anchor: Option<Anc
     Next::Send(Round { op, shards, method, anchor: None }.into(), vec![part])
 }
 
-/// Converts the outcome of an operation's shares. Returns `None` if the groups have no sequencer.
-fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
-    Some(match outcome {
-        Outcome::Done(Reply::Each(replies)) => match division.join(replies) {
-            Ok(mut only) if op.call().is_some() => Outcome::Done(only.remove(0)),
-            Ok(replies) => Outcome::Done(Reply::Each(replies)),
-            Err(JoinError::Unreadable) => joined(op, division, Outcome::Unknown)?,
-            Err(JoinError::NoSequencer) => return None,
-        },
+/// The hash tag of a substitute for the group of the first shard, if an operation needs that only because it names no key. Any
+/// group can run its scripts, and borrows the keys that they then use.
+pub(crate) fn substitute_for(op: &Op, routes: &Routes, shards: u16) -> Option<[u8; 1]> {
+    // A client's session is in one shard only.
+    let runs_anywhere = shards > 1
+        && op.keys().next().is_none()
+        && op.slots().next().is_none()
+        && op.calls().any(RedisCall::is_script)
+        && !op.changes_shared_state()
+        && !bundle::has_session(op);
+    runs_anywhere.then(|| routes.substitute_tag(ShardId(0), shards))?
+}
+
+/// Sends an operation without keys to the group of an anchor.
+pub(crate) fn anchored(op: Op, anchor: Watched, shards: u16) -> Next {
+    let part = Op::Atomic { conditions: vec![anchor], ops: bundle::commands(&op).to_vec() };
+    Next::Send(Round { op, shards, method: Method::Anchored, anchor: None }.into(), vec![part])
+}
+
+/// Converts the outcome of a transaction that has an operation's commands.
+fn of_commands(op: &Op, outcome: Outcome) -> Outcome {
+    match outcome {
+        Outcome::Done(Reply::Each(mut only)) if op.call().is_some() => {
+            only.pop().map_or(Outcome::Unknown, Outcome::Done)
+        }
         Outcome::Unknown if op.is_read() => Outcome::Refused(Refusal::NoQuorum),
         outcome => outcome,
-    })
+    }
+}
+
+/// Converts the outcome of an operation's shares. Returns `None` if the groups have no sequencer.
+fn joined(op: &Op, division: &Division, outcome: Outcome) -> Option<Outcome> {
+    let outcome = match outcome {
+        Outcome::Done(Reply::Each(replies)) => match division.join(replies) {
+            Ok(replies) => Outcome::Done(Reply::Each(replies)),
+            Err(JoinError::Unreadable) => Outcome::Unknown,
+            Err(JoinError::NoSequencer) => return None,
+        },
+        outcome => outcome,
+    };
+    Some(of_commands(op, outcome))
 }
 
 fn in_parts(op: Op, shards: u16) -> Next {
@@ -319,6 +350,7 @@ impl Spanning {
         let round = self.rounds.get_mut(&first)?;
         let step = match &mut round.method {
             Method::Whole => Step::Finish(outcome),
+            Method::Anchored => Step::Finish(of_commands(&round.op, outcome)),
             Method::Sequenced(_, division) => {
                 let outcome = joined(&round.op, division, outcome);
                 if outcome.is_none() {

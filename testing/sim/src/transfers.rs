@@ -22,6 +22,8 @@ const NAMED: &str =
     "redis.call('append', KEYS[1], ARGV[1]) return redis.call('append', KEYS[2], ARGV[2])";
 const UNNAMED: &str =
     "redis.call('append', KEYS[1], ARGV[1]) return redis.call('append', ARGV[3], ARGV[2])";
+const KEYLESS: &str =
+    "redis.call('append', ARGV[1], ARGV[2]) return redis.call('append', ARGV[3], ARGV[4])";
 
 fn account(number: u64) -> String {
     format!("account{}", number % ACCOUNTS)
@@ -87,6 +89,10 @@ impl Tellers {
             1 => {
                 let op = command(["eval", NAMED, "2", &from, &to, &debit, &credit]);
                 self.transfer(id, &pair, None, client.attempt(op)).await;
+            }
+            3 if self.is_enabled && number.is_multiple_of(2) => {
+                let op = command(["eval", KEYLESS, "0", &from, &debit, &to, &credit]);
+                self.transfer(id, &pair, None, self.attempt(client, op)).await;
             }
             2 | 3 if self.is_enabled => {
                 let op = command(["eval", UNNAMED, "1", &from, &debit, &credit, &to]);

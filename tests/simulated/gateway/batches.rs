@@ -117,6 +117,30 @@ fn write_that_needs_the_keys_of_a_dead_sequencer_is_refused() {
 }
 
 #[test]
+fn script_that_names_no_key_runs_while_the_group_of_the_first_shard_is_dead() {
+    on_each_engine(apart(3), async |world| {
+        let reply = Client::new(world, vec![]).administer(Command::Query { number: None }).await;
+        let Reply::Configuration(now) = reply else { panic!("{reply:?}") };
+        let (victim, mut tags) = (now.owner(ShardId(0)).unwrap(), tags(world).await);
+        tags.retain(|(group, _)| *group != victim);
+        world.members(victim).into_iter().for_each(|node| world.kill(node));
+        world.sleep_ms(1000).await;
+        for (_, tag) in tags {
+            let script = |name, command| {
+                format!("{name} return(redis.call('{command}',ARGV[1])) 0 {{{tag}}}")
+            };
+            let (write, read) = (script("EVAL", "incr"), script("EVAL_RO", "get"));
+            let commands =
+                format!("{write}; {write}; {read}; {read}; MULTI; {write}; {read}; EXEC");
+            assert_eq!(
+                Redis::at(world, 1).ask(&commands).await,
+                "1; 2; 2; 2; OK; QUEUED; QUEUED; 3 3"
+            );
+        }
+    });
+}
+
+#[test]
 fn another_group_replaces_a_frozen_sequencer() {
     others_survive(0, |world, node, is_frozen| freeze(world, node.0, is_frozen));
 }
