@@ -168,7 +168,7 @@ impl KvServer {
         let requests = messages.into_iter().map(|message| relay.submit(from, message));
         let requests = requests.map(|request| (request.serial, request)).collect();
         let (placing, reply) = (Placing::UntilApplied, reply.clone());
-        self.boarding.hold_messages(Submit { requests, placing, reply });
+        self.boarding.hold(Submit { requests, placing, reply });
         if !may_wait {
             // It acknowledges the relay's earlier requests, so the log would drop a report that it overtakes.
             for submit in self.boarding.take_all() {
@@ -313,7 +313,7 @@ impl Actor for KvServer {
             }
             Message::Loans { from, messages } => self.on_loans(&from, messages, ctx),
             Message::Outbox { envelopes, is_leader } => {
-                self.boarding.on_outbox(&envelopes, ctx.uptime());
+                self.boarding.on_outbox(&envelopes);
                 self.relay(ctx, |relay, now| relay.on_outbox(envelopes, is_leader, now));
                 if self.relaying.as_ref().is_some_and(|own| own.relay.has_taken_over()) {
                     self.poll(ctx);
@@ -330,13 +330,6 @@ impl Actor for KvServer {
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
-        if let Some((reports, longest)) = self.boarding.linger(ctx.uptime()) {
-            let reports = reports.iter().flat_map(|submit| &submit.requests);
-            let commands = reports.map(|(_, report)| (0, report.command.clone())).collect();
-            let reply = Sender::from_fn(|_, _| ());
-            self.rsm.send(ctx.name(), ToRsm::Peek { commands, reply });
-            ctx.set_timer(Timer::Boarding, longest.min(BOARDING_MAX));
-        }
         for submit in self.boarding.take() {
             self.rsm.send(ctx.name(), ToRsm::Submit(submit));
         }
