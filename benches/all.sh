@@ -61,7 +61,7 @@ measure() {
     overload) run overload python3 benches/overload.py "$binary" --mebibytes 512 --seconds 8 ;;
     restart) run restart python3 benches/writes.py "$binary" --engine paxos --megabytes 1000 --seconds 30 ;;
     cold) run cold python3 benches/cold.py "$binary" compare --engine paxos --strings 2000 --seconds 1 --kvrocks "${KVROCKS:-kvrocks}" ;;
-    growth) run growth python3 benches/growth.py "$binary" --stores 3,6,6/2,4/4 --rounds 12 --seconds 0.7 ;;
+    growth) run growth python3 benches/growth.py "$binary" --stores 3,6,6/2,4/4 --rounds 24 --seconds 0.7 ;;
     queues) run queues python3 benches/queues.py "$binary" --engine paxos --libraries bullmq --backlog 50000 --turns 21 --settle 20 ;;
     import) run import env ENGINE=paxos PARTS=single KEYS=200000 benches/import.sh ;;
     archive) run archive python3 benches/archive.py "$binary" restore --engine paxos --rounds 1 --megabytes 300 ;;
