@@ -32,6 +32,8 @@ pub(crate) struct Leader {
     first: LogIndex,
     /// The commit index that messages carry. It lags while no follower waits for it, so that they apply entries in batches.
     announced: LogIndex,
+    /// The time at which it catches up anyway, so that the next entries carry it and it needs no message of its own.
+    announce_at: Duration,
     /// Number of the last round of messages.
     round: u64,
     /// Heartbeats so far.
@@ -60,6 +62,7 @@ impl Leader {
         let mut leader = Leader {
             first: shared.log.last().next(),
             announced: shared.commit,
+            announce_at: out.now + shared.config.timing.linger,
             clock: shared.clock.1,
             ..Leader::default()
         };
@@ -263,8 +266,9 @@ impl Leader {
         self.round += 1;
         let is_awaited = self.progress.values().any(|progress| progress.needs_commit)
             || self.last_forwarder.get(out.now).is_some();
-        if is_awaited || asks_witnesses || beat > Beat::None {
-            self.announced = shared.commit;
+        if is_awaited || asks_witnesses || beat > Beat::None || out.now >= self.announce_at {
+            (self.announced, self.announce_at) =
+                (shared.commit, out.now + shared.config.timing.linger);
         }
         let mut batches: BTreeMap<(LogIndex, LogIndex), Vec<NodeId>> = BTreeMap::new();
         let mut behind = vec![];
@@ -346,7 +350,10 @@ impl Leader {
         let waits = |(node, progress): (&NodeId, &Progress)| {
             progress.commit_sent < shared.commit && !shared.is_down(*node)
         };
-        if !self.linger_is_set && (spares_followers || self.progress.iter().any(waits)) {
+        if !spares_followers && !self.progress.iter().any(waits) {
+            // Nothing is owed, so the next commit has the full time to be carried by entries.
+            self.linger_is_set &= self.is_confirming();
+        } else if !self.linger_is_set {
             self.linger_is_set = true;
             let linger = shared.config.timing.linger;
             out.set_timer(Timer::Linger, linger, linger);

@@ -283,6 +283,21 @@ fn entry_on_a_majority_is_committed() {
     assert_eq!(appends_to(&solo.timer(Timer::Linger), 2), [(2, 0, 2)]);
 }
 
+#[test]
+fn entries_at_a_steady_pace_carry_the_commit_index_and_postpone_its_own_message() {
+    let mut solo = leader(THREE, &[]);
+    for through in 1..5 {
+        solo.timers.remove(&Timer::Linger);
+        solo.receive(2, appended(4, 1, through));
+        solo.receive(3, appended(4, 1, through));
+        assert!(solo.timers.contains_key(&Timer::Linger), "the timer counts from this commit");
+        solo.now += std::time::Duration::from_millis(5);
+        let output = solo.receive(1, Message::Log(Request::Propose(proposal(1, through))));
+        assert_eq!(appends_to(&output, 2), [(through, 1, through)]);
+        solo.durable(&output);
+    }
+}
+
 /// A transaction on several groups ends with an entry that the leader proposes.
 #[test]
 fn idle_leader_tells_the_last_forwarder_of_the_next_commit_at_once() {

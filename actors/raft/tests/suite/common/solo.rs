@@ -1,6 +1,6 @@
 //! A single peer that the test drives directly.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use quorate_protocol::{Core, NodeId, Out, TimerRequest, log::Event};
 use quorate_raft::{LogIndex, Message, Outbound, Peer, Record, Term, Timer};
@@ -16,6 +16,7 @@ pub struct Solo {
     pub timers: BTreeMap<Timer, TimerRequest>,
     pub alarms: Vec<String>,
     pub records: Vec<Record>,
+    pub now: Duration,
 }
 
 /// The output of one step.
@@ -56,7 +57,8 @@ impl Solo {
     pub fn new(me: u32, voters: &[u32], records: Vec<Record>) -> Solo {
         let peer = Peer::from_records(config(me, voters), records).unwrap();
         let (timers, alarms) = (BTreeMap::new(), vec![]);
-        let mut solo = Solo { peer, me: NodeId(me), timers, alarms, records: vec![] };
+        let mut solo =
+            Solo { peer, me: NodeId(me), timers, alarms, records: vec![], now: Duration::ZERO };
         solo.step(|peer, out| peer.start(out));
         solo
     }
@@ -71,6 +73,7 @@ impl Solo {
     pub fn step(&mut self, step: impl FnOnce(&mut Peer, &mut Out<Peer>)) -> StepOutput {
         let mut output = StepOutput::default();
         let mut out = Out::default();
+        out.now = self.now;
         step(&mut self.peer, &mut out);
         loop {
             self.peer.invariants();
