@@ -235,7 +235,7 @@ impl<U: Clone + PartialEq, A: Clone> ClerkCore<U, A> {
     }
 
     fn report_completed(&mut self, out: &mut Out<Self>) {
-        for completion in self.operations.take_completed() {
+        for completion in self.operations.take_completed(out.now) {
             self.streams.complete(completion, out.now, &mut out.sends);
         }
     }
@@ -499,8 +499,11 @@ impl<U: Clone + PartialEq, A: Clone> Core for ClerkCore<U, A> {
     }
 
     fn on_drained(&mut self, out: &mut Out<Self>) {
-        let fresh = self.operations.take_fresh(&self.routes);
+        let fresh = self.operations.take_fresh(&self.routes, out.now);
         self.send(&fresh, out);
+        if let Some(until) = self.operations.writes_wait_until() {
+            self.wake_within(until - out.now, out);
+        }
         if std::mem::take(&mut self.waits_changed) {
             self.send_waits(out);
         }

@@ -3,6 +3,7 @@
 mod deadlines;
 mod joint_reads;
 mod joint_writes;
+mod lockstep;
 mod ordering;
 mod put_off;
 
@@ -275,7 +276,9 @@ impl<U: Clone + PartialEq> Operations<U> {
     }
 
     /// Takes the operations that have ended.
-    pub(crate) fn take_completed(&mut self) -> impl Iterator<Item = Completion<U>> {
+    pub(crate) fn take_completed(&mut self, now: Duration) -> impl Iterator<Item = Completion<U>> {
+        let streams = self.completed.iter().map(|one| one.submission.header.stream);
+        self.writes.on_ended(streams, now);
         self.completed.drain(..)
     }
 
@@ -352,14 +355,14 @@ impl<U: Clone + PartialEq> Operations<U> {
 
     /// Whether any operation is unsent, or can be unparked.
     pub(crate) fn has_fresh(&self) -> bool {
-        let has_joints = self.reads.is_forming() || self.writes.is_forming();
+        let has_joints = self.reads.is_forming() || self.writes.may_be_due();
         !self.fresh.is_empty() || has_joints || self.order.has_advances()
     }
 
     /// Takes the serials of the unparked and the unsent operations.
-    pub(crate) fn take_fresh(&mut self, routes: &Routes) -> Vec<u64> {
+    pub(crate) fn take_fresh(&mut self, routes: &Routes, now: Duration) -> Vec<u64> {
         self.close_joint_reads();
-        self.close_joint_write(routes);
+        self.close_due_write(routes, now);
         let mut fresh = std::mem::take(&mut self.fresh);
         // A timer or a new configuration may have ended, parked or sent some of these operations.
         let is_unsent = |p: &Pending<U>| p.attempts.count() == 0 && p.retry_at < Duration::MAX;

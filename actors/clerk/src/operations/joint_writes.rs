@@ -11,11 +11,14 @@ use quorate_kvserver::{
 use quorate_protocol::internal::{Flaw, has_flaw};
 use quorate_shardmaster::ShardId;
 
-use super::Operations;
+use super::{
+    Operations,
+    lockstep::{Lockstep, Party},
+};
 use crate::{
     bundle,
     limits::{BUNDLE_BYTES_MAX, JOINT_KEYS_MAX},
-    messages::Outcome,
+    messages::{Outcome, Stream},
     routes::Routes,
     spanning::{self, Anchor, Next},
     submission::{Header, Submission},
@@ -31,19 +34,35 @@ pub(super) struct JointWrites<U> {
     /// The others, by their serial.
     sent: BTreeMap<u64, (Vec<Member<U>>, Division)>,
     members: usize,
+    lockstep: Lockstep,
+    /// The time until which the next one waits, unless a stream comes or goes.
+    waits_until: Option<Duration>,
 }
 
 impl<U> JointWrites<U> {
     pub(super) fn new() -> Self {
-        JointWrites { forming: vec![], size: (0, 0), sent: BTreeMap::new(), members: 0 }
+        let (forming, size, sent, members, lockstep, waits_until) = Default::default();
+        JointWrites { forming, size, sent, members, lockstep, waits_until }
     }
 
     pub(super) fn len(&self) -> usize {
         self.members
     }
 
-    pub(super) fn is_forming(&self) -> bool {
-        !self.forming.is_empty()
+    pub(super) fn may_be_due(&self) -> bool {
+        !self.forming.is_empty() && self.waits_until.is_none()
+    }
+
+    /// See [`Lockstep::on_ended`].
+    pub(super) fn on_ended(
+        &mut self,
+        streams: impl ExactSizeIterator<Item = Stream>,
+        now: Duration,
+    ) {
+        if streams.len() > 0 {
+            self.lockstep.on_ended(streams, now);
+            self.waits_until = None;
+        }
     }
 
     pub(super) fn has(&self, serial: u64) -> bool {
@@ -63,15 +82,36 @@ impl<U: Clone + PartialEq> Operations<U> {
         if keys + own.0 > JOINT_KEYS_MAX || bytes + own.1 > BUNDLE_BYTES_MAX {
             self.close_joint_write(routes);
         }
-        let JointWrites { forming, size, members, .. } = &mut self.writes;
+        let JointWrites { forming, size, members, lockstep, waits_until, .. } = &mut self.writes;
+        lockstep.on_write(member.0.header.stream, member.0.header.since);
+        *waits_until = None;
         (*size, *members) = ((size.0 + own.0, size.1 + own.1), *members + 1);
         forming.push(member);
+    }
+
+    /// The time at which the joint write that is forming has waited long enough.
+    pub(crate) fn writes_wait_until(&self) -> Option<Duration> {
+        self.writes.waits_until
+    }
+
+    /// Begins the joint write that is forming, unless it waits for further members.
+    pub(super) fn close_due_write(&mut self, routes: &Routes, now: Duration) {
+        let JointWrites { forming, lockstep, waits_until, size, .. } = &mut self.writes;
+        let party = forming.first().map(|(first, _)| Party {
+            writes: forming.len(),
+            words: size.0,
+            since: first.header.since,
+        });
+        *waits_until = party.and_then(|party| lockstep.wait(party, now));
+        if waits_until.is_none() {
+            self.close_joint_write(routes);
+        }
     }
 
     /// Begins the joint write that is forming.
     pub(super) fn close_joint_write(&mut self, routes: &Routes) {
         let members = std::mem::take(&mut self.writes.forming);
-        self.writes.size = (0, 0);
+        (self.writes.size, self.writes.waits_until) = ((0, 0), None);
         let Some(((first, (anchor, _)), others)) = members.split_first() else { return };
         // A command with a session would borrow alone, which is quicker only in an idle store.
         let is_idle = self.writes.sent.is_empty() && self.spanning.len() == 0;

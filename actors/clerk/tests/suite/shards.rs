@@ -1,6 +1,8 @@
 //! The clerk in a sharded store. Each part of an operation goes to its shard's group and keeps its
 //! serial. Writes keep their order.
 
+mod lockstep;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
@@ -90,19 +92,27 @@ impl Scene {
     }
 
     async fn submit_streams(&self, ops: Vec<(u64, u64, Op)>) {
+        self.post(ops);
+        self.after(1).await;
+    }
+
+    fn post(&self, ops: Vec<(u64, u64, Op)>) {
         let outcomes = self.outcomes.clone();
         let reply =
             Sender::from_fn(move |_, reported: Outcomes| outcomes.lock().unwrap().extend(reported));
         self.clerk.send(self.clerk.name(), Message::SubmitInStreams { ops, reply });
-        self.after(1).await;
     }
 
     async fn answer(&self, sent: &Attempt, answer: Answer<Reply>) {
+        self.post_answer(sent, answer);
+        self.after(1).await;
+    }
+
+    fn post_answer(&self, sent: &Attempt, answer: Answer<Reply>) {
         let Attempt { copy, request: Request { client_id, .. }, .. } = *sent;
         let served = Served { client_id, answers: vec![(copy, answer)] };
         let from = Name::new(sent.node, sent.group, Role::KvServer);
         self.clerk.send(from, Message::Served(served));
-        self.after(1).await;
     }
 
     async fn configure(&self, number: u64, owners: [GroupId; 4]) {
