@@ -17,7 +17,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from pipelines import GET_REPLY, SET_REPLY, VALUE, connect, encode, grow, measure, pipeline, shards, start
+from pipelines import GET_REPLY, SET_REPLY, VALUE, connect, encode, exchange, grow, pipeline, shards, start
 
 KEYS = 100_000
 COUNTERS = 1000
@@ -100,10 +100,11 @@ class Store:
         return [(int(one[11]) + int(one[12])) / os.sysconf("SC_CLK_TCK") for one in fields]
 
     def run(self, load: Load, requests: list[bytes], seconds: float) -> tuple[float, float]:
-        """Returns the rate, and the share of a core that the busiest node takes."""
+        """Returns the rate, and the share of a core that the busiest node takes. Both count until the last reply."""
         before = self.seconds()
-        rate = load.operations * measure(self.targets, self.crowd * load.clients, requests, len(load.replies), seconds)
-        return rate, max(now - then for now, then in zip(self.seconds(), before, strict=True)) / seconds
+        done, elapsed = exchange(self.targets, self.crowd * load.clients, requests, len(load.replies), seconds)
+        cpu = max(now - then for now, then in zip(self.seconds(), before, strict=True))
+        return load.operations * done / elapsed, cpu / elapsed
 
 
 def main() -> None:

@@ -80,7 +80,13 @@ def pipeline(length: int, writes: int, keys: int) -> bytes:
 
 
 def measure(nodes: list[str], clients: int, pipelines: list[bytes], reply_bytes: int, seconds: float) -> float:
-    """Returns the pipelines per second. Each client waits for all replies before it sends its next one."""
+    """Returns the pipelines per second."""
+    done, elapsed = exchange(nodes, clients, pipelines, reply_bytes, seconds)
+    return done / elapsed
+
+
+def exchange(nodes: list[str], clients: int, pipelines: list[bytes], reply_bytes: int, seconds: float) -> tuple[int, float]:
+    """Returns the pipelines done, and the time until the last reply. Each client waits for its replies before it sends more."""
     connections = [connect(nodes[number % len(nodes)]) for number in range(clients)]
     missing, done, begin = [reply_bytes] * clients, 0, time.perf_counter()
     with selectors.DefaultSelector() as selector:
@@ -102,4 +108,4 @@ def measure(nodes: list[str], clients: int, pipelines: list[bytes], reply_bytes:
                 else:
                     selector.unregister(connection)
                     connection.close()
-    return done / (time.perf_counter() - begin)
+    return done, time.perf_counter() - begin
