@@ -72,8 +72,7 @@ impl Solo {
 
     pub fn step(&mut self, step: impl FnOnce(&mut Peer, &mut Out<Peer>)) -> StepOutput {
         let mut output = StepOutput::default();
-        let mut out = Out::default();
-        out.now = self.now;
+        let mut out = Out { now: self.now, ..Out::default() };
         step(&mut self.peer, &mut out);
         loop {
             self.peer.invariants();
