@@ -168,7 +168,7 @@ impl KvServer {
         let requests = messages.into_iter().map(|message| relay.submit(from, message));
         let requests = requests.map(|request| (request.serial, request)).collect();
         let (placing, reply) = (Placing::UntilApplied, reply.clone());
-        self.boarding.hold(Submit { requests, placing, reply });
+        self.boarding.hold_messages(Submit { requests, placing, reply });
         if !may_wait {
             // It acknowledges the relay's earlier requests, so the log would drop a report that it overtakes.
             for submit in self.boarding.take_all() {
@@ -184,31 +184,30 @@ impl KvServer {
         ctx: &mut Context<Self>,
     ) {
         let unix_us = ctx.node().wall_ms() * 1000;
-        let (mut plain, mut anchored, mut glances) =
-            (Vec::with_capacity(requests.len()), vec![], vec![]);
+        let (mut plain, mut anchored, mut anchored_bytes, mut glances) =
+            (Vec::with_capacity(requests.len()), vec![], 0, vec![]);
         for (copy, request) in requests {
             match &request.command {
                 op if glance::may_be_stale(op) => {
                     glances.push((copy, in_log(request, unix_us).command))
                 }
-                op if has_anchor(op) => anchored.push((copy, in_log(request, unix_us))),
+                op if has_anchor(op) => {
+                    anchored_bytes += op.weight();
+                    anchored.push((copy, in_log(request, unix_us)))
+                }
                 _ => plain.push((copy, in_log(request, unix_us))),
             }
         }
         if !glances.is_empty() {
             self.rsm.send(ctx.name(), ToRsm::Peek { commands: glances, reply: reply.clone() });
         }
-        for (requests, may_wait) in [(plain, false), (anchored, true)] {
-            let submit = Submit { requests, placing: Placing::UntilApplied, reply: reply.clone() };
-            self.submit(submit, may_wait, ctx);
+        let submit =
+            |requests| Submit { requests, placing: Placing::UntilApplied, reply: reply.clone() };
+        if !plain.is_empty() {
+            self.rsm.send(ctx.name(), ToRsm::Submit(submit(plain)));
         }
-    }
-
-    fn submit(&mut self, submit: Submit<Machine>, may_wait: bool, ctx: &mut Context<Self>) {
-        match may_wait {
-            _ if submit.requests.is_empty() => {}
-            true => self.boarding.hold(submit),
-            false => self.rsm.send(ctx.name(), ToRsm::Submit(submit)),
+        if !anchored.is_empty() {
+            self.boarding.hold(submit(anchored), anchored_bytes);
         }
     }
 
@@ -313,7 +312,7 @@ impl Actor for KvServer {
             }
             Message::Loans { from, messages } => self.on_loans(&from, messages, ctx),
             Message::Outbox { envelopes, is_leader } => {
-                self.boarding.on_outbox(&envelopes);
+                self.boarding.on_outbox(&envelopes, ctx.uptime());
                 self.relay(ctx, |relay, now| relay.on_outbox(envelopes, is_leader, now));
                 if self.relaying.as_ref().is_some_and(|own| own.relay.has_taken_over()) {
                     self.poll(ctx);
@@ -330,6 +329,13 @@ impl Actor for KvServer {
     }
 
     fn flush(&mut self, ctx: &mut Context<Self>) {
+        if let Some((reports, longest)) = self.boarding.linger(ctx.uptime()) {
+            let reports = reports.iter().flat_map(|submit| &submit.requests);
+            let commands = reports.map(|(_, report)| (0, report.command.clone())).collect();
+            let reply = Sender::from_fn(|_, _| ());
+            self.rsm.send(ctx.name(), ToRsm::Peek { commands, reply });
+            ctx.set_timer(Timer::Boarding, longest.min(BOARDING_MAX));
+        }
         for submit in self.boarding.take() {
             self.rsm.send(ctx.name(), ToRsm::Submit(submit));
         }
@@ -349,7 +355,7 @@ impl Actor for KvServer {
             Timer::Poll => self.poll(ctx),
             Timer::Pause => self.relay(ctx, Relay::on_pause_over),
             Timer::Boarding => {
-                self.boarding.give_up();
+                self.boarding.give_up(ctx.uptime());
                 self.flush(ctx);
             }
         }

@@ -414,6 +414,15 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             former_ids: vec![],
         });
         out.send(Outbound::Engine(ToEngine::Propose(Proposal::new(id, command))));
+        self.answer_deferred(foreseen, out);
+    }
+
+    /// Answers deferred commands before their replies are in the log.
+    pub(crate) fn answer_deferred(
+        &mut self,
+        foreseen: Vec<(crate::Caller, M::Reply)>,
+        out: &mut Out<Self>,
+    ) {
         Self::answer(self.deferred.complete(foreseen), out);
     }
 

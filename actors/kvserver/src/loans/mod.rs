@@ -56,6 +56,7 @@ mod consistent_snapshots;
 mod coordinator;
 mod dispatch;
 mod lender;
+mod linger;
 mod locks;
 mod messages;
 mod operation;

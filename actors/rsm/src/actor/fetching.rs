@@ -79,7 +79,12 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         }
     }
 
-    pub(super) fn on_peek(&mut self, peek: Peek<M>, ctx: &Context<Self>) {
+    pub(super) fn on_peek(&mut self, peek: Peek<M>, ctx: &mut Context<Self>) {
+        let foreseen =
+            M::Policy::foresee(self.driver.core().machine(), peek.commands.iter().map(|it| &it.1));
+        if !foreseen.is_empty() {
+            self.step(ctx, |core, out| core.answer_deferred(foreseen, out));
+        }
         let mut blocks = vec![];
         if let Some(values) = self.driver.core_mut().cold_values() {
             peek.commands.iter().for_each(|(_, it)| _ = values.find_missing(it, &mut blocks));

@@ -83,7 +83,7 @@ pub trait Policy<M: ReplicatedMachine> {
     }
 
     /// Returns the deferred commands that a batch will complete, if they have taken effect already. The rsm answers them
-    /// as it proposes the batch, so their replies must hold even if that is lost.
+    /// as it proposes the batch or is asked to peek at it, so their replies must hold even if that is lost.
     fn foresee<'a>(
         _machine: &M,
         _commands: impl Iterator<Item = &'a M::Command>,
