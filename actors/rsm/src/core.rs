@@ -389,7 +389,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     fn propose(&mut self, credit: Option<usize>, out: &mut Out<Self>) {
-        let (requests, waiters) = credit.map_or_else(Default::default, |credit| {
+        let (mut requests, waiters) = credit.map_or_else(Default::default, |credit| {
             let batch_bytes_max = self.limits.batch_bytes_max.min(credit);
             self.own.take_next(&Limits { batch_bytes_max, ..self.limits })
         });
@@ -398,6 +398,9 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         }
         let ids = requests.iter().map(Request::id).collect();
         let foreseen = M::Policy::foresee(self.machine(), requests.iter().map(|it| &it.command));
+        if !foreseen.is_empty() {
+            M::Policy::omit_acknowledged(self.machine(), &mut requests);
+        }
         let Agenda { level, checksum, tick, stamp: _ } = std::mem::take(&mut self.agenda);
         let sets_time_at = (tick && self.level() >= FeatureLevel::ONE_STORE).then(|| self.next());
         let credit = self.credit_news(out.now);

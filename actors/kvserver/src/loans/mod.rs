@@ -549,6 +549,17 @@ impl Loans {
         }))
     }
 
+    /// Empties the replies in a message that are for the chosen operations. Those then end with unreadable ones.
+    pub(crate) fn omit_replies(
+        &self,
+        (from, LoanMessage(step)): (&Peer, &mut LoanMessage),
+        is_chosen: impl Fn(Caller) -> bool,
+    ) {
+        if let Step::Report(report) = step {
+            self.batches.sequencer.omit_replies((from.group, report), is_chosen);
+        }
+    }
+
     /// Runs `first`, and then all steps that follow from it within this group.
     fn run(&mut self, parts: &mut Parts<'_>, first: impl FnOnce(&mut Roles<'_>, &mut Turn<'_>)) {
         let Loans { coordinator, lender, closing, consistent_snapshots, sharing, batches, .. } =

@@ -194,6 +194,23 @@ impl Sequencer {
         completed
     }
 
+    /// Empties the replies in a report that are for the chosen operations.
+    pub(super) fn omit_replies(
+        &self,
+        (group, report): (GroupId, &mut Report),
+        is_chosen: impl Fn(Caller) -> bool,
+    ) {
+        // Otherwise the size of the report decides whether a dispatch frees the group's copy.
+        let channel = self.channels.get(&group).filter(|channel| channel.will_dispatch_again());
+        let news = channel.and_then(|channel| channel.news(report)).into_iter().flatten();
+        let numbers = Vec::from_iter(news.map(|((number, _), _)| number));
+        for (replies, number) in Arc::make_mut(&mut report.replies).iter_mut().zip(numbers) {
+            if self.running.get(&number).is_some_and(|one| is_chosen(one.caller)) {
+                *replies = bytes::Bytes::new();
+            }
+        }
+    }
+
     pub(super) fn on_resume(&mut self, pause: u64) {
         if self.pause.take_if(|own| *own == pause).is_some() {
             self.unpark();

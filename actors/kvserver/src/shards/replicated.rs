@@ -1,5 +1,7 @@
 //! The store as the rsm hosts it.
 
+use std::collections::BTreeMap;
+
 use quorate_protocol::{FeatureLevel, log::Index};
 use quorate_redis::snapshot_parts;
 use quorate_rsm::machine::{
@@ -178,6 +180,18 @@ impl Policy<Self> for KvMachine {
             Command::Loan { from, message } => Some((from, message)),
             _ => None,
         }))
+    }
+
+    fn omit_acknowledged(machine: &Self, batch: &mut [quorate_rsm::Request<Command>]) {
+        let acked_below =
+            BTreeMap::from_iter(batch.iter().map(|it| (it.client_id, it.acked_below)));
+        let is_acked =
+            |it: Caller| acked_below.get(&it.client_id).is_some_and(|end| it.serial < *end);
+        for request in batch {
+            if let Command::Loan { from, message } = &mut request.command {
+                machine.0.loans.omit_replies((from, message), is_acked);
+            }
+        }
     }
 
     fn abbreviate(machine: &Self, command: &mut Command) {

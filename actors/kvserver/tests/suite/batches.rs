@@ -5,7 +5,7 @@ use quorate_kvserver::{
     internal::{Division, JoinError, KvMachine, anchor, divide},
 };
 use quorate_protocol::{GroupId, families::Families};
-use quorate_rsm::{StateMachine, machine::Policy};
+use quorate_rsm::{Request, StateMachine, machine::Policy};
 use quorate_shardmaster::ShardId;
 use rand::{Rng, SeedableRng, seq::IndexedRandom};
 use rand_chacha::ChaCha8Rng;
@@ -243,6 +243,42 @@ fn reply_is_foreseen_once_all_groups_have_run_their_shares() {
     store.groups.deliver_all();
     assert_eq!([foresee([0, 0]), foresee([1, 1])], [[], []]);
     assert_eq!(foresee([0, 1]), [(10, store.groups.completed[&(10, 1)].clone())]);
+}
+
+#[test]
+fn report_enters_the_log_without_the_replies_that_its_entry_acknowledges() {
+    let mut store = Store::new();
+    let long = "v".repeat(500);
+    store.ask(&format!("set b:key {long}"));
+    let first = store.serial + 1;
+    // The first three batches have clients 10, 11 and 12, and 13.
+    let mut divisions = begin_all(&mut store, &[&["get b:key", "incr a:key"][..]; 3]);
+    assert!((0..3).all(|_| store.groups.deliver()));
+    let (next, _) = divided(&anchored(vec![op("incr b:count")], 0, 99), false);
+    store.groups.apply(1, (13, 99, 0), next.into());
+    assert!((0..2).all(|_| store.groups.deliver()));
+    let (_, report) = store.groups.in_flight.pop_front().expect("the group has reported");
+    let request = |client_id, acked_below, command| Request {
+        client_id,
+        serial: 100,
+        acked_below,
+        after: 0,
+        command,
+    };
+    let mut batch = [
+        request(11, first + 2, op("get a:key").into()),
+        request(12, first + 2, op("get a:key").into()),
+        request(0, 100, report),
+    ];
+    let before = quorate_protocol::encode(&batch[2].command).len();
+    KvMachine::omit_acknowledged(&store.groups.groups[0].machine.clone().into(), &mut batch);
+    let [.., Request { command: report, .. }] = batch;
+    assert!((500..550).contains(&(before - quorate_protocol::encode(&report).len())));
+    store.groups.run(1, (0, 0, 0), report);
+    let Reply::Each(kept) = store.groups.completed[&(12, first + 2)].clone() else { panic!() };
+    let kept = divisions.remove(2).join(kept).expect("its client may still ask");
+    assert_eq!(kept[0], Reply::Redis(Value::bulk(long)));
+    assert_eq!([store.ask("get a:key"), store.ask("get b:count")], ["3", "1"].map(Value::bulk));
 }
 
 #[test]

@@ -90,6 +90,9 @@ pub trait Policy<M: ReplicatedMachine> {
     ) -> Vec<(crate::Caller, M::Reply)> {
         vec![]
     }
+
+    /// Leaves out of a batch the foreseen replies that its other requests acknowledge, before it enters the log.
+    fn omit_acknowledged(_machine: &M, _batch: &mut [crate::Request<M::Command>]) {}
 }
 
 impl<M: ReplicatedMachine> Policy<M> for () {}

@@ -50,6 +50,11 @@ impl Channel {
         !self.is_unanswered && self.asked_for.is_none() && self.wanted.is_none()
     }
 
+    /// Whether a further dispatch has to end the last one's reservation.
+    pub(super) fn will_dispatch_again(&self) -> bool {
+        self.asked_for.is_some()
+    }
+
     /// What the group has said about a batch.
     pub(super) fn status(&self, batch: u64) -> Option<&Status> {
         (!self.is_unanswered && self.asked_for == Some(batch)).then_some(&self.status)
