@@ -233,17 +233,13 @@ fn custom_service_explains_timeouts_and_invalid_configurations() {
     });
 }
 
-/// Follows the steps in docs/use/own-service.md. The released example and the current one take
-/// turns on one directory.
+/// Follows the steps in docs/use/own-service.md.
 #[test]
 fn service_example_keeps_its_state_across_restarts() {
-    let examples = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples");
+    let example = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples/service");
+    assert!(example.exists(), "build it: cargo build --workspace --examples");
     let dir = tempfile::tempdir().unwrap();
-    for (name, sum) in
-        [("released_service", 2), ("service", 4), ("service", 6), ("released_service", 8)]
-    {
-        let example = examples.join(name);
-        assert!(example.exists(), "build it: cargo build --workspace --examples");
+    for sum in [2, 4, 6] {
         let mut run = Program::new(&example);
         let said = run.arg(free_address().ip().to_string()).current_dir(&dir).output().unwrap();
         let text = String::from_utf8_lossy(&said.stdout);

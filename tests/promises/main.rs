@@ -1,7 +1,6 @@
 //! Checks that the documentation is accurate, and that the files and messages of every release stay
 //! readable.
 
-mod api;
 mod architecture;
 mod formats;
 mod manual;

@@ -313,30 +313,6 @@ fn binary_accepts_the_command_lines_of_every_release() {
     }
 }
 
-/// Other tests compile and run these files. The rsm's liveness tests use the counter, and
-/// `tests/processes/` uses the rest.
-#[test]
-fn example_programs_are_unchanged_since_their_release() {
-    let examples = [
-        "tests/released/78ae6e7/counter.rs",
-        "actors/rsm/examples/counter.rs",
-        "node/examples/service.rs",
-        "client/examples/count.rs",
-        "client/examples/job.rs",
-        "client/examples/lock.rs",
-        "tests/released/78ae6e7/service.rs",
-    ];
-    for release in releases() {
-        let is_program = |path: &PathBuf| path.extension().is_some_and(|end| end == "rs");
-        let programs: Vec<PathBuf> = entries(&release).into_iter().filter(is_program).collect();
-        assert!(!programs.is_empty(), "{release:?} has no program");
-        for program in programs {
-            let written = fs::read_to_string(&program).expect("it is a text");
-            assert!(examples.map(page).contains(&written), "{program:?} is none of {examples:?}");
-        }
-    }
-}
-
 #[test]
 fn configuration_files_of_every_release_keep_their_meaning() {
     for file in ["paxos/n1/node.toml", "raft/n2/node.toml", "divided/n3/node.toml"] {

@@ -9,7 +9,7 @@ use quorate_sim::{
 
 #[expect(dead_code, reason = "the example's own main")]
 #[path = "../../examples/counter.rs"]
-mod example;
+pub(crate) mod example;
 
 use example::{Command, Counter};
 

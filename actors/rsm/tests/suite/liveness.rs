@@ -14,12 +14,7 @@ use quorate_sim::{
 use quorate_test_support::size::sized;
 use tokio::task::JoinHandle;
 
-// The released example implements `StateMachine`, so these tests also cover its adapter.
-#[expect(dead_code, reason = "the example's own main")]
-#[path = "../../../../tests/released/78ae6e7/counter.rs"]
-mod counter;
-
-use counter::{Command, Counter};
+use crate::counter::example::{Command, Counter};
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 

@@ -1,6 +1,6 @@
 //! What an append and its sync cost on the disk under a directory (default: the temporary one).
 //!
-//! `cargo run --release -p quorate-persistence --example append_cost -- [DIRECTORY]`
+//! `cargo bench -p quorate-persistence --bench append_cost -- [DIRECTORY]`
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,7 +24,9 @@ fn show(what: &str, mut times: Vec<Duration>) {
 }
 
 fn main() -> Result<(), JournalError> {
-    let below = std::env::args().nth(1).map_or_else(std::env::temp_dir, PathBuf::from);
+    // Cargo adds `--bench`.
+    let below = std::env::args().skip(1).find(|arg| arg != "--bench");
+    let below = below.map_or_else(std::env::temp_dir, PathBuf::from);
     let scratch = tempfile::tempdir_in(below).expect("a directory for the measurement");
     for (record_bytes, rounds) in [(4096, 5000), (65536, 1500), (1 << 20, 200)] {
         for zero_fill in [true, false] {

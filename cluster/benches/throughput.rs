@@ -1,7 +1,7 @@
 //! Measures how many 300-byte envelopes one link carries in one direction, with two nodes on two
 //! threads.
 //!
-//! `cargo run --release -p quorate-cluster --example throughput -- [seconds] [envelopes in flight]`
+//! `cargo bench -p quorate-cluster --bench throughput -- [seconds] [envelopes in flight]`
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -72,7 +72,9 @@ fn on_arbiter(task: impl AsyncFnOnce()) {
 }
 
 fn main() {
-    let mut numbers = std::env::args().skip(1).map(|arg| arg.parse().expect("a number"));
+    // Cargo adds `--bench`.
+    let arguments = std::env::args().skip(1).filter(|arg| arg != "--bench");
+    let mut numbers = arguments.map(|arg| arg.parse().expect("a number"));
     let (seconds, window) = (numbers.next().unwrap_or(5), numbers.next().unwrap_or(10_000));
     let bind = || TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (listen_a, listen_b) = (bind(), bind());
