@@ -191,7 +191,11 @@ impl<'a> Wiring<'a> {
         let members = tracker::start(peer_directory, stage, division, subscribers, outside);
         let report = report_busy(Arc::new(links.clone()), members.clone());
         let ((consensus, consensus_thread), node) = (ConsensusThread::start(), host.node.clone());
-        ledger(&node).fit_logs(site(&resources.extras).memory_bytes);
+        let memory_bytes = site(&resources.extras).memory_bytes;
+        ledger(&node).fit_logs(memory_bytes);
+        if memory_bytes > 0 && !resources.extras.values_on_disk {
+            ledger(&node).fit_data(memory_bytes);
+        }
         consensus.run(move || _ = actix_rt::spawn(watchdog::report(node, report)));
         let wiring = Wiring {
             resources,

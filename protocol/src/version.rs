@@ -30,7 +30,8 @@ use serde::{Deserialize, Serialize};
 /// | 22 | 4f0e5fde | no message; its nodes support feature level 10 |
 /// | 23 | 21015f96 | no message; its nodes support feature level 11 |
 /// | 24 | de240f6d | no message; its nodes support feature level 12 |
-/// | 25 | unreleased | sessions in `Dispatch` and `Report`; its nodes support feature level 13 |
+/// | 25 | 703eccf6 | sessions in `Dispatch` and `Report`; its nodes support feature level 13 |
+/// | 26 | unreleased | queries of debug endpoints for a caller without a login; its nodes support feature level 14 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display)]
 #[serde(transparent)]
 pub struct Protocol(pub u16);
@@ -38,8 +39,8 @@ pub struct Protocol(pub u16);
 impl Protocol {
     /// The oldest protocol that this build supports.
     pub const OLDEST: Protocol = Protocol(6);
-    /// The newest protocol that this build supports. Increase it for every new message or field.
-    pub const NEWEST: Protocol = Protocol(25);
+    /// The newest protocol that this build supports. All changes between two releases share one.
+    pub const NEWEST: Protocol = Protocol(26);
     /// The first protocol that relays published messages between nodes.
     pub const MESSAGES: Protocol = Protocol(9);
     /// The first protocol in which nodes report changes to users.
@@ -60,6 +61,8 @@ impl Protocol {
     pub const SPOOL: Protocol = Protocol(17);
     /// The first protocol in which gateways tell each other of their subscribers.
     pub const NEWS: Protocol = Protocol(21);
+    /// The first protocol in which debug endpoints tell each other that a caller has no login.
+    pub const ANONYMOUS_QUERIES: Protocol = Protocol(26);
 }
 
 /// Determines which commands a group's log may hold, and how they are applied.
@@ -82,7 +85,8 @@ impl Protocol {
 /// | 10 | 4f0e5fde | JSON documents; indexes and searches |
 /// | 11 | 21015f96 | long JSON documents as trees; transactions and `WATCH` in chains |
 /// | 12 | de240f6d | a sequencer refuses a joint write that would have to wait |
-/// | 13 | unreleased | JSON commands and those with a client's session in batches |
+/// | 13 | 703eccf6 | JSON commands and those with a client's session in batches |
+/// | 14 | unreleased | a group knows the memory of its nodes, and refuses what would exceed it |
 #[derive(Display)]
 #[display("{_0}")]
 #[derive(
@@ -95,7 +99,7 @@ impl FeatureLevel {
     /// The level of a new group.
     pub const FIRST: FeatureLevel = FeatureLevel(0);
     /// The highest level that this build supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(13);
+    pub const NEWEST: FeatureLevel = FeatureLevel(14);
     /// The first level at which a running store can become sharded and change its groups.
     pub const GROWTH: FeatureLevel = FeatureLevel(4);
     /// The first level at which the groups of a store share its memory limit, users, functions and settings.
@@ -118,6 +122,8 @@ impl FeatureLevel {
     pub const JOINT_WRITES: FeatureLevel = FeatureLevel(12);
     /// The first level at which JSON commands and those under `QUORATE.ONCE` run in batches.
     pub const FULL_BATCHES: FeatureLevel = FeatureLevel(13);
+    /// The first level at which a group knows how much data its nodes can hold.
+    pub const CAPACITY: FeatureLevel = FeatureLevel(14);
 
     /// Whether this is the level of a new group, which is never serialized.
     pub fn is_first(&self) -> bool {

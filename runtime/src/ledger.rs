@@ -13,6 +13,11 @@ const LOG_BYTES_MIN: u64 = 128 << 20;
 /// The first credit would fill the room of a log in this many seconds.
 const CREDIT_SECONDS: f64 = 2.0;
 
+/// A large node needs this much beside its data, and then a third of the data's size. A small one gives its data half.
+const RESERVED_BYTES: u64 = 1 << 30;
+/// Less room than this is a mistake in the settings, and no reason to refuse writes.
+const DATA_BYTES_MIN: u64 = 128 << 20;
+
 /// What an account holds. Each kind has a bound of its own, so that none waits for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -22,6 +27,8 @@ pub enum Kind {
     Backlog,
     /// Entries that wait for a checkpoint. The group's credit falls with their room.
     Unsaved,
+    /// The data of the replicas, on a node that keeps it in memory. At the bound, their groups refuse to grow.
+    Data,
 }
 
 /// The accounts of one kind.
@@ -36,7 +43,7 @@ struct Book {
 /// The bytes that the accounts of a node hold.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    books: [Book; 3],
+    books: [Book; 4],
     last_account: u64,
 }
 
@@ -45,6 +52,12 @@ impl Ledger {
     pub fn fit_logs(&mut self, memory_bytes: u64) {
         let bytes = LOG_BYTES_MIN.max(memory_bytes / LOG_PART);
         [Kind::Backlog, Kind::Unsaved].into_iter().for_each(|kind| self.limit(kind, bytes));
+    }
+
+    /// Bounds the data of a node with this much memory. The rest is for logs, replies, and the copies that a checkpoint holds.
+    pub fn fit_data(&mut self, memory_bytes: u64) {
+        let of_large_node = memory_bytes.saturating_sub(RESERVED_BYTES) / 4 * 3;
+        self.limit(Kind::Data, of_large_node.max(memory_bytes / 2).max(DATA_BYTES_MIN));
     }
 
     /// Bounds the accounts of one kind together.
@@ -73,6 +86,14 @@ impl Ledger {
         free.max(self.share(kind).saturating_sub(bytes))
     }
 
+    /// Sets what an account holds, and returns what the others leave it of the bound, and the number of accounts.
+    fn capacity(&mut self, kind: Kind, account: u64, bytes: u64) -> Option<(u64, u64)> {
+        self.set(kind, account, bytes);
+        let book = &self.books[kind as usize];
+        book.bytes_max
+            .map(|most| (most.saturating_sub(book.bytes - bytes), book.accounts.len() as u64))
+    }
+
     /// Charges an unsaved log, and returns the bytes a second that each sender may add to it. That falls as the log outgrows its
     /// `usual` size or half of its share, so it approaches its bound ever more slowly.
     fn credit(&mut self, account: u64, bytes: u64, usual: u64) -> Option<u64> {
@@ -84,7 +105,7 @@ impl Ledger {
 
     /// The memory that a cache gives up. Logs fit beside it up to half a bound. Unsaved ones count twice, for their values.
     pub fn overdraft(&self) -> u64 {
-        let [replies, backlog, unsaved] = &self.books;
+        let [replies, backlog, unsaved, _] = &self.books;
         let slack = unsaved.bytes_max.unwrap_or(0) / 2;
         replies.bytes + (backlog.bytes + 2 * unsaved.bytes).saturating_sub(slack)
     }
@@ -106,6 +127,12 @@ impl Charge {
     /// Sets what it holds, and returns how much more it may take.
     pub fn set(&self, bytes: u64) -> u64 {
         self.0.ledger().set(self.1, self.2, bytes)
+    }
+
+    /// Sets what it holds, and returns what the other accounts leave it of the bound, and the number of accounts. Returns `None`
+    /// without a bound.
+    pub fn capacity(&self, bytes: u64) -> Option<(u64, u64)> {
+        self.0.ledger().capacity(self.1, self.2, bytes)
     }
 
     /// Sets what an account of [`Kind::Unsaved`] holds, and returns its group's credit if that is limited.
@@ -158,6 +185,17 @@ mod tests {
             bytes += 5 * credit.unwrap_or(0) / 10;
         }
         assert!((120 << 20..128 << 20).contains(&bytes), "{bytes}");
+    }
+
+    #[test]
+    fn replica_may_fill_what_the_others_leave_of_the_memory_for_data() {
+        let mut ledger = Ledger::default();
+        assert_eq!(ledger.capacity(Data, 1, 100 << 20), None);
+        let capacities = [1100, 7 << 10].map(|mib: u64| {
+            ledger.fit_data(mib << 20);
+            ledger.capacity(Data, 2, 30 << 20)
+        });
+        assert_eq!(capacities, [(450 << 20, 2), (4508 << 20, 2)].map(Some));
     }
 
     #[test]

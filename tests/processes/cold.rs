@@ -248,15 +248,6 @@ fn long_reads_of_a_pipeline_see_no_older_state_than_the_reads_before_them() {
     assert!(metric(&scans, "quorate_actor_messages_handled_total", "scanner") > 0.0);
 }
 
-/// The most memory that the first node has had.
-fn peak_memory(cluster: &Cluster) -> u64 {
-    let info: redis::InfoDict = ask(cluster, 0, &["INFO", "server"]);
-    let status = format!("/proc/{}/status", info.get::<u32>("process_id").unwrap());
-    let status = fs::read_to_string(status).unwrap();
-    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
-    words.nth(1).unwrap().parse::<u64>().unwrap() << 10
-}
-
 #[test]
 fn large_entry_reaches_many_blocked_readers_within_the_memory() {
     const MEMORY_BYTES: u64 = 512 << 20;
@@ -286,7 +277,7 @@ fn large_entry_reaches_many_blocked_readers_within_the_memory() {
         });
         ask::<()>(&cluster, 0, &["XADD", "x", "*", "field", text]);
     });
-    assert!(peak_memory(&cluster) < MEMORY_BYTES);
+    assert!(cluster.peak_memory(0) < MEMORY_BYTES);
 }
 
 #[test]
@@ -318,7 +309,7 @@ fn many_large_replies_fit_into_the_memory_and_a_huge_request_is_refused() {
             });
         }
     });
-    let peak = peak_memory(&cluster);
+    let peak = cluster.peak_memory(0);
     assert!((32 << 20..MEMORY_BYTES).contains(&peak), "{peak}");
     let commands =
         [redis::cmd("MULTI"), redis::Cmd::rpush("list", vec![&item; 18]), redis::cmd("EXEC")];
@@ -349,7 +340,7 @@ fn crowd_that_reads_nothing_stays_within_the_memory_and_another_reader_is_served
     let mut reader = cluster.connect(0);
     reader.set_read_timeout(None).unwrap();
     assert!(redis::Cmd::get("key").query::<String>(&mut reader).unwrap() == value);
-    let peak = peak_memory(&cluster);
+    let peak = cluster.peak_memory(0);
     assert!(peak < MEMORY_BYTES, "{peak} bytes");
 }
 
@@ -422,7 +413,7 @@ fn transactions_with_large_replies_from_other_groups_fit_into_the_memory() {
     ];
     let [.., refusal] = commands.map(|command| command.exec(connection));
     assert!(format!("{refusal:?}").contains("would move more"), "{refusal:?}");
-    assert!(peak_memory(&cluster) < MEMORY_BYTES);
+    assert!(cluster.peak_memory(0) < MEMORY_BYTES);
     cluster.kill(0);
     cluster.start(0);
     cluster.wait_ready();
@@ -474,6 +465,6 @@ fn read_of_several_groups_beyond_the_reply_limit_is_refused_within_the_memory() 
     assert!(format!("{refusal:?}").contains("ask for fewer keys"), "{refusal:?}");
     let found: Vec<String> = redis::Cmd::mget(&keys[..63]).query(&mut connection).unwrap();
     assert!(found == vec![value; 63]);
-    let peak = peak_memory(&cluster);
+    let peak = cluster.peak_memory(0);
     assert!(peak < MEMORY_BYTES, "{peak} bytes");
 }

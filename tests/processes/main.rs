@@ -8,6 +8,7 @@ mod backup;
 mod bad_input;
 mod beside_redis;
 mod calendar;
+mod capacity;
 mod check;
 mod chosen_keys;
 mod client;

@@ -31,6 +31,12 @@ pub const OPERATIONS_MAX: usize = 8192;
 pub(crate) const PUSHED_BYTES_MAX: usize = 256 * 1024;
 /// A subscriber with more unread bytes is disconnected: 32 MiB, as in Redis.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The most commands that one `COMMAND INFO` or `DOCS` names. The table has fewer.
+pub(crate) const DESCRIBED_MAX: usize = 2048;
+/// The memory for those replies of a transaction that the gateway makes itself. An element takes about 64 bytes.
+pub(crate) const OWN_REPLIES_BYTES_MAX: usize = 128 << 20;
+/// The copies of one message may take this part of the node's memory.
+pub(crate) const MESSAGE_COPIES_PART: u64 = 4;
 /// Maximum number of tracked keys. Excess keys are invalidated.
 pub(crate) const TRACKED_KEYS_MAX: usize = 1_000_000;
 

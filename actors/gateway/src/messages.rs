@@ -213,6 +213,8 @@ pub struct KeyspaceStats {
     pub databases: [Keys; Database::COUNT as usize],
     /// Bytes that count towards the memory limit.
     pub limited_bytes: u64,
+    /// Whether writes are refused, because the data fills the memory of one of its nodes.
+    pub is_beyond_capacity: bool,
     /// Keys expired since the replica started.
     pub expired: u64,
     /// Keys evicted since the replica started.

@@ -1,6 +1,6 @@
 //! Chains: a pipeline's commands that take one round together, although each might have to wait for the former.
 //!
-//! A chain ends before the first command that would block, and after long replies. Its reply has those of the executed
+//! A chain ends before the first command that would block, after long replies, and when it has filled the memory. Its reply has those of the executed
 //! links. It requires feature level 7.
 //!
 //! From level 11 on, a link may also be a `WATCH`, which fetches versions, or a transaction, which stands between two marks.
@@ -47,11 +47,11 @@ pub(crate) fn commands_of(op: &Op, level: FeatureLevel) -> Option<&[Op]> {
 }
 
 /// Executes a chain. A command that would block has had no effect that its retry would not have. Without `sees_versions`, the
-/// chain ends before a transaction.
+/// chain ends before a transaction. It also ends where `apply` returns `None`.
 pub(crate) fn apply(
     mut ops: &[Op],
     sees_versions: bool,
-    mut apply: impl FnMut(&Op) -> Reply,
+    mut apply: impl FnMut(&Op) -> Option<Reply>,
 ) -> Vec<Reply> {
     let (mut bytes, mut conditions) = (0, vec![]);
     let next = || {
@@ -59,9 +59,9 @@ pub(crate) fn apply(
         let reply = if *op == MARK {
             let end = ops.iter().position(|op| *op == MARK).filter(|_| sees_versions)?;
             let commands = ops.split_off(..=end)?[..end].to_vec();
-            apply(&Op::Atomic { conditions: std::mem::take(&mut conditions), ops: commands })
+            apply(&Op::Atomic { conditions: std::mem::take(&mut conditions), ops: commands })?
         } else {
-            apply(op)
+            apply(op)?
         };
         bytes += reply.weight();
         match (op, &reply) {

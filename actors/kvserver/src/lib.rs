@@ -63,10 +63,14 @@
 //!     moves keys and sessions only within a group, and no loan of keys outlasts it. Held by `commands::execute`,
 //!     `family_gathers_and_spreads_only_within_its_group` and
 //!     `cross_group_operations_are_atomic_and_terminate_in_every_run`.
+//! KV-10. In a group with a capacity, a transaction whose replies or data would not fit has no effect. No transaction of any
+//!     log keeps replies without a bound. Held by `transaction_with_replies_beyond_the_capacity_has_no_effect` and
+//!     `transaction_of_an_older_log_takes_effect_and_drops_its_last_replies`.
 
 mod actor;
 pub mod backup;
 mod bundle;
+mod capacity;
 mod chain;
 mod deprecated;
 mod divisible;
@@ -85,6 +89,7 @@ mod sessionless;
 mod shards;
 mod storage;
 mod store;
+mod transaction;
 mod waiters;
 
 pub use actor::KvServer;

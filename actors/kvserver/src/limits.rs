@@ -21,10 +21,16 @@ pub(crate) const BUNDLE_BYTES_MAX: u64 = 1024 * 1024;
 pub(crate) const CHAIN_BYTES_MAX: usize = 1024 * 1024;
 /// The values of one glance take at most this much. Further ones are left out.
 pub(crate) const GLANCE_BYTES_MAX: u64 = 1 << 20;
-/// With values on disk, the replies of a transaction may together be as long as that of one command, with its head.
+/// The replies of a transaction may together be as long as that of one command, with its head.
 pub(crate) const REPLY_BYTES_MAX: usize = ANSWER_BYTES_MAX + 1024;
-/// They may have this many elements. A short one takes many times its size in memory.
+/// With values in memory, they may also take this part of the group's capacity, up to this size.
+pub(crate) const REPLY_PART: u64 = 8;
+pub(crate) const REPLY_BYTES_CEILING: usize = 1 << 30;
+/// With values on disk, they may have this many elements. Each takes about this much memory, however short it is.
 pub(crate) const REPLY_ELEMENTS_MAX: usize = 1 << 20;
+pub(crate) const REPLY_ELEMENT_BYTES: usize = 128;
+/// Commands that cannot be undone keep their replies until those take at least this much memory.
+pub(crate) const KEPT_REPLIES_BYTES_MIN: usize = 256 << 20;
 /// The maximum size of a cached reply. If the reply was longer, a retry learns only that the
 /// operation has completed.
 pub const KEPT_ANSWER_BYTES_MAX: usize = 4096;

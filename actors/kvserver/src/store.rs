@@ -11,8 +11,7 @@ use quorate_redis::{Address, Borrowed, Copier, Store as Redis};
 
 use crate::{
     Copies, DecodeError, Form, KvError, Need, Op, RedisCall, Reply, Snapshot, Value, Version,
-    Versioned, commands, encoding,
-    limits::{REPLY_BYTES_MAX, REPLY_ELEMENTS_MAX},
+    Versioned, commands, encoding, transaction,
 };
 
 /// The result of an operation that was executed tentatively.
@@ -149,8 +148,9 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
             if let Some(ops) = crate::chain::commands_of(op, store.level()) {
                 // A command that runs at its key in another group leaves the version of the copy as it is.
                 let sees_versions = !store.records_access();
+                let data_bytes_max = store.data_bytes_max();
                 return Reply::Each(crate::chain::apply(ops, sees_versions, |op| {
-                    apply_at_once(store, op)
+                    (store.data_bytes() <= data_bytes_max).then(|| apply_at_once(store, op))
                 }));
             }
             match conditions.iter().all(|watched| store.is_unchanged(watched)) {
@@ -158,37 +158,10 @@ fn apply(store: &mut Redis, op: &Op) -> Reply {
                     let ops = &ops[..ops.len().saturating_sub(1)];
                     Reply::Each(ops.iter().map(|op| apply(store, op)).collect())
                 }
-                true if store.is_on_disk() => {
-                    apply_bounded(store, ops).map_or_else(|| too_long(op), Reply::Each)
-                }
-                true => Reply::Each(ops.iter().map(|op| apply_at_once(store, op)).collect()),
+                true => transaction::run(store, (op, ops), apply_at_once),
                 false => Reply::NotStored { old: None },
             }
         }
-    }
-}
-
-/// Applies a transaction, unless its replies are too long. They could exhaust the memory of every replica, and again at
-/// each restart.
-fn apply_bounded(store: &mut Redis, ops: &[Op]) -> Option<Vec<Reply>> {
-    let (mut bytes, mut elements) = (0, 0);
-    let mut fits = |reply: &Reply| {
-        (bytes, elements) = (bytes + reply.weight(), elements + reply.elements());
-        bytes <= REPLY_BYTES_MAX && elements <= REPLY_ELEMENTS_MAX
-    };
-    store.all_or_nothing(|store| {
-        ops.iter().map(|op| Some(apply_at_once(store, op)).filter(&mut fits)).collect()
-    })
-}
-
-fn too_long(transaction: &Op) -> Reply {
-    match transaction.bundled() {
-        // The clerk then sends the commands one by one.
-        Some(_) => Reply::Error(KvError::TooMuchToBorrow),
-        None => Reply::Redis(Value::error(format!(
-            "ERR not executed, because the replies exceed {REPLY_BYTES_MAX} bytes or {REPLY_ELEMENTS_MAX} elements \
-             together: read less in one transaction or pipeline"
-        ))),
     }
 }
 

@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! WAITERS-1. After each command, no waiter is ready whose keys are free, unless a client has rewound its consumer
-//!     group. Held by `waiters::watch` and `waiters_are_served_in_order_before_the_next_command`.
+//!     group or the parcels fill their memory. Held by `waiters::watch` and `waiters_are_served_in_order_before_the_next_command`.
 //! WAITERS-2. A parcel is either taken or put back, once. No client gets it before it is taken. Held by
 //!     `waiters::on_request` and `each_job_is_done_once_although_nodes_with_waiters_die`.
 //! WAITERS-3. The group serves all keys of its waiters and parcels. A shard leaves only when it has no parcels, and
@@ -34,7 +34,11 @@ use quorate_protocol::{
 use quorate_redis::internal::{Owner, RosterId, Ticket, Waiting, hash, waiters};
 use serde::{Deserialize, Serialize};
 
-use crate::{Database, Key, Op, RedisCall, Reply, Store, Value, commands, limits::MOVED_BYTES_MAX};
+use crate::{
+    Database, Key, Op, RedisCall, Reply, Store, Value, commands,
+    limits::{MOVED_BYTES_MAX, REPLY_ELEMENT_BYTES},
+    transaction,
+};
 
 /// A roster ends this long after its gateway's last request, or after a parcel was made that is still there.
 const LEASE_MS: u64 = 7000;
@@ -127,10 +131,17 @@ pub(crate) struct Waiters {
     /// It numbers rosters and parcels.
     last_number: u64,
     last_rank: u64,
+    /// At least the bytes of the parcels, if that is known. Replicas differ in it, so it only says when to count.
+    #[serde(skip)]
+    parcel_bytes: Option<usize>,
 }
 
 fn call_of(op: &Op) -> &RedisCall {
     op.call().expect("a waiter is one command")
+}
+
+fn parcel_bytes(reply: &Value) -> usize {
+    reply.weight() + reply.elements() * REPLY_ELEMENT_BYTES
 }
 
 fn first_key(op: &Op) -> Key {
@@ -371,13 +382,14 @@ impl Waiters {
             }
             let Some(hash) = open.pop_front() else { break };
             while let Some((ticket, op)) = self.next_ready(hash, store) {
-                if !op.keys().all(&is_free) {
+                if !op.keys().all(&is_free) || !self.has_room_for_parcel(store) {
                     self.unserved.push(hash);
                     break;
                 }
                 self.unqueue(&ticket);
                 let reply = waiters::refusal(store, call_of(&op))
                     .unwrap_or_else(|| commands::apply_at_once(store, call_of(&op)));
+                self.parcel_bytes = self.parcel_bytes.map(|bytes| bytes + parcel_bytes(&reply));
                 let (number, made_ms) = (self.next_number(), store.time_ms());
                 let roster = self.rosters.get_mut(&ticket.owner).expect("a waiter has a roster");
                 roster.parcel_of.insert(ticket, number);
@@ -386,6 +398,16 @@ impl Waiters {
         }
         self.unserved.sort_unstable();
         self.unserved.dedup();
+    }
+
+    /// One entry of a stream may go to thousands of consumer groups. Further waiters then wait until some parcels are taken.
+    fn has_room_for_parcel(&mut self, store: &Store) -> bool {
+        let bytes_max = transaction::reply_bytes_max(store);
+        if store.capacity().is_none() || self.parcel_bytes.is_some_and(|it| it <= bytes_max) {
+            return true;
+        }
+        let parcels = self.rosters.values().flat_map(|roster| roster.parcels.values());
+        *self.parcel_bytes.insert(parcels.map(|it| parcel_bytes(&it.reply)).sum()) <= bytes_max
     }
 
     /// The first waiter for which a key with this hash has something.

@@ -61,7 +61,7 @@ use crate::{
     core::{Inbound, RsmCore, Timer},
     credit::LOW,
     machine::ReplicatedMachine,
-    machine::{Effects, Input},
+    machine::{Effects, Input, NodeCapacity},
     messages::Status,
 };
 
@@ -87,6 +87,8 @@ pub struct RsmActor<M: ReplicatedMachine, Q = Message<M>> {
     peers: Option<catch_up::Peers>,
     spool: Spool,
     replaying: Replaying,
+    /// The account of the machine's state, if the machine tells its size.
+    data: Option<Charge>,
     messages: PhantomData<fn(Q)>,
 }
 
@@ -134,6 +136,7 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
             peers: None,
             spool: Spool::default(),
             replaying: Replaying::default(),
+            data: None,
             messages: PhantomData,
             shell: Shell {
                 node: ctx.node().clone(),
@@ -274,7 +277,13 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
             }
             Message::Checksum(sum) => self.shell.checksums.on_computed(sum, ctx.uptime(), me),
             Message::Stop => self.deliver(Inbound::Stop, ctx),
-            Message::AskStatus(reply) => reply.send(me, self.status()),
+            Message::AskStatus(reply) => {
+                reply.send(me, self.status());
+                // The node asks each second, so an idle replica learns that the others have grown.
+                if self.backlog.is_none() && self.charge_data() {
+                    self.deliver(Inbound::CapacityChanged, ctx);
+                }
+            }
         }
         self.watch_files(ctx);
     }
@@ -307,7 +316,10 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
             _ => vec![],
         };
         let commands = self.driver.core().commands();
+        self.charge_data();
         self.deliver(Inbound::Engine(event), ctx);
+        // The node's other replicas must see what these entries have added.
+        self.charge_data();
         note_commands(ctx, self.driver.core().commands() - commands);
         applied.retain(|entry| (next..self.driver.core().next()).contains(&entry.index));
         self.add_to_spool(&applied);
@@ -325,6 +337,15 @@ impl<M: ReplicatedMachine, Q: RsmMessage<M>> RsmActor<M, Q> {
         self.shell.checkpoints.observe(self.driver.core_mut().state_mut().0, &self.shell.ports);
         self.save_if_needed(ctx);
         self.watch_idleness(ctx);
+    }
+
+    /// Returns whether the machine's capacity has changed.
+    fn charge_data(&mut self) -> bool {
+        self.driver.core_mut().update_capacity(|resident| {
+            let account =
+                self.data.get_or_insert_with(|| Charge::new(&self.shell.node, Kind::Data));
+            account.capacity(resident).map(|(bytes, groups)| NodeCapacity { bytes, groups })
+        })
     }
 
     fn log_leader(&self, leader: Option<NodeId>) {

@@ -24,7 +24,8 @@ use crate::{
     deferred::Deferred,
     log_time::LogTime,
     machine::{
-        Admission, ColdValues, Effects, Input, Policy, ReplicatedMachine, Section, Statistics,
+        Admission, ColdValues, Effects, Input, NodeCapacity, NodeMemory, Policy, ReplicatedMachine,
+        Section, Statistics,
     },
     messages::{Changed, Outbox, Outcome, Placing, Request, StateChanged, Status},
     offers::Offers,
@@ -116,8 +117,7 @@ pub struct RsmCore<M: ReplicatedMachine, A> {
     is_replaying: bool,
     /// Whether this node's journal is short of disk space.
     is_full: bool,
-    /// Whether the node keeps values on disk.
-    has_cold_tier: bool,
+    memory: NodeMemory,
 }
 
 impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
@@ -149,7 +149,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
             is_stopped: false,
             is_replaying: false,
             is_full: false,
-            has_cold_tier: false,
+            memory: NodeMemory::default(),
         }
     }
 
@@ -165,12 +165,21 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
 
     /// Makes reads of cold values wait for [`RsmCore::on_fetched`].
     pub(crate) fn use_cold_tier(&mut self) {
-        self.has_cold_tier = true;
+        self.memory.is_on_disk = true;
     }
 
     /// The machine, if it may have cold values.
     pub(crate) fn cold_values(&mut self) -> Option<&mut dyn ColdValues<M::Command, M::Reply>> {
-        self.replica.cold_values().filter(|_| self.has_cold_tier)
+        self.replica.cold_values().filter(|_| self.memory.is_on_disk)
+    }
+
+    /// Charges the machine's memory through `charge`, which returns its capacity. Returns whether that has changed.
+    pub(crate) fn update_capacity(
+        &mut self,
+        charge: impl FnOnce(u64) -> Option<NodeCapacity>,
+    ) -> bool {
+        let capacity = self.replica.cold_values().and_then(|it| charge(it.resident_bytes()));
+        std::mem::replace(&mut self.memory.capacity, capacity) != capacity
     }
 
     /// The number of writes that were applied.
@@ -507,7 +516,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
     }
 
     fn on_chosen(&mut self, entries: Vec<Chosen>, position: Position, out: &mut Out<Self>) {
-        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
+        if let Some(values) = self.replica.cold_values().filter(|_| self.memory.is_on_disk) {
             values.set_leading(self.leader == Some(self.node));
         }
         let (mut bytes, mut has_missed) = (0, false);
@@ -636,8 +645,8 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         let members =
             || self.position.configuration.members().into_iter().map(NodeId::machine).collect();
         let values = self.replica.cold_values();
-        effects.proposal = values
-            .and_then(|it| it.announcement(self.node.machine(), self.has_cold_tier, &members));
+        effects.proposal =
+            values.and_then(|it| it.announcement(self.node.machine(), self.memory, &members));
         if effects.proposal.is_none() && self.leader == Some(self.node) {
             // The epoch is random.
             let chance = self.own.in_flight().epoch() ^ self.next().0;
@@ -757,6 +766,10 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> Core for RsmCore<M, A> {
                 if self.is_full {
                     Self::answer_all(self.own.withdraw(M::Policy::frees_room), &Outcome::Full, out);
                 }
+            }
+            Inbound::CapacityChanged => {
+                self.take_initiative(&mut Effects::default(), out);
+                out.want_drained();
             }
             Inbound::Raise(level) if level <= self.level() => {}
             Inbound::Raise(level) => {

@@ -32,6 +32,8 @@ pub enum Inbound<M: ReplicatedMachine, A> {
     Install(Box<Restored<M>>),
     /// The journal has free space, or lacks it.
     Room(Room),
+    /// The node has more or less memory for the machine than before.
+    CapacityChanged,
     /// Propose this feature level, if it is higher than the group's.
     Raise(FeatureLevel),
     /// Propose that all replicas compute a checksum.

@@ -16,7 +16,7 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager},
     log::Index,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub(crate) use self::snapshot::NoParts;
 pub use self::{
@@ -146,14 +146,31 @@ pub trait ColdValues<C, R> {
     /// Gives the pager of its node.
     fn use_pager(&mut self, pager: std::sync::Arc<dyn Pager>);
 
-    /// Returns the command by which a node tells its group whether it keeps values on disk, if one is due. `members` lists the
-    /// group's nodes.
+    /// Returns the command by which a node tells its group about its memory, if one is due. `members` lists the group's nodes.
     fn announcement(
         &self,
         node: NodeId,
-        is_on_disk: bool,
+        memory: NodeMemory,
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<C>;
+}
+
+/// How a node holds the state of its replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeMemory {
+    /// Whether it keeps values on disk.
+    pub is_on_disk: bool,
+    /// What fits on it, if its memory sets a bound.
+    pub capacity: Option<NodeCapacity>,
+}
+
+/// The memory that a node has for a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCapacity {
+    /// The [resident bytes](ColdValues::resident_bytes) that fit beside its other replicas.
+    pub bytes: u64,
+    /// The replicas that share the memory, with this one.
+    pub groups: u64,
 }
 
 /// Where and when a command is applied: the same on every replica.

@@ -94,6 +94,7 @@ fn held(figures: &BTreeMap<String, u64>) -> Held {
     Held {
         databases: std::array::from_fn(|database| keys_of(figures, database as u64)),
         limited_bytes: figure("maxmemory_used"),
+        is_beyond_capacity: figure("beyond_capacity") > 0,
         expired: figure("expired_keys"),
         evicted: figure("evicted_keys"),
         limit: MemoryLimit { bytes: figure("maxmemory"), policy },

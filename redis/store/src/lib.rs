@@ -37,6 +37,8 @@
 //!     `value_stays_in_memory_until_its_file_is_durable`.
 //! STORE-9. A search gives what a scan of the keys would, however far its replica had built the index. Held by
 //!     `random_queries_equal_a_plain_scan`.
+//! STORE-10. In a group with a capacity, a command that would take the data far beyond it has no effect, and gives up before it
+//!     has taken that memory. Held by `commands_that_multiply_their_input_stay_within_the_capacity`.
 
 mod attachment;
 mod call;
@@ -81,9 +83,9 @@ pub use snapshot::{CHUNK_BYTES_MAX, Chunks, Entries, FORMAT, Snapshot};
 pub use snapshot_layout::is_plain;
 pub use snapshot_restore::{DecodeError, Restore};
 pub use store::{
-    ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Changes, CollectionPart,
-    Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList, Entry,
-    EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
+    ANSWER_BYTES_MAX, Access, Address, Attempt, Borrowed, CORRECTIONS, Capacity, Changes,
+    CollectionPart, Copier, Copies, Deadline, Deletions, Dirty, DirtySlot, ENTRY_BYTES, EditList,
+    Entry, EvictionPolicy, Forecast, Frozen, Function, FunctionLibraries, KeyEvent, Kind,
     LIBRARIES_BYTES_MAX, Listed, MemoryLimit, Need, Neighbours, Placer, RemoteCalls, Share, Slot,
     Slots, Store, Stretches, Text, Totals, Unsaved, hash,
 };

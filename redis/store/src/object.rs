@@ -13,7 +13,7 @@ use crate::{
         packed::put_elements,
         packed_streams::depends_on_padding,
     },
-    store::{Collection, Hash, Id, Stream, Unix},
+    store::{Collection, Hash, Id, Room, Stream, Unix},
 };
 use crate::{STRING_BYTES_MAX, commands::rdb, store::Rope};
 
@@ -32,8 +32,14 @@ impl Object {
                 rdb::take_text_up_to(rest, STRING_BYTES_MAX).ok().filter(|_| rest.is_empty())?;
             return Some(Object::of_string(text));
         }
-        let mut value =
-            DumpValue::take(bytes, rdb_version, Unix::default(), FeatureLevel::NEWEST).ok()?;
+        let mut value = DumpValue::take(
+            bytes,
+            rdb_version,
+            Unix::default(),
+            FeatureLevel::NEWEST,
+            Room::UNLIMITED,
+        )
+        .ok()?;
         if let DumpValue::Collection(collection) = &mut value
             && let Collection::Hash(hash) = Arc::make_mut(collection)
         {

@@ -64,6 +64,12 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// The value of `script-max-memory`.
+    pub(crate) fn script_bytes_max(&self) -> u64 {
+        let [_, _, bytes] = self.numbers;
+        bytes
+    }
+
     /// A line for each setting that has been changed.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
         let changed = NUMBERS.iter().zip(self.numbers).filter(|(it, value)| *value != it.default);

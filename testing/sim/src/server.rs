@@ -21,7 +21,10 @@ use quorate_protocol::{
     Configuration, FeatureLevel, GroupId, Incarnation, Member, Name, NodeId, Protocol, Role,
     log::Index,
 };
-use quorate_runtime::{Mailbox, Node, PendingActor, Sender, Transport, internal::command_time};
+use quorate_runtime::{
+    Mailbox, Node, PendingActor, Sender, Transport,
+    internal::{Kind, command_time, ledger},
+};
 use quorate_shardmaster::ShardMaster;
 use tokio::task::AbortHandle;
 
@@ -283,6 +286,8 @@ impl World {
                 // Simulated logs would never reach the bound of a real node.
                 tier.limit_intake(log_bytes.max(2048).saturating_mul(16));
                 cold = Some(tier);
+            } else if let Some(bytes) = self.capacity.get() {
+                ledger(&ctx).limit(Kind::Data, bytes);
             }
             let files = self.files(&ctx, cold.clone(), &mut aborts);
             let directories = Directories::new(node, &transport);

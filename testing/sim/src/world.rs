@@ -63,6 +63,8 @@ pub struct World {
     pub(crate) sites: Rc<RefCell<Vec<quorate_shardmaster::Site>>>,
     /// The memory for the keys and cached values of each server that keeps values on disk.
     pub(crate) budgets: Rc<RefCell<BTreeMap<NodeId, u64>>>,
+    /// The bytes of data that fit on each other server.
+    pub(crate) capacity: Rc<Cell<Option<u64>>>,
     /// Servers that may exit because a disk fault was injected.
     excused: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Servers that have exited or whose disk has stopped, and that must be killed.
@@ -190,6 +192,7 @@ impl World {
             left: Arc::default(),
             sites: Rc::default(),
             budgets: Rc::default(),
+            capacity: Rc::default(),
             archiving: Rc::default(),
             entrance: Rc::default(),
             command_time: Rc::default(),

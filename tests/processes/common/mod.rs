@@ -314,6 +314,13 @@ impl Cluster {
         self.running[i].as_ref().expect("the node runs").child.id()
     }
 
+    /// The most memory that a node's process has had.
+    pub fn peak_memory(&self, i: usize) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid(i))).unwrap();
+        let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+        words.nth(1).unwrap().parse::<u64>().unwrap() << 10
+    }
+
     /// Suspends or resumes a node's process.
     pub fn freeze(&self, i: usize, is_frozen: bool) {
         let signal = if is_frozen { "-STOP" } else { "-CONT" };

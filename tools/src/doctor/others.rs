@@ -44,6 +44,8 @@ pub(super) struct Answer {
     ahead_ms: i64,
     /// The node's `maxmemory`, if its data has reached the limit and it cannot evict.
     reached_limit: Option<u64>,
+    /// Whether its data fills the memory of a node that has it too.
+    is_memory_full: bool,
     replicas_hang: bool,
     cold: Option<ColdFacts>,
     load: Option<LoadFacts>,
@@ -174,6 +176,7 @@ pub(super) fn ask(client: &str) -> Result<Answer, RequestError> {
     Ok(Answer {
         reached_limit: Some(bytes("maxmemory:"))
             .filter(|limit| is_strict && (1..=counted).contains(limit)),
+        is_memory_full: field("quorate_memory_full:") == Some("1"),
         cold: ColdFacts::of(figure),
         load: LoadFacts::of(field),
         replicas_hang: field("quorate_replicas_hang:") == Some("1"),
@@ -361,6 +364,13 @@ fn judge_answers(machines: &[Machine]) -> Vec<Finding> {
             "delete keys, raise `maxmemory`, or set a `maxmemory-policy` that evicts",
         ))
     }));
+    findings.extend(answers().find(|(_, answer)| answer.is_memory_full).map(|_| {
+        Finding::wrong(
+            MAXMEMORY,
+            "the data fills the memory of the smallest node: writes that need memory are refused",
+            "delete keys, give the nodes more memory, or set a `maxmemory` that they can hold",
+        )
+    }));
     findings.extend(answers().filter_map(|(node, answer)| Some(answer.cold?.judge(node))));
     findings.extend(answers().filter_map(|(node, answer)| Some(answer.load.as_ref()?.judge(node))));
     let versions: BTreeSet<&str> = answers().map(|(_, answer)| answer.version.as_str()).collect();
@@ -402,6 +412,7 @@ mod tests {
             process: None,
             ahead_ms: 0,
             reached_limit: None,
+            is_memory_full: false,
             replicas_hang: false,
             cold: None,
             load: None,
@@ -470,6 +481,7 @@ mod tests {
             process: None,
             ahead_ms: -5000,
             reached_limit: None,
+            is_memory_full: false,
             replicas_hang: false,
             cold: None,
             load: None,

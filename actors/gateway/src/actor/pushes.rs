@@ -20,6 +20,8 @@ pub(super) struct Pushes {
     unwritten: Vec<ConnectionId>,
     /// Clients with so much output that it must be written before the turn ends.
     full: BTreeSet<ConnectionId>,
+    /// Clients for whose copy of a message there is no memory. They are disconnected, so that they know of the gap.
+    overflowed: BTreeSet<ConnectionId>,
     /// Messages that wait until the clients' rights are known. The flag marks keyspace events.
     held: Vec<(Publication, bool)>,
     held_bytes: usize,
@@ -48,12 +50,13 @@ impl Pushes {
         }
     }
 
-    /// Queues a publication for its listeners, which are grouped by their patterns.
+    /// Queues a publication for its listeners, which are grouped by their patterns. Its copies take at most `room` bytes.
     pub(super) fn publish(
         &mut self,
         publication: &Publication,
         listeners: &[(Option<&Bytes>, &BTreeSet<u64>)],
         clients: &mut Clients,
+        mut room: usize,
     ) {
         for (pattern, ids) in listeners {
             let message = push_message(publication, *pattern);
@@ -61,6 +64,13 @@ impl Pushes {
             let mut forms = [None, None];
             for id in ids.iter().copied().map(ConnectionId) {
                 let Some(protocol) = protocol_of(id, clients) else { continue };
+                let Some(rest) =
+                    room.checked_sub(publication.channel.len() + publication.message.len())
+                else {
+                    self.overflowed.insert(id);
+                    continue;
+                };
+                room = rest;
                 let form = &mut forms[usize::from(protocol == Protocol::Resp3)];
                 self.push(id, form.get_or_insert_with(|| encode(&message, protocol)), clients);
             }
@@ -77,6 +87,11 @@ impl Pushes {
             clients.entry(*id).and_modify(|client| client.has_pushed = false);
         }
         std::mem::take(&mut self.unwritten)
+    }
+
+    /// Takes the clients to disconnect.
+    pub(super) fn take_overflowed(&mut self) -> BTreeSet<ConnectionId> {
+        std::mem::take(&mut self.overflowed)
     }
 
     /// Takes the clients to write to now.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_kvserver::commands::Keys;
 use quorate_kvserver::commands::glob;
 
+use crate::limits::DESCRIBED_MAX;
 use crate::resp::Value;
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::new("command", -1, "server", every)
@@ -42,6 +43,16 @@ fn answer(items: impl IntoIterator<Item = Value>) -> ParseResult {
     Ok(Action::Answer(Value::Array(items.into_iter().collect())))
 }
 
+/// A description takes a thousand times the memory of its name, and names may repeat.
+fn check_names(call: &Call<'_>) -> Result<(), Value> {
+    match call.len() - 2 > DESCRIBED_MAX {
+        true => Err(Value::error(format!(
+            "ERR at most {DESCRIBED_MAX} commands can be described at once"
+        ))),
+        false => Ok(()),
+    }
+}
+
 fn every(call: &mut Call<'_>) -> ParseResult {
     answer(call.table.all().map(describe))
 }
@@ -54,6 +65,7 @@ fn info(call: &mut Call<'_>) -> ParseResult {
     if call.len() == 2 {
         return every(call);
     }
+    check_names(call)?;
     answer(
         (2..call.len())
             .map(|at| call.table.by_full_name(call.arg(at)).map_or(Value::Null, describe)),
@@ -234,6 +246,7 @@ fn key_specs(spec: &Spec, keys: Keys) -> Vec<Value> {
 }
 
 fn docs(call: &mut Call<'_>) -> ParseResult {
+    check_names(call)?;
     let named = (2..call.len()).filter_map(|at| call.table.by_full_name(call.arg(at)));
     let specs: Vec<&Spec> =
         if call.len() == 2 { call.table.all().collect() } else { named.collect() };

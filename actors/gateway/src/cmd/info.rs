@@ -149,6 +149,7 @@ fn memory(Call { node, .. }: &Call<'_>) -> Vec<(&'static str, String)> {
             "mem_not_counted_for_evict",
             resident.saturating_sub(node.replicas.keyspace().limited_bytes).to_string(),
         ),
+        ("quorate_memory_full", u8::from(node.replicas.keyspace().is_beyond_capacity).to_string()),
         ("mem_clients_normal", node.gauges.client_bytes.to_string()),
     ];
     if let Some(cold) = node.replicas.cold {

@@ -116,7 +116,7 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
     }
     let (mut parts, mut ops, mut node) = (vec![], vec![], Cow::Borrowed(call.node));
     let before = std::mem::take(&mut call.session.outbox.published);
-    let mut counted = 0;
+    let (mut counted, mut own_bytes) = (0, 0);
     for args in commands {
         // The node learns of subscriptions after the transaction, but its commands count them at once.
         if ["PUBLISH", "SPUBLISH", "PUBSUB"]
@@ -149,7 +149,13 @@ fn exec(call: &mut Call<'_>) -> ParseResult {
             Err(error) => Action::Answer(error),
         };
         parts.push(match action {
-            Action::Answer(value) => {
+            Action::Answer(mut value) => {
+                let bytes = value.weight() + 64 * value.elements();
+                // Short replies stay, so only descriptions such as those of `COMMAND` are left out.
+                match own_bytes + bytes > crate::limits::OWN_REPLIES_BYTES_MAX && bytes > 1024 {
+                    true => value = error::fixed("ERR the replies of the transaction are too long together: ask for less"),
+                    false => own_bytes += bytes,
+                }
                 // The messages are published only if EXEC takes effect.
                 let published = std::mem::take(&mut call.session.outbox.published);
                 Part::Known(match published.is_empty() {

@@ -78,6 +78,7 @@ impl ReplicaSummary {
                 keys.expires += more.expires;
             }
             self.keyspace.limited_bytes += keyspace.limited_bytes;
+            self.keyspace.is_beyond_capacity |= keyspace.is_beyond_capacity;
             if *ready {
                 let now = (keyspace.expired, keyspace.evicted);
                 let before = self.removed_keys.insert(*id, now).unwrap_or_default();

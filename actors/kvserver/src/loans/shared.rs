@@ -17,8 +17,8 @@ use sha2::{Digest, Sha256};
 
 use crate::scripts::LoggedScripts;
 use crate::{
-    FunctionLibraries, MemoryLimit, Op, Reply, encoding::serialize_used, storage::Storage,
-    users::Users,
+    FunctionLibraries, MemoryLimit, Op, Reply, capacity::Capacities, encoding::serialize_used,
+    storage::Storage, users::Users,
 };
 
 /// The shared state at one version.
@@ -77,6 +77,8 @@ pub(crate) struct Sharing {
     pub(crate) scripts: LoggedScripts,
     #[serde(default)]
     pub(super) low_costs: Support,
+    #[serde(default)]
+    pub(crate) capacities: Capacities,
 }
 
 /// Whether all groups have a feature level, and until then those that are known to have it.
@@ -93,6 +95,7 @@ serialize_used!(Sharing {
     highest if highest.is_some(),
     scripts if highest.is_some(),
     low_costs if highest.is_some(),
+    capacities if *capacities != Capacities::default(),
 });
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,9 @@ use quorate_protocol::{
     cold::{MissingBlock, Pager},
 };
 use quorate_redis::{Address, snapshot_parts::units_of};
-use quorate_rsm::machine::{At, Caller, ColdValues, DetachedRead, Plan, Writer};
+use quorate_rsm::machine::{
+    At, Caller, ColdValues, DetachedRead, NodeCapacity, NodeMemory, Plan, Writer,
+};
 
 use super::{Chunk, Command, Cursor, Machine, arrivals::has_edits, fragments::Offset};
 use crate::{
@@ -158,12 +160,23 @@ impl ColdValues<Command, Reply> for Machine {
     fn announcement(
         &self,
         node: NodeId,
-        is_on_disk: bool,
+        NodeMemory { is_on_disk, capacity }: NodeMemory,
         members: &dyn Fn() -> Vec<NodeId>,
     ) -> Option<Command> {
-        let may_enter = self.store.level() >= FeatureLevel::ONE_STORE;
+        let (level, sharing) = (self.store.level(), &self.loans.sharing);
         let limit = Some(self.store.transit().logged_bytes_max)
             .filter(|it| *it < OPERATION_BYTES_MAX as u64);
-        may_enter.then(|| self.loans.sharing.storage.news((node, is_on_disk, limit), members))?
+        let storage = || sharing.storage.news((node, is_on_disk, limit), members);
+        let capacity = || {
+            // Replicas differ in the size of their indexes, so only the announcement can count those.
+            let beside_indexes = |whole: NodeCapacity| NodeCapacity {
+                bytes: whole.bytes.saturating_sub(self.store.index_bytes()),
+                ..whole
+            };
+            let own = (node, capacity.map(beside_indexes));
+            sharing.capacities.announcement(own, self.store.needs_new_capacity(), members)
+        };
+        let storage = (level >= FeatureLevel::ONE_STORE).then(storage)?;
+        storage.or_else(|| (level >= FeatureLevel::CAPACITY).then(capacity)?)
     }
 }

@@ -118,6 +118,12 @@ impl Machine {
                 self.store.set_on_disk(self.loans.sharing.storage.is_on_disk());
                 Reply::Count(1)
             }
+            Command::Capacity { node, capacity, gone } => {
+                let capacities = &mut self.loans.sharing.capacities;
+                capacities.record((node, capacity), &gone, self.store.data_bytes());
+                self.store.set_capacity(capacities.of_group());
+                Reply::Count(1)
+            }
             Command::Wish(wishes) => {
                 self.loans.sharing.merge_wishes(&wishes);
                 Reply::Count(1)

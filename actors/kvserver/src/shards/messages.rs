@@ -155,6 +155,16 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         loan_bytes_max: Option<u64>,
     },
+    /// From any replica's rsm: how much of the group's data fits on its node. Requires feature level 14.
+    #[display("capacity of {node}")]
+    Capacity {
+        /// The node.
+        node: quorate_protocol::NodeId,
+        /// `None` if the node's memory sets no bound.
+        capacity: Option<quorate_rsm::machine::NodeCapacity>,
+        /// Nodes that have left the group.
+        gone: Vec<quorate_protocol::NodeId>,
+    },
     /// Asks the local replica for the sizes of its shards. Returns [`Reply::Holdings`].
     #[serde(skip)]
     #[display("holdings")]

@@ -157,6 +157,7 @@ impl Policy<Self> for KvMachine {
             | Command::Regroup { .. }
             | Command::Wish(_)
             | Command::Storage { .. } => FeatureLevel::ONE_STORE,
+            Command::Capacity { .. } => FeatureLevel::CAPACITY,
             _ => return None,
         };
         (!needed.is_first()).then_some((needed, Reply::Error(KvError::FeatureLevel { needed })))

@@ -6,7 +6,7 @@ use quorate_rsm::{Caller, Scopes, Sessions, Verdict};
 use quorate_shardmaster::ShardId;
 
 use super::Machine;
-use crate::{Op, Reply, Value, chain};
+use crate::{Op, Reply, Value, chain, transaction};
 
 /// The client under whose session waiters move. The ids of real clients are random.
 const PACKED: u64 = u64::from_be_bytes(*b"waiters!");
@@ -91,13 +91,17 @@ impl Machine {
         if self.loans.waiters().is_unused() || chained.is_none() && !is_bundle {
             return self.store.apply(op);
         }
-        let apply = |op: &Op| {
-            self.serve_waiters();
-            self.store.apply_part(op)
+        let data_bytes_max = self.store.data_bytes_max();
+        let reply_bytes_max = transaction::reply_bytes_max(&self.store);
+        let apply = |machine: &mut Machine, op: &Op| {
+            machine.serve_waiters();
+            machine.store.apply_part(op)
         };
-        Reply::Each(match chained {
-            Some(commands) => chain::apply(commands, true, apply),
-            None => ops.iter().map(apply).collect(),
-        })
+        match chained {
+            Some(commands) => Reply::Each(chain::apply(commands, true, |op| {
+                (self.store.data_bytes() <= data_bytes_max).then(|| apply(self, op))
+            })),
+            None => transaction::keep_first(ops.iter().map(|op| apply(self, op)), reply_bytes_max),
+        }
     }
 }

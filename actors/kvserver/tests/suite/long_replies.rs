@@ -128,7 +128,7 @@ fn transaction_with_too_many_elements_is_refused() {
 }
 
 #[test]
-fn transaction_on_values_in_memory_has_no_such_limit() {
+fn transaction_of_a_group_without_a_capacity_has_no_such_limit() {
     let mut store = Store::new();
     store.ask(FILL);
     assert!(store.run(atomic(&READS)).weight() > 70_000_000);

@@ -4,6 +4,7 @@ mod all_keys;
 mod backup;
 mod batches;
 mod calendar;
+mod capacity;
 mod cold;
 mod collections;
 mod corrected;

@@ -40,7 +40,7 @@ impl<M: ReplicatedMachine, A: Clone + PartialEq> RsmCore<M, A> {
         });
         reads.extend(awaiting);
         let at = self.at(out.now);
-        if let Some(values) = self.replica.cold_values().filter(|_| self.has_cold_tier) {
+        if let Some(values) = self.replica.cold_values().filter(|_| self.memory.is_on_disk) {
             let scans = self.reads.cold.scanning(out.now).count();
             Self::answer_all(
                 self.reads.cold.put_aside(&mut reads, values, at),

@@ -12,6 +12,13 @@ use crate::{json_settings::Settings, table::Table, value::Value};
 /// The tables and functions of a machine that is not running.
 pub struct Image(Heap);
 
+impl Image {
+    /// The memory that its values hold.
+    pub fn bytes(&self) -> usize {
+        self.0.memory.held()
+    }
+}
+
 /// What an image had, and the originals of what a call has changed.
 pub(super) struct Base {
     tables: usize,

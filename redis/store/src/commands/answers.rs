@@ -7,10 +7,10 @@ use super::{
     context::Answer,
     errors, glob,
 };
-use crate::{ANSWER_BYTES_MAX, Store, Value, number::mix};
+use crate::{ANSWER_BYTES_MAX, Store, Value, number::mix, store::ELEMENTS_MIN};
 
-/// With values on disk, one reply may have this many elements. A short one takes many times its size in memory.
-const ELEMENTS_MAX: usize = 1 << 21;
+/// How the error begins for a reply with too many elements. A short one takes many times its size in memory.
+const TOO_MANY_ELEMENTS: &str = "ERR the reply exceeds ";
 /// An element takes about this much memory, however short it is.
 pub(crate) const ELEMENT_BYTES: usize = 64;
 /// The reply that exceeds `Store::reply_room`. It reaches no client.
@@ -23,15 +23,17 @@ pub(super) fn bulk(bytes: &[u8]) -> Value {
 /// The size of a reply that is being built.
 pub(super) struct ReplySize {
     bytes: usize,
-    /// They are counted only if they have a limit.
-    elements: Option<usize>,
+    elements: usize,
+    /// Without a limit, the elements are not counted.
+    elements_max: Option<usize>,
     room: usize,
 }
 
 impl ReplySize {
     pub(super) fn new(store: &Store) -> ReplySize {
-        let elements = (store.is_on_disk() || store.reply_room.is_some()).then_some(0);
-        ReplySize { bytes: 0, elements, room: store.reply_room.unwrap_or(usize::MAX) }
+        let elements_max = store.reply_elements_max().or(store.reply_room.map(|_| ELEMENTS_MIN));
+        let room = store.reply_room.unwrap_or(usize::MAX);
+        ReplySize { bytes: 0, elements: 0, elements_max, room }
     }
 
     /// Counts a value. Fails if the reply no longer fits one message, or has too many elements.
@@ -39,21 +41,29 @@ impl ReplySize {
     pub(super) fn add(&mut self, value: &Value) -> Result<(), Value> {
         self.bytes += value.weight();
         if self.bytes > ANSWER_BYTES_MAX {
-            return Err(Value::error(format!(
-                "ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"
-            )));
+            return Err(too_many_bytes());
         }
-        let Some(elements) = &mut self.elements else { return Ok(()) };
-        *elements += value.elements();
-        if self.bytes.max(*elements * ELEMENT_BYTES) > self.room {
+        let Some(most) = self.elements_max else { return Ok(()) };
+        self.elements += value.elements();
+        if self.bytes.max(self.elements * ELEMENT_BYTES) > self.room {
             return Err(NO_ROOM);
         }
-        if *elements > ELEMENTS_MAX { Err(too_many_elements()) } else { Ok(()) }
+        if self.elements > most { Err(too_many_elements(most)) } else { Ok(()) }
     }
 }
 
-pub(crate) fn too_many_elements() -> Value {
-    Value::error(format!("ERR the reply exceeds {ELEMENTS_MAX} elements: ask for fewer"))
+pub(super) fn too_many_bytes() -> Value {
+    Value::error(format!("ERR the values exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"))
+}
+
+fn too_many_elements(most: usize) -> Value {
+    Value::error(format!("{TOO_MANY_ELEMENTS}{most} elements: ask for fewer"))
+}
+
+/// Whether a reply is a refusal by a limit that other groups need not share.
+pub(crate) fn is_refusal_for_memory(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with(TOO_MANY_ELEMENTS.as_bytes()))
+        || *reply == Value::BEYOND_CAPACITY
 }
 
 /// Collects values with a constructor such as [`Value::Array`], within the limits of [`ReplySize`].

@@ -285,6 +285,7 @@ fn bitop(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
         writer.remove(&args[2]);
         return Ok(Value::Integer(0));
     }
+    writer.room_at(&args[2]).check(len as u64).map_err(Value::error)?;
     let window = |start: usize| {
         let range = start..len.min(start + WINDOW_BYTES);
         let mut sources = args[3..].iter().map(|key| source(key).ok().flatten());

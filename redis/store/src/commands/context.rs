@@ -13,7 +13,7 @@ use crate::{
     number::mix,
     store::{
         Address, CORRECTIONS, Collection, Content, Deadline, Entry, FunctionLibraries, Loads, Now,
-        PutBackError, SortedSet, Stream, Text, Typed, Unix, View,
+        PutBackError, Room, SortedSet, Stream, Text, Typed, Unix, View,
     },
 };
 
@@ -245,7 +245,16 @@ impl Writer<'_> {
             self.remove(key);
             return Ok(Value::OK);
         }
+        self.room_at(key).check(collection.bytes()).map_err(Value::error)?;
         self.keep(key, Content::Collection(&triomphe::Arc::new(collection)), None)
+    }
+
+    /// The room for a value that overwrites this key.
+    pub(super) fn room_at(&self, key: &[u8]) -> Room {
+        match self.store.capacity() {
+            Some(_) => self.store.room(self.entry(key).map_or(0, Entry::weight)),
+            None => Room::UNLIMITED,
+        }
     }
 
     /// Fails if the key is too long.

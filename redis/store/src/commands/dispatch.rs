@@ -18,6 +18,13 @@ use crate::{
 
 /// Executes a command.
 pub fn apply(store: &mut Store, call: &RedisCall) -> Value {
+    let was_applying = std::mem::replace(&mut store.is_applying, true);
+    let reply = apply_attached(store, call);
+    store.is_applying = was_applying;
+    reply
+}
+
+fn apply_attached(store: &mut Store, call: &RedisCall) -> Value {
     if call.user.is_empty() || store.level() < FeatureLevel::CONNECTIONS {
         return apply_as(store, call, (&call.user, None));
     }

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     CORRECTIONS, Server, Value,
-    store::{Collection, Content, Entry, Typed, Unix},
+    store::{Collection, Content, Entry, Room, Typed, Unix},
 };
 
 static CHECKSUM: Crc<u64, crc::Table<16>> = Crc::<u64, crc::Table<16>>::new(&CRC_64_REDIS);
@@ -122,27 +122,34 @@ pub(crate) enum DumpValue {
 }
 
 impl DumpValue {
-    fn decode(bytes: &[u8], unix: Unix, level: FeatureLevel) -> Result<DumpValue, &'static str> {
+    fn decode(
+        bytes: &[u8],
+        unix: Unix,
+        level: FeatureLevel,
+        room: Room,
+    ) -> Result<DumpValue, &'static str> {
         let (value, version) = unsealed(bytes, level)?;
-        DumpValue::take(value, version, unix, level)
+        DumpValue::take(value, version, unix, level, room)
     }
 
-    /// Decodes a payload without its version and checksum.
+    /// Decodes a payload without its version and checksum. Compression can make it far larger than its bytes, so it gives up
+    /// beyond `room`.
     pub(crate) fn take(
         mut value: &[u8],
         version: u16,
         unix: Unix,
         level: FeatureLevel,
+        room: Room,
     ) -> Result<DumpValue, &'static str> {
         let restored = match value.try_get_u8().map_err(|_| BAD)? {
             0 => DumpValue::String(take_text(&mut value)?),
             // Valkey's type numbers differ from Redis' starting with this one.
             kind @ packed_hashes::OF_VALKEY.. if VALKEY_VERSIONS.contains(&version) => {
-                let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix, level)?;
+                let hash = packed_hashes::take_hash_of_valkey(kind, &mut value, unix, level, room)?;
                 DumpValue::Collection(triomphe::Arc::new(hash.into_collection()))
             }
             kind => {
-                let collection = take_collection(kind, &mut value, unix, level)?;
+                let collection = take_collection(kind, &mut value, unix, level, room)?;
                 DumpValue::Collection(triomphe::Arc::new(collection))
             }
         };
@@ -186,7 +193,8 @@ fn restore(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if ttl < 0 {
         return Err(Value::error("ERR Invalid TTL value, must be >= 0"));
     }
-    let restored = DumpValue::decode(&args[3], writer.unix(), writer.store.level());
+    let room = writer.room_at(&args[1]);
+    let restored = DumpValue::decode(&args[3], writer.unix(), writer.store.level(), room);
     let restored = restored.map_err(Value::error)?;
     if ttl == 0 {
         return writer.keep(&args[1], restored.content(), None);
@@ -218,7 +226,7 @@ const DAMAGED: &str = "ERR DUMP payload version or checksum are wrong";
 /// # Errors
 /// Returns Redis' error text if the payload is invalid.
 pub fn decode(bytes: &[u8]) -> Result<Vec<u8>, &'static str> {
-    match DumpValue::decode(bytes, Unix::default(), FeatureLevel::NEWEST)? {
+    match DumpValue::decode(bytes, Unix::default(), FeatureLevel::NEWEST, Room::UNLIMITED)? {
         DumpValue::String(value) => Ok(value),
         DumpValue::Collection(_) => Err("ERR Bad data format: it is no string"),
     }

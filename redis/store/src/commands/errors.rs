@@ -16,6 +16,8 @@ pub const SYNTAX: &str = "ERR syntax error";
 pub const STRING_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 /// The store exceeds its memory limit and cannot evict any key.
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+/// The result of a command, transaction or script would not fit into the nodes' memory.
+pub const BEYOND_CAPACITY: &str = "OOM not executed, because the result would not fit into the memory of the nodes: store less, or add memory";
 
 /// The key holds something of another type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";

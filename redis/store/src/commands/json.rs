@@ -223,11 +223,15 @@ fn set_many(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let (triples, []) = args[1..].as_chunks() else { return Err(errors::wrong_arity("json.mset")) };
     // Nothing is stored before all has succeeded.
     let (mut changed, work) = (BTreeMap::<&Bytes, Json>::new(), Work::default());
+    let (room, mut added) = (writer.store.room(0), 0);
     for triple @ [key, _, value] in triples {
         writer.check_key(key)?;
         let old = changed.get(key).map_or_else(|| stored(writer.view(key)), |it| Ok(Some(it)))?;
         let (path, value) = (path(triple, 1)?, compact(value).map_err(refusal)?);
         let new = with_value(old, (&path, &value), Mode::Set, writer.store.level(), &work)?;
+        let bytes = |json: Option<&Json>| json.map_or(0, |it| it.0.bytes());
+        added += bytes(new.as_ref()).saturating_sub(bytes(old));
+        room.check(added).map_err(Value::error)?;
         changed.extend(new.map(|json| (key, json)));
     }
     changed.into_iter().try_fold(Value::OK, |_, (key, json)| writer.put_json(key, json))

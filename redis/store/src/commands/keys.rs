@@ -203,6 +203,7 @@ fn copy(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     if there.entry(&args[2]).is_some() && !replaces {
         return Ok(Value::Integer(0));
     }
+    there.room_at(&args[2]).check(entry.weight()).map_err(Value::error)?;
     there.keep(&args[2], entry.content(), entry.deadline())?;
     Ok(Value::Integer(1))
 }

@@ -21,7 +21,9 @@ use super::{
     packed_streams::{self, StreamLayout},
     rdb::{BAD, UNKNOWN_TYPE, elements, length, put_length, put_text, signed, take_text},
 };
-use crate::store::{CORRECTIONS, Collection, Hash, List, Set, SortedSet, Stream, Typed, Unix};
+use crate::store::{
+    CORRECTIONS, Collection, Hash, List, Room, Set, SortedSet, Stream, Typed, Unix,
+};
 
 /// A JSON document is the value of a module: its type, the module's name and version as a number, and the mark of one string.
 /// A zero follows that string.
@@ -116,6 +118,15 @@ impl CollectionBuilder {
         is_new.then_some(())
     }
 
+    fn bytes(&self) -> u64 {
+        match self {
+            CollectionBuilder::List(List(items)) => items.bytes(),
+            CollectionBuilder::Set(Set(members)) => members.items().bytes(),
+            CollectionBuilder::Hash(hash) => hash.bytes(),
+            CollectionBuilder::SortedSet(set) => set.bytes(),
+        }
+    }
+
     fn finish(self) -> Collection {
         match self {
             CollectionBuilder::List(list) => list.into_collection(),
@@ -132,6 +143,7 @@ pub(super) fn take_collection(
     value: &mut &[u8],
     unix: Unix,
     level: FeatureLevel,
+    room: Room,
 ) -> Result<Collection, &'static str> {
     let may_pad = level >= CORRECTIONS;
     if let Some(rest) = value
@@ -144,10 +156,11 @@ pub(super) fn take_collection(
         return Ok(Collection::Json(crate::store::Json::of_text(&text.ok_or(BAD)?, level)));
     }
     if packed_hashes::READ.contains(&kind) {
-        return packed_hashes::take_hash(kind, value, unix, may_pad).map(Hash::into_collection);
+        return packed_hashes::take_hash(kind, value, unix, may_pad, room)
+            .map(Hash::into_collection);
     }
     if packed_streams::reads(kind, level) {
-        return packed_streams::take_stream(kind, value, level).map(Stream::into_collection);
+        return packed_streams::take_stream(kind, value, level, room).map(Stream::into_collection);
     }
     let mut maker = match kind {
         1 | 18 => CollectionBuilder::List(List::default()),
@@ -166,6 +179,7 @@ pub(super) fn take_collection(
                     _ => vec![],
                 };
                 maker.take(&element, &other).ok_or(BAD)?;
+                room.check(maker.bytes())?;
             }
         }
         11 => {
@@ -188,6 +202,7 @@ pub(super) fn take_collection(
                     2 => take_listpack(&node, &mut maker, may_pad).ok_or(BAD)?,
                     _ => return Err(BAD),
                 }
+                room.check(maker.bytes())?;
             }
         }
         _ => take_listpack(&take_text(value)?, &mut maker, may_pad).ok_or(BAD)?,

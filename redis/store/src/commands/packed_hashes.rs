@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     canonical_i64,
-    store::{Deadline, Hash, Unix},
+    store::{Deadline, Hash, Room, Unix},
 };
 
 pub(super) const WRITTEN: u8 = 24;
@@ -70,6 +70,7 @@ pub(super) fn take_hash_of_valkey(
     value: &mut &[u8],
     unix: Unix,
     level: FeatureLevel,
+    room: Room,
 ) -> Result<Hash, &'static str> {
     if kind != OF_VALKEY {
         return Err(UNKNOWN_TYPE);
@@ -81,6 +82,7 @@ pub(super) fn take_hash_of_valkey(
         // Valkey also takes deadlines beyond the year 10,000, and 0, which is none in Redis' format.
         let at = if level >= REDIS_8 && at >= 0 { at.clamp(1, UNIX_MS_MAX) } else { at };
         add(&mut hash, &field, &text, (at != -1).then_some(at), unix).ok_or(BAD)?;
+        room.check(hash.bytes())?;
     }
     if hash.fields().len() == 0 { Err(BAD) } else { Ok(hash) }
 }
@@ -91,10 +93,12 @@ pub(super) fn take_hash(
     value: &mut &[u8],
     unix: Unix,
     may_pad: bool,
+    room: Room,
 ) -> Result<Hash, &'static str> {
     let mut hash = Hash::default();
     let mut take = |field: &[u8], value: &[u8], at: i64| {
-        add(&mut hash, field, value, (at != 0).then_some(at), unix).ok_or(BAD)
+        add(&mut hash, field, value, (at != 0).then_some(at), unix).ok_or(BAD)?;
+        room.check(hash.bytes())
     };
     let earliest = value.try_get_i64_le().map_err(|_| BAD)?;
     if kind == PACKED {

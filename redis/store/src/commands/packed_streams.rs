@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     CORRECTIONS, Server,
-    store::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
+    store::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Room, Stream, fields},
 };
 
 // The type numbers, each named after what it adds.
@@ -249,7 +249,7 @@ fn put_producers(bytes: &mut Vec<u8>, stream: &Stream) {
     [added, duplicates].into_iter().for_each(|count| put_length(bytes, count as usize));
 }
 
-fn take_producers(value: &mut &[u8], stream: &mut Stream) -> Result<(), &'static str> {
+fn take_producers(value: &mut &[u8], stream: &mut Stream, room: Room) -> Result<(), &'static str> {
     let mut setting =
         |most| take_number(value).ok().filter(|it| (1..=most).contains(it)).ok_or(BAD);
     let seconds = setting(Idempotence::SECONDS_MAX)?;
@@ -262,6 +262,7 @@ fn take_producers(value: &mut &[u8], stream: &mut Stream) -> Result<(), &'static
             let (name, id) = (take_text(value)?, take_id(value)?);
             check_names(&producer, &name).map_err(|_| BAD)?;
             stream.remember(&Message { producer: producer.clone(), name, id }, 0);
+            room.check(stream.items().bytes())?;
         }
     }
     let (added, duplicates) = (take_number(value)?, take_number(value)?);
@@ -273,8 +274,8 @@ fn take_id(value: &mut &[u8]) -> Result<Id, &'static str> {
     Ok(Id::new(take_number(value)?, take_number(value)?))
 }
 
-/// Decodes a node's entries into `stream`. Returns `None` if the node is invalid.
-fn take_node(first: Id, pack: &[u8], stream: &mut Stream, may_pad: bool) -> Option<()> {
+/// Decodes a node's entries into `stream`. Returns `None` if the node is invalid. Ends early once the stream exceeds `room`.
+fn take_node(first: Id, pack: &[u8], stream: &mut Stream, may_pad: bool, room: Room) -> Option<()> {
     let elements = elements(pack, may_pad)?;
     let mut rest = &elements[..];
     let mut next = || {
@@ -312,6 +313,9 @@ fn take_node(first: Id, pack: &[u8], stream: &mut Stream, may_pad: bool) -> Opti
                 return None;
             }
             stream.add(id, parts.into_iter());
+            if room.check(stream.items().bytes()).is_err() {
+                break;
+            }
         }
     }
     Some(())
@@ -322,14 +326,16 @@ pub(super) fn take_stream(
     kind: u8,
     value: &mut &[u8],
     level: FeatureLevel,
+    room: Room,
 ) -> Result<Stream, &'static str> {
     let (mut stream, may_pad) = (Stream::new(), level >= CORRECTIONS);
     stream.set_head(Head::default());
     for _ in 0..length(value)? {
         let first = take_text(value)?;
         let first = first.try_into().map_err(|_| BAD)?;
-        take_node(Id(u128::from_be_bytes(first)), &take_text(value)?, &mut stream, may_pad)
+        take_node(Id(u128::from_be_bytes(first)), &take_text(value)?, &mut stream, may_pad, room)
             .ok_or(BAD)?;
+        room.check(stream.items().bytes())?;
     }
     // Early versions of Redis 5 miscounted after a trim, and Redis 7 loads their files.
     if length(value)? != stream.len() && (kind != FIRST || level < REDIS_8) {
@@ -345,10 +351,11 @@ pub(super) fn take_stream(
     }
     stream.set_head(head);
     for _ in 0..length(value)? {
-        take_group(kind, value, &mut stream)?;
+        take_group(kind, value, &mut stream, room)?;
+        room.check(stream.items().bytes())?;
     }
     if kind >= PRODUCERS {
-        take_producers(value, &mut stream)?;
+        take_producers(value, &mut stream, room)?;
     }
     if level >= FeatureLevel::LOW_COSTS {
         let groups = Vec::from_iter(stream.groups().map(|(name, _)| name));
@@ -357,7 +364,12 @@ pub(super) fn take_stream(
     Ok(stream)
 }
 
-fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'static str> {
+fn take_group(
+    kind: u8,
+    value: &mut &[u8],
+    stream: &mut Stream,
+    room: Room,
+) -> Result<(), &'static str> {
     let take_ms = |value: &mut &[u8]| value.try_get_u64_le().map_err(|_| BAD);
     let take_pending = |value: &mut &[u8]| value.try_get_u128().map(Id).map_err(|_| BAD);
     let name = take_text(value)?;
@@ -377,16 +389,19 @@ fn take_group(kind: u8, value: &mut &[u8], stream: &mut Stream) -> Result<(), &'
         let active = if kind >= ACTIVE_TIMES { Some(take_ms(value)?) } else { None };
         let active = active.filter(|active| *active != u64::MAX);
         stream.set_consumer(&name, &consumer, Consumer { seen, active });
+        room.check(stream.items().bytes())?;
         for _ in 0..length(value)? {
             let id = take_pending(value)?;
             let (given, times) = pending.remove(&id).ok_or(BAD)?;
             let consumer = consumer.clone();
             stream.give(&name, id, &Pending { consumer, given, times });
+            room.check(stream.items().bytes())?;
         }
     }
     for _ in 0..if kind >= RELEASED { length(value)? } else { 0 } {
         let id = take_pending(value)?;
         stream.release(&name, id, pending.remove(&id).ok_or(BAD)?.1);
+        room.check(stream.items().bytes())?;
     }
     // Every other pending entry must belong to a consumer.
     if pending.is_empty() { Ok(()) } else { Err(BAD) }
@@ -436,7 +451,7 @@ mod tests {
             let layout = StreamLayout::of(Server::keeping(&stream));
             put_stream(&mut bytes, &stream, layout);
             let mut rest = &bytes[..];
-            assert_eq!(take_stream(layout.kind, &mut rest, REDIS_8), Ok(stream));
+            assert_eq!(take_stream(layout.kind, &mut rest, REDIS_8, Room::UNLIMITED), Ok(stream));
             assert!(rest.is_empty());
             for _ in 0..20 {
                 let mut damaged = bytes.clone();
@@ -444,7 +459,12 @@ mod tests {
                 damaged[at] = rng.random();
                 damaged.truncate(rng.random_range(0..=damaged.len()));
                 let kinds = [FIRST, COUNTERS, ACTIVE_TIMES, PRODUCERS, RELEASED, layout.kind];
-                let _ = take_stream(kinds[rng.random_range(0..6)], &mut &damaged[..], REDIS_8);
+                let _ = take_stream(
+                    kinds[rng.random_range(0..6)],
+                    &mut &damaged[..],
+                    REDIS_8,
+                    Room::UNLIMITED,
+                );
             }
         }
     }

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    answers::{bulk, many, too_large_to_load},
+    answers::{bulk, many, too_large_to_load, too_many_bytes},
     command::{Run, StoreCommand},
     context::{Answer, Reader, Writer},
     errors,
@@ -17,8 +17,8 @@ use super::{
     sort_options::Sort,
 };
 use crate::{
-    Key, RedisCall, Store, Value,
-    store::{Collection, Hash, Items, List, Loads, Set, Typed, View},
+    ANSWER_BYTES_MAX, Key, RedisCall, Store, Value,
+    store::{Collection, Hash, Items, List, Loads, Room, Set, Typed, View},
 };
 
 pub(super) const COMMANDS: &[StoreCommand] = &[
@@ -43,15 +43,15 @@ const ELEMENT_BYTES: u64 = 48;
 const LOOKUP_BYTES_MAX: u64 = 16 * 1024;
 
 impl Sort<'_> {
-    /// Returns the sorted results. `find` looks up a key. Fails once the values that it has found exceed `bytes_max`.
+    /// Returns the sorted results. `find` looks up a key. Fails once the values that it has found exceed what `store` may load.
     fn run<'e>(
         &self,
         key: &[u8],
         find: &dyn Fn(&[u8]) -> Option<View<'e>>,
         float: ReadFloat,
-        bytes_max: u64,
+        store: &Store,
     ) -> Result<Vec<Option<&'e [u8]>>, Value> {
-        let bytes = Cell::new(0);
+        let (bytes, bytes_max) = (Cell::new(0), store.loaded_bytes_max());
         let counted = |name: &[u8]| {
             let found = (bytes.get() <= bytes_max).then(|| find(name))??;
             let more = match found {
@@ -66,7 +66,7 @@ impl Sort<'_> {
             bytes.update(|bytes| bytes.saturating_add(more));
             (bytes.get() <= bytes_max).then_some(found)
         };
-        let sorted = self.sorted(key, &counted, float);
+        let sorted = self.sorted(key, &counted, float, store.room(0));
         if bytes.get() > bytes_max { Err(too_large_to_load()) } else { sorted }
     }
 
@@ -75,6 +75,7 @@ impl Sort<'_> {
         key: &[u8],
         find: &dyn Fn(&[u8]) -> Option<View<'e>>,
         float: ReadFloat,
+        room: Room,
     ) -> Result<Vec<Option<&'e [u8]>>, Value> {
         // A list or a sorted set that keeps its order needs only the elements within the limit.
         let window = |len: usize| {
@@ -123,6 +124,12 @@ impl Sort<'_> {
         let wanted = elements.into_iter().skip(skipped).take(self.count.unwrap_or(usize::MAX));
         if self.get.is_empty() {
             return Ok(wanted.map(Some).collect());
+        }
+        // The patterns multiply the results. No reply has room for more than these.
+        let results = wanted.len().saturating_mul(self.get.len());
+        if results > ANSWER_BYTES_MAX / Value::HEAD_BYTES {
+            self.destination.ok_or_else(too_many_bytes)?;
+            room.check(results.saturating_mul(size_of::<&[u8]>()) as u64).map_err(Value::error)?;
         }
         let each = |element| self.get.iter().map(move |pattern| follow(pattern, element, find));
         Ok(wanted.flat_map(each).collect())
@@ -182,16 +189,12 @@ fn follow<'e>(
 
 fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, true, writer.has_all_keys())?;
-    let found = sort.run(
-        &args[1],
-        &|key| writer.view(key),
-        writer.float(),
-        writer.store.loaded_bytes_max(),
-    )?;
+    let found = sort.run(&args[1], &|key| writer.view(key), writer.float(), writer.store)?;
     let Some(destination) = sort.destination else { return answer(writer.store, found) };
-    let (mut items, count) = (Items::new(), found.len());
+    let (mut items, count, room) = (Items::new(), found.len(), writer.room_at(destination));
     for value in found {
         items.push(&[value.unwrap_or_default()]);
+        room.check(items.bytes()).map_err(Value::error)?;
         items.fit(writer.store.pager());
     }
     writer.put_collection(destination, List(items).into_collection())?;
@@ -200,15 +203,7 @@ fn sort(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
 
 fn sort_ro(reader: &Reader<'_>, args: &[Bytes]) -> Answer {
     let sort = Sort::read(args, false, reader.has_all_keys())?;
-    answer(
-        reader.store,
-        sort.run(
-            &args[1],
-            &|key| reader.view(key),
-            reader.float(),
-            reader.store.loaded_bytes_max(),
-        )?,
-    )
+    answer(reader.store, sort.run(&args[1], &|key| reader.view(key), reader.float(), reader.store)?)
 }
 
 /// Returns the keys that a call would look up, given the store's current values.
@@ -224,7 +219,7 @@ pub(super) fn keys_read(store: &Store, call: &RedisCall) -> Vec<Key> {
             &call.args[1],
             &find,
             read_float(store.level().max(crate::CORRECTIONS)),
-            store.loaded_bytes_max(),
+            store,
         );
     }
     keys.into_inner()

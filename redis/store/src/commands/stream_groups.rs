@@ -20,6 +20,9 @@ use crate::{
     store::{Consumer, Group, Head, Id, Pending, Stream},
 };
 
+/// Workers must be able to drain a full store, so they may always add this much.
+const UNCHECKED_BYTES_MAX: u64 = 1 << 20;
+
 pub(super) const COMMANDS: &[StoreCommand] = &[
     write("xack", -4, xack)
         .flags("write fast")
@@ -248,6 +251,15 @@ impl<'a> Visit<'a> {
         Ok(Visit { group, consumer, now: now(writer), is_redis_8: writer.is_redis_8() })
     }
 
+    /// Fails if so many pending entries would not fit. Each has the names of its group and consumer, in up to three items.
+    fn check_room(self, writer: &Writer<'_>, entries: usize) -> Result<(), Value> {
+        let bytes = entries.saturating_mul(3 * (self.group.len() + self.consumer.len())) as u64;
+        match bytes > UNCHECKED_BYTES_MAX {
+            true => writer.store.room(0).check(bytes).map_err(Value::error),
+            false => Ok(()),
+        }
+    }
+
     /// Changes these pending entries. Emits a keyspace event if the consumer is new.
     fn change(
         self,
@@ -340,6 +352,14 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
             Err(error) => return Err(error),
         };
         let ids = [&given.again[..], &given.gone, &given.new].concat();
+        let adds = !given.is_history && (!wanted.no_ack || !given.again.is_empty());
+        if let Err(error) = visit.check_room(writer, if adds { ids.len() } else { 0 }) {
+            found.pop();
+            if found.is_empty() {
+                return Err(error);
+            }
+            break;
+        }
         if visit.is_redis_8 || given.is_history || !ids.is_empty() {
             visit.change(writer, key, &ids, |stream| take(stream, visit, &given, wanted.no_ack))?;
         }
@@ -522,6 +542,7 @@ fn xclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     }
     let answers = claimed.iter().map(|id| shown_claimed(stream, *id, claim.only_ids));
     let answer = many(writer.store, answers, Value::Array)?;
+    visit.check_room(writer, claimed.len())?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         if claim.last > group.last {
             stream.set_group(visit.group, Group { last: claim.last, ..group });
@@ -594,6 +615,7 @@ fn xautoclaim(writer: &mut Writer<'_>, args: &[Bytes]) -> Answer {
     drop(pending);
     let answers = claimed.iter().map(|id| shown_claimed(stream, *id, only_ids));
     let answers = many(writer.store, answers, Value::Array)?;
+    visit.check_room(writer, claimed.len())?;
     let gone = many(writer.store, lost.iter().copied().map(shown_id), Value::Array)?;
     visit.change(writer, &args[1], &[&claimed[..], &lost].concat(), |stream| {
         lost.iter().for_each(|id| _ = stream.settle(visit.group, *id));

@@ -608,7 +608,7 @@ pub(super) fn add(
             "ERR the entries exceed {ANSWER_BYTES_MAX} bytes together: ask for fewer"
         )));
     }
-    if store.is_on_disk() {
+    if store.reply_elements_max().is_some() {
         let mut size = ReplySize::new(store);
         found.iter().try_for_each(|(_, entries)| size.add(entries))?;
         size.add(&entries)?;

@@ -93,6 +93,10 @@ impl Writer<'_> {
         if len > self.string_bytes_max() {
             return Err(Value::error(errors::STRING_TOO_LONG));
         }
+        // Only a gap can add more than a request has.
+        if len > stored.as_ref().map_or(0, Text::len) + VALUE_BYTES_MAX {
+            self.room_at(key).check(len as u64).map_err(Value::error)?;
+        }
         if stored.as_ref().is_some_and(Text::is_rope) {
             // A shared entry would be copied.
             drop(stored);

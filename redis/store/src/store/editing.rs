@@ -90,9 +90,8 @@ impl Store {
         let place = self.place_of(key);
         let after = self.entry(address).filter(|entry| items(entry).is_some());
         let after = after.map(|entry| (entry.version(), entry.deadline(), entry.weight()));
-        // Edits are repeated without this limit, so the refused write would take effect there.
-        let is_refused =
-            matches!(answer, Value::Error(_)) && answer == commands::answers::too_many_elements();
+        // Edits are repeated without these limits, so the refused write would take effect there.
+        let is_refused = commands::answers::is_refusal_for_memory(&answer);
         match (self.edit_list_mut(place), after) {
             (Some(edit_list), Some((version, deadline, bytes)))
                 if (edit_list.cost as u64) < bytes && !is_refused =>

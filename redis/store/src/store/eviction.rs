@@ -104,13 +104,13 @@ impl Store {
         }
     }
 
-    /// Whether a node exceeds the limit, and no eviction can change that.
+    /// Whether a node exceeds its capacity, or exceeds the limit and no eviction can change that.
     pub fn is_full(&self) -> bool {
         let pinned = match self.share {
             Share::OneOf(_) => 0,
             Share::Rest { neighbours, .. } => neighbours.pinned,
         };
-        !self.can_evict() && self.bytes_over(pinned) > 0
+        self.is_beyond_capacity() || !self.can_evict() && self.bytes_over(pinned) > 0
     }
 
     /// Chooses keys to evict to get within the limit, up to the maximum for one log entry. The seed

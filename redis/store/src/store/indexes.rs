@@ -337,7 +337,7 @@ impl Store {
     }
 
     /// An estimate of the memory of the indexes.
-    pub(super) fn index_bytes(&self) -> u64 {
+    pub fn index_bytes(&self) -> u64 {
         self.indexes.lock().built.values().map(|it| it.index.bytes()).sum()
     }
 }

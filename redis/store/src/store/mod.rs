@@ -8,6 +8,7 @@
 mod access;
 mod attempt;
 mod calling;
+mod capacity;
 pub(crate) mod changes;
 pub(crate) mod cold;
 mod collection;
@@ -69,6 +70,7 @@ use quorate_protocol::{
 pub use self::{
     access::{Access, Need},
     attempt::{Attempt, Borrowed},
+    capacity::Capacity,
     changes::{Changes, KeyEvent},
     cold::Placer,
     collection::Kind,
@@ -90,11 +92,8 @@ pub use self::{
     slot::{Slot, Slots, Totals},
     unsaved::Unsaved,
 };
-use self::{
-    changes::ChangeTracker, cold::ColdState, databases::Databases, due::DeadlineTree,
-    indexes::Indexes, limit::AccessClock, unsaved::UnsavedRegions,
-};
 pub(crate) use self::{
+    capacity::{ELEMENTS_MIN, Room},
     collection::{Collection, JSON_FORM, List, ROPE_FORM, Set, Typed},
     deadline::{Earliest, Now},
     deletions::Deletion,
@@ -111,6 +110,10 @@ pub(crate) use self::{
     stream::{Consumer, Group, Head, Id, Idempotence, Message, Pending, Stream, fields},
     unix::Unix,
     unsaved::Place,
+};
+use self::{
+    changes::ChangeTracker, cold::ColdState, databases::Databases, due::DeadlineTree,
+    indexes::Indexes, limit::AccessClock, unsaved::UnsavedRegions,
 };
 use crate::{
     Database, HASH_SLOT_COUNT, HashSlot, KEY_BYTES_MAX, Key, Snapshot, VALUE_BYTES_MAX, Version,
@@ -186,6 +189,10 @@ pub struct Store {
     share: Share,
     /// Whether the group counts its values as being on disk, so that the limit counts only keys.
     is_on_disk: bool,
+    /// See [`Store::capacity`].
+    capacity: Option<Capacity>,
+    /// Whether the running command is in the log, so that every replica executes it.
+    pub(crate) is_applying: bool,
     /// In the store that tries remote calls: the size at which a reply is given up.
     pub(crate) reply_room: Option<usize>,
     uses: AccessClock,
@@ -250,6 +257,8 @@ impl Store {
             users: Arc::default(),
             share: Share::OneOf(1),
             is_on_disk: false,
+            capacity: None,
+            is_applying: false,
             reply_room: None,
             uses: AccessClock::default(),
             expired: 0,
@@ -380,6 +389,10 @@ impl Store {
             ("users", self.users.fingerprint()),
             ("maxmemory_policy", self.limit.policy.place() as u64),
         ];
+        let is_beyond = ("beyond_capacity", self.is_beyond_capacity().into());
+        let capacity =
+            self.capacity().into_iter().flat_map(|bytes| [("capacity", bytes), is_beyond]);
+        let others = others.into_iter().chain(capacity);
         kinds.chain(others).chain(self.database_figures()).chain(self.cold_figures()).collect()
     }
 

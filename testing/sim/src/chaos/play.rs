@@ -286,6 +286,7 @@ impl Player {
             world.spawn(growth::guard_voters(world.clone()));
         }
         world.sites.replace(schedule.sites.clone());
+        world.capacity.set(schedule.capacity);
         for (node, budget) in world.servers().into_iter().zip(&schedule.budgets) {
             world.set_budget(node, *budget);
         }

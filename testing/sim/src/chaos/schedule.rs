@@ -166,6 +166,9 @@ pub struct Schedule {
     /// For each server, its memory for keys and cached values, or `None` if it keeps all values in memory. Empty if all do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub budgets: Vec<Option<u64>>,
+    /// The bytes of data that fit on a server that keeps all values in memory, if the servers know that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<u64>,
     /// The settings for heavy traffic, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<Load>,
@@ -201,6 +204,8 @@ enum Flaw {
 
 /// Maximum number of steps in a schedule. To test more, generate more schedules.
 const STEPS_MAX: usize = 1_000_000;
+/// No schedule fills this capacity, but its groups announce it and count against it.
+const CAPACITY: u64 = 1 << 30;
 const SERVERS_MAX: u32 = 9;
 const CLIENTS_MAX: usize = 256;
 const GROUPS_MAX: u32 = 16;
@@ -255,6 +260,7 @@ impl Schedule {
             growth: plan.grows.then(|| Growth { shards: pick(rng, &[0, 1, 4, 16]) as u16 }),
             sites: vec![],
             budgets: vec![],
+            capacity: Some(CAPACITY),
             load: None,
             newest: false,
             steps: Vec::with_capacity(plan.steps),

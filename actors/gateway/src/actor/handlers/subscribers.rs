@@ -80,7 +80,18 @@ impl Gateway {
         }
         self.users.on_used(ctx.now());
         if is_fresh {
-            self.pushes.publish(publication, &listeners, &mut self.clients);
+            let room = match self.info.gauges.memory_bytes / crate::limits::MESSAGE_COPIES_PART {
+                0 => usize::MAX,
+                part => (part as usize).max(crate::limits::OUTPUT_BYTES_MAX),
+            };
+            self.pushes.publish(publication, &listeners, &mut self.clients, room);
+            for id in self.pushes.take_overflowed() {
+                tracing::warn!(
+                    client = id.0,
+                    "client disconnected: the copies of a message would exhaust the memory"
+                );
+                self.clients.close(id, &mut self.info);
+            }
             self.write_pushes_soon(ctx);
         } else {
             self.pushes.hold(publication, is_key_event);

@@ -14,6 +14,8 @@ use super::name_of;
 
 /// The capacity of a cache, in bytes of source.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// This many bytes of a loaded library's data count as one of source.
+const HEAP_PER_SOURCE_BYTE: usize = 8;
 /// Fixed overhead charged per script.
 const SCRIPT_BYTES: usize = 1024;
 
@@ -55,7 +57,8 @@ impl PartialEq for Text {
 
 /// Values by the texts of their scripts. It starts over when it is full.
 pub(super) struct Cache<T> {
-    by_text: BTreeMap<Text, T>,
+    /// Each value has its charge.
+    by_text: BTreeMap<Text, (T, usize)>,
     bytes: usize,
 }
 
@@ -65,22 +68,24 @@ impl<T> Cache<T> {
     }
 
     fn get(&self, text: &Bytes) -> Option<&T> {
-        self.by_text.get(&Text(text.clone()))
+        self.by_text.get(&Text(text.clone())).map(|(value, _)| value)
     }
 
     pub(super) fn take(&mut self, text: &Bytes) -> Option<T> {
-        self.by_text
-            .remove(&Text(text.clone()))
-            .inspect(|_| self.bytes -= SCRIPT_BYTES + text.len())
+        let (value, charge) = self.by_text.remove(&Text(text.clone()))?;
+        self.bytes -= charge;
+        Some(value)
     }
 
-    /// The text must have its own allocation. A slice would keep its whole batch alive.
-    pub(super) fn put(&mut self, text: &Bytes, value: T) {
+    /// The text must have its own allocation. A slice would keep its whole batch alive. `heap_bytes` is what the value holds
+    /// beside its code.
+    pub(super) fn put(&mut self, text: &Bytes, value: T, heap_bytes: usize) {
         if self.bytes > BYTES_MAX {
             *self = Cache::new();
         }
-        self.bytes += SCRIPT_BYTES + text.len();
-        self.by_text.insert(Text(text.clone()), value);
+        let charge = SCRIPT_BYTES + text.len() + heap_bytes / HEAP_PER_SOURCE_BYTE;
+        self.bytes += charge;
+        self.by_text.insert(Text(text.clone()), (value, charge));
     }
 }
 
@@ -99,7 +104,7 @@ pub(super) fn script_of(text: &Bytes, code: &[u8], chunk: &str) -> Result<Script
     let program = Program::from_source(code, chunk)?;
     let script =
         Script { digest: name_of(text).into(), text: Bytes::copy_from_slice(text), program };
-    scripts().put(&script.text, script.clone());
+    scripts().put(&script.text, script.clone(), 0);
     Ok(script)
 }
 
@@ -108,7 +113,7 @@ impl Script {
         PREPARED.with_borrow_mut(|cache| {
             cache.get(&self.text).cloned().unwrap_or_else(|| {
                 let prepared = self.program.prepare();
-                cache.put(&self.text, prepared.clone());
+                cache.put(&self.text, prepared.clone(), 0);
                 prepared
             })
         })

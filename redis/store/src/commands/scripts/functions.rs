@@ -498,7 +498,7 @@ fn call(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
         image: kept,
     };
     let shown = ScriptNames { chunk: NAME, name: function.name.as_bytes() };
-    let answer = job.run(writer, |machine, has_resp3| {
+    let answer = job.run(writer, |machine, rules| {
         let called =
             script.map_or(Ok(vec![]), |(_, script)| machine.run(&script.program)).and_then(|_| {
                 registry.is_closed.set(true);
@@ -515,10 +515,11 @@ fn call(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
                 let lists: Vec<Lua> = lists.into_iter().collect::<Result<_, _>>()?;
                 Ok(machine.call(&own.unwrap_or_default(), lists)?)
             });
-        shown.answer(machine, called, has_resp3)
+        shown.answer(machine, called, rules)
     });
     if let Some(image) = image {
-        LOADED.with_borrow_mut(|loaded| loaded.put(&text, (registry, image)));
+        let heap_bytes = image.bytes();
+        LOADED.with_borrow_mut(|loaded| loaded.put(&text, (registry, image), heap_bytes));
     }
     answer
 }

@@ -160,6 +160,10 @@ pub(super) struct Redis<'a, 'w> {
     pub(super) reads: Option<BTreeSet<Bytes>>,
     /// `Some` from feature level 7 on: the size beyond which the script must not grow the store.
     store_bytes_max: Option<u64>,
+    /// The size beyond which the data would not fit into the nodes' memory, and whether the script has tried to exceed it.
+    data_bytes_max: u64,
+    pub(super) is_beyond_capacity: bool,
+    written: super::written_keys::WrittenKeys,
 }
 
 impl<'a, 'w> Redis<'a, 'w> {
@@ -175,6 +179,9 @@ impl<'a, 'w> Redis<'a, 'w> {
         let user = (!writer.user.is_empty()).then(user);
         Redis {
             reads: writer.attachment.filter(|it| it.tells_reads).map(|_| BTreeSet::new()),
+            data_bytes_max: writer.store.data_bytes_max(),
+            is_beyond_capacity: false,
+            written: Default::default(),
             writer,
             database,
             work: 0,
@@ -246,6 +253,9 @@ impl<'a, 'w> Redis<'a, 'w> {
         }
         if let Some(reads) = self.reads.as_mut().filter(|_| command.is_read()) {
             reads.extend(command.keys_of(&args).cloned());
+        }
+        if !command.is_read() {
+            command.keys_of(&args).for_each(|key| self.written.add(key));
         }
         let (database, unix_us) = (self.database, self.writer.unix_us);
         let call = RedisCall {
@@ -395,13 +405,29 @@ impl<'a, 'w> Redis<'a, 'w> {
             Ok(args) => {
                 // Charge the minimum cost of the store's work.
                 let weight = args.iter().map(Bytes::len).sum::<usize>();
+                // The arguments may name one long string thousands of times, and the command would copy each.
+                let store = &*self.writer.store;
+                if store.capacity().is_some()
+                    && weight as u64 > store.users().settings.script_bytes_max()
+                {
+                    return Err(Stop::TooMuchMemory);
+                }
                 machine
                     .work(if self.store_bytes_max.is_some() { 150 } else { 50 } + weight / 16)?;
                 self.run(args)
             }
             Err(error) => error,
         };
-        if self.store_bytes_max.is_some_and(|most| self.writer.store.limited_bytes() > most) {
+        let store = &*self.writer.store;
+        let is_rollback_too_large = store.capacity().is_some_and(|capacity| {
+            self.written.bytes() > store.users().settings.script_bytes_max().max(capacity / 2)
+        });
+        self.is_beyond_capacity |= is_rollback_too_large
+            || answer == Value::BEYOND_CAPACITY
+            || store.data_bytes() > self.data_bytes_max;
+        if self.is_beyond_capacity
+            || self.store_bytes_max.is_some_and(|most| store.limited_bytes() > most)
+        {
             return Err(Stop::TooMuchMemory);
         }
         machine.work(answer.weight() / 16 + std::mem::take(&mut self.work))?;

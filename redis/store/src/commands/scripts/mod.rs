@@ -12,6 +12,7 @@ pub mod portability;
 mod replies;
 mod subscribers;
 mod work;
+mod written_keys;
 
 use std::{
     cell::{Cell, RefCell},
@@ -180,13 +181,13 @@ fn eval(writer: &mut Writer<'_>, args: &[Bytes], only_reads: bool) -> Answer {
     }
     let job = Job { only_reads: only_reads || header.only_reads, may_grow, ..Job::default() };
     let prepared = (writer.store.level() >= FeatureLevel::LOW_COSTS).then(|| script.prepared());
-    job.run(writer, |machine, has_resp3| {
+    job.run(writer, |machine, rules| {
         let filled = machine.fill(0, keys).and_then(|()| machine.fill(1, values));
         let result = filled.map_err(Failure::from).and_then(|()| match &prepared {
             Some(prepared) => machine.run_prepared(prepared),
             None => machine.run(&script.program),
         });
-        ScriptNames { chunk: NAME, name: &script.digest }.answer(machine, result, has_resp3)
+        ScriptNames { chunk: NAME, name: &script.digest }.answer(machine, result, rules)
     })
 }
 
@@ -207,13 +208,14 @@ impl Job<'_> {
     fn run(
         self,
         writer: &mut Writer<'_>,
-        work: impl FnOnce(&mut Machine<'_>, &Cell<bool>) -> Result<Value, Failure>,
+        work: impl FnOnce(&mut Machine<'_>, ReplyRules<'_>) -> Result<Value, Failure>,
     ) -> Answer {
         let Job { only_reads, may_grow, registry, is_loading, mut image } = self;
         let is_metered = writer.store.level() >= FeatureLevel::LOW_COSTS && !is_loading;
         let [_, steps, memory] = writer.store.users().settings.numbers;
         let limits =
             if is_metered { Limits { steps, memory: memory as usize } } else { SCRIPT_LIMITS };
+        let elements_max = writer.store.logged_elements_max();
         writer.store.keep_undo();
         let has_resp3 = Cell::new(false);
         let (may_register, is_redis_8) = (registry.is_some(), writer.is_redis_8());
@@ -239,13 +241,13 @@ impl Job<'_> {
         if is_metered {
             machine.meter();
         }
-        let result = work(&mut machine, &has_resp3);
+        let result = work(&mut machine, ReplyRules { has_resp3: &has_resp3, elements_max });
         let steps = limits.steps - machine.steps_left();
         match image {
             Some(image) => *image = machine.into_image(),
             None => drop(machine),
         }
-        let (published, reads) = (redis.published, redis.reads);
+        let Redis { published, reads, is_beyond_capacity, .. } = redis;
         let result = match result {
             Ok(answer) if !published.is_empty() => Ok(Value::Telling(Box::new(answer), published)),
             result => result,
@@ -254,11 +256,21 @@ impl Job<'_> {
             (Ok(answer), Some(reads)) => Ok(crate::value::with_reads(answer, reads)),
             (result, _) => result,
         };
-        let is_too_long = result.as_ref().is_ok_and(|answer| answer.weight() > ANSWER_BYTES_MAX);
+        let is_too_long = |answer: &Value| {
+            answer.weight() > ANSWER_BYTES_MAX
+                || elements_max.is_some_and(|most| answer.elements() > most)
+        };
+        let is_too_long = result.as_ref().is_ok_and(is_too_long);
         writer.store.end_undo(result.is_err() || is_too_long);
         writer.store.script_steps += steps;
         let (excess, setting) = match result {
             Ok(answer) if !is_too_long => return Ok(answer),
+            Err(_) if is_beyond_capacity => return Err(Value::BEYOND_CAPACITY),
+            Ok(answer)
+                if let Some(most) = elements_max.filter(|most| answer.elements() > *most) =>
+            {
+                (format!("replied more than {most} elements"), "")
+            }
             Ok(_) if is_metered => (format!("replied more than {ANSWER_BYTES_MAX} bytes"), ""),
             Err(Failure::TooManySteps) => {
                 (format!("did more than {} steps", limits.steps), ", or raise script-max-steps")
@@ -274,6 +286,14 @@ impl Job<'_> {
     }
 }
 
+/// How a script's result becomes a reply.
+#[derive(Clone, Copy)]
+struct ReplyRules<'a> {
+    /// The script may change it while it runs.
+    has_resp3: &'a Cell<bool>,
+    elements_max: Option<usize>,
+}
+
 /// The chunk name and script name for error messages.
 struct ScriptNames<'a> {
     chunk: &'a str,
@@ -286,12 +306,13 @@ impl ScriptNames<'_> {
         &self,
         machine: &mut Machine<'_>,
         result: Result<Values, Failure>,
-        has_resp3: &Cell<bool>,
+        rules: ReplyRules<'_>,
     ) -> Result<Value, Failure> {
         match result {
             Ok(values) => {
                 let value = values.first().unwrap_or(&Lua::Nil);
-                Ok(replies::from_lua(machine, value, has_resp3.get(), 0)?)
+                Ok(replies::ReplyBuilder::new(rules.has_resp3.get(), rules.elements_max)
+                    .build(machine, value, 0)?)
             }
             Err(Failure::Thrown(thrown)) => Ok(self.error(machine, thrown)),
             Err(failure) => Err(failure),

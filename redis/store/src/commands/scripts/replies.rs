@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_lua::{Args, Machine, Stop, TableId, Value as Lua};
 
-use crate::Value;
+use crate::{ANSWER_BYTES_MAX, Value};
 
 /// Maximum table nesting in a reply.
 const DEPTH_MAX: usize = 128;
@@ -138,59 +138,103 @@ fn line(text: Bytes) -> Bytes {
 }
 
 /// Converts a script's return value to a reply.
-pub(super) fn from_lua(
-    machine: &mut Machine<'_>,
-    value: &Lua,
+///
+/// Tables may share their parts, so a few of them can stand for billions of elements. The builder therefore ends the reply as
+/// soon as it exceeds a limit. Its caller then finds it too long, and undoes the script.
+pub(super) struct ReplyBuilder {
     has_resp3: bool,
-    depth: usize,
-) -> Result<Value, Stop> {
-    machine.work(1)?;
-    if depth > DEPTH_MAX {
-        return Ok(Value::error("ERR reached lua stack limit"));
-    }
-    let table = match value {
-        Lua::String(text) => return Ok(Value::Bulk(text.bytes().clone())),
-        Lua::Boolean(truth) if has_resp3 => return Ok(Value::Boolean(*truth)),
-        Lua::Boolean(true) => return Ok(Value::Integer(1)),
-        Lua::Number(number) => return Ok(Value::Integer(whole(*number))),
-        Lua::Table(table) => *table,
-        _ => return Ok(Value::Null),
-    };
-    if let Some(text) = text_of(&machine.field(table, "err")) {
-        return Ok(Value::Error(line(text)));
-    }
-    if let Some(text) = text_of(&machine.field(table, "ok")) {
-        return Ok(Value::Simple(line(text)));
-    }
-    if let Lua::Number(number) = machine.field(table, "double") {
-        return Ok(Value::Double(number));
-    }
-    for (kind, is_map) in [("map", true), ("set", false)] {
-        let Lua::Table(inner) = machine.field(table, kind) else { continue };
-        let mut pairs = vec![];
-        for (key, value) in machine.pairs(inner)? {
-            let key = from_lua(machine, &key, has_resp3, depth + 1)?;
-            let value =
-                if is_map { from_lua(machine, &value, has_resp3, depth + 1)? } else { Value::Null };
-            pairs.push((key, value));
+    /// What the reply may still gain, or `None` once it is too long.
+    left: Option<(usize, usize)>,
+}
+
+impl ReplyBuilder {
+    pub(super) fn new(has_resp3: bool, elements_max: Option<usize>) -> ReplyBuilder {
+        ReplyBuilder {
+            has_resp3,
+            left: Some((ANSWER_BYTES_MAX, elements_max.unwrap_or(usize::MAX))),
         }
-        return Ok(match is_map {
-            true => Value::Map(pairs),
-            false => Value::Set(pairs.into_iter().map(|(key, _)| key).collect()),
-        });
     }
-    if let Lua::Table(inner) = machine.field(table, "verbatim_string")
-        && let Some(text) = text_of(&machine.field(inner, "string"))
-    {
-        return Ok(Value::Verbatim(text));
+
+    /// Counts one element of this weight.
+    fn count(&mut self, weight: usize) {
+        self.left = self
+            .left
+            .and_then(|(bytes, elements)| bytes.checked_sub(weight).zip(elements.checked_sub(1)));
     }
-    let mut values = vec![];
-    loop {
-        let next = machine.get(table, &Lua::Number((values.len() + 1) as f64)).clone();
-        if matches!(next, Lua::Nil) {
-            return Ok(Value::Array(values));
+
+    fn counted(&mut self, value: Value) -> Value {
+        self.count(value.weight());
+        value
+    }
+
+    pub(super) fn build(
+        &mut self,
+        machine: &mut Machine<'_>,
+        value: &Lua,
+        depth: usize,
+    ) -> Result<Value, Stop> {
+        machine.work(1)?;
+        let plain = match value {
+            _ if depth > DEPTH_MAX => Value::error("ERR reached lua stack limit"),
+            Lua::String(text) => Value::Bulk(text.bytes().clone()),
+            Lua::Boolean(truth) if self.has_resp3 => Value::Boolean(*truth),
+            Lua::Boolean(true) => Value::Integer(1),
+            Lua::Number(number) => Value::Integer(whole(*number)),
+            Lua::Table(table) => return self.build_table(machine, *table, depth + 1),
+            _ => Value::Null,
+        };
+        Ok(self.counted(plain))
+    }
+
+    /// `depth` is that of the table's elements.
+    fn build_table(
+        &mut self,
+        machine: &mut Machine<'_>,
+        table: TableId,
+        depth: usize,
+    ) -> Result<Value, Stop> {
+        if let Some(text) = text_of(&machine.field(table, "err")) {
+            return Ok(self.counted(Value::Error(line(text))));
         }
-        values.push(from_lua(machine, &next, has_resp3, depth + 1)?);
+        if let Some(text) = text_of(&machine.field(table, "ok")) {
+            return Ok(self.counted(Value::Simple(line(text))));
+        }
+        if let Lua::Number(number) = machine.field(table, "double") {
+            return Ok(self.counted(Value::Double(number)));
+        }
+        for (kind, is_map) in [("map", true), ("set", false)] {
+            let Lua::Table(inner) = machine.field(table, kind) else { continue };
+            self.count(Value::HEAD_BYTES);
+            let mut pairs = vec![];
+            for (key, value) in machine.pairs(inner)? {
+                if self.left.is_none() {
+                    break;
+                }
+                let key = self.build(machine, &key, depth)?;
+                let value = if is_map { self.build(machine, &value, depth)? } else { Value::Null };
+                pairs.push((key, value));
+            }
+            pairs.shrink_to_fit();
+            return Ok(match is_map {
+                true => Value::Map(pairs),
+                false => Value::Set(pairs.into_iter().map(|(key, _)| key).collect()),
+            });
+        }
+        if let Lua::Table(inner) = machine.field(table, "verbatim_string")
+            && let Some(text) = text_of(&machine.field(inner, "string"))
+        {
+            return Ok(self.counted(Value::Verbatim(text)));
+        }
+        self.count(Value::HEAD_BYTES);
+        let mut values = vec![];
+        loop {
+            let next = machine.get(table, &Lua::Number((values.len() + 1) as f64)).clone();
+            if matches!(next, Lua::Nil) || self.left.is_none() {
+                values.shrink_to_fit();
+                return Ok(Value::Array(values));
+            }
+            values.push(self.build(machine, &next, depth)?);
+        }
     }
 }
 

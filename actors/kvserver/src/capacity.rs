@@ -1,0 +1,107 @@
+//! The data that fits on each of a group's nodes. The smallest figure is the group's [capacity](quorate_redis::Store::capacity).
+
+use std::collections::BTreeMap;
+
+use quorate_protocol::NodeId;
+use quorate_redis::Capacity;
+use quorate_rsm::machine::NodeCapacity;
+use serde::{Deserialize, Serialize};
+
+use crate::shards::Command;
+
+/// A node's figure follows the sizes of its other groups. It is announced again once it has changed by this part, and this much.
+const CHANGE_PART: u64 = 16;
+const CHANGE_BYTES_MIN: u64 = 1 << 20;
+
+/// What the nodes have announced. A node that keeps its values on disk has no figure. Requires feature level 14.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Capacities {
+    nodes: BTreeMap<NodeId, NodeCapacity>,
+    /// The size of the group's data at the last announcement. Any member's will do, so a dead one holds nobody up.
+    data_bytes: u64,
+}
+
+impl Capacities {
+    pub(crate) fn of_group(&self) -> Option<Capacity> {
+        let bytes = self.nodes.values().map(|it| it.bytes).min()?;
+        let groups = self.nodes.values().map(|it| it.groups).max()?;
+        Some(Capacity { bytes, groups, data_bytes: self.data_bytes })
+    }
+
+    /// Returns a member's announcement, if one is due. With `is_needed`, it repeats its figure.
+    pub(crate) fn announcement(
+        &self,
+        (node, capacity): (NodeId, Option<NodeCapacity>),
+        is_needed: bool,
+        members: &dyn Fn() -> Vec<NodeId>,
+    ) -> Option<Command> {
+        let known = self.nodes.get(&node).copied();
+        let is_known = match known.zip(capacity) {
+            Some((known, now)) => {
+                let change_max = CHANGE_BYTES_MIN.max(known.bytes / CHANGE_PART);
+                !is_needed
+                    && known.groups == now.groups
+                    && known.bytes.abs_diff(now.bytes) <= change_max
+            }
+            None => known == capacity,
+        };
+        // A node that has left matters only while its figure differs.
+        if is_known && self.nodes.values().all(|other| Some(*other) == known) {
+            return None;
+        }
+        let members = members();
+        let gone = Vec::from_iter(self.nodes.keys().filter(|it| !members.contains(it)).copied());
+        (members.contains(&node) && (!is_known || !gone.is_empty())).then_some(Command::Capacity {
+            node,
+            capacity,
+            gone,
+        })
+    }
+
+    /// Records an announcement. A member that is forgotten by mistake announces itself again.
+    pub(crate) fn record(
+        &mut self,
+        (node, capacity): (NodeId, Option<NodeCapacity>),
+        gone: &[NodeId],
+        data_bytes: u64,
+    ) {
+        self.nodes.retain(|other, _| *other != node && !gone.contains(other));
+        self.nodes.extend(capacity.map(|capacity| (node, capacity)));
+        self.data_bytes = data_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets these members announce their MiB until all is said. Returns the number of announcements, and the capacity in MiB.
+    fn settle(all: &mut Capacities, nodes: &[(u32, Option<u64>)]) -> (usize, Option<u64>) {
+        let (members, mut count) = (|| nodes.iter().map(|(node, _)| NodeId(*node)).collect(), 0);
+        for (node, mib) in nodes.repeat(3) {
+            let own = (NodeId(node), mib.map(|mib| NodeCapacity { bytes: mib << 20, groups: 1 }));
+            if let Some(Command::Capacity { gone, .. }) = all.announcement(own, false, &members) {
+                all.record(own, &gone, 0);
+                count += 1;
+            }
+        }
+        (count, all.of_group().map(|capacity| capacity.bytes >> 20))
+    }
+
+    #[test]
+    fn capacity_follows_the_smallest_member() {
+        let all = &mut Capacities::default();
+        for (nodes, wanted) in [
+            (&[(1, None), (2, None)][..], (0, None)),
+            (&[(1, Some(800)), (2, Some(500))], (2, Some(500))),
+            (&[(1, Some(790)), (2, Some(490))], (0, Some(500))),
+            (&[(1, Some(800)), (2, Some(400))], (1, Some(400))),
+            (&[(1, Some(800)), (3, None)], (1, Some(800))),
+            (&[(1, None), (3, None)], (1, None)),
+        ] {
+            assert_eq!(settle(all, nodes), wanted, "{nodes:?}");
+        }
+        let left = (NodeId(2), Some(NodeCapacity { bytes: 1, groups: 1 }));
+        assert!(all.announcement(left, false, &|| vec![NodeId(1)]).is_none());
+    }
+}

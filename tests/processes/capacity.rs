@@ -1,0 +1,163 @@
+//! Nodes of the manual's smallest size survive commands that would take many times their memory, and their restarts.
+
+use quorate_node::config::Engine;
+
+use crate::common::{Cluster, ask, fetch, quorate, run, wait_until};
+
+const MEMORY_BYTES: u64 = 1100 << 20;
+/// Makes a hash of 2 MB.
+const FILL: &str = "for i = 1, 20000 do redis.call('hset', KEYS[1], i, string.rep('x', 100)) end";
+
+/// Starts small nodes, and waits until their groups know that.
+fn small(mut cluster: Cluster) -> Cluster {
+    cluster.settings = format!("memory_bytes = {MEMORY_BYTES}");
+    let cluster = cluster.fixed("the nodes' memory").ready();
+    wait_until("the capacity", || {
+        fetch(cluster.debug(0), "/debug/status").contains("capacity").then_some(())
+    });
+    cluster
+}
+
+/// Sends a transaction, and returns its error. The library's own transactions hide the text.
+fn refusal(cluster: &Cluster, commands: impl Iterator<Item = redis::Cmd>) -> String {
+    let mut connection = cluster.connect(0);
+    connection.set_read_timeout(None).unwrap();
+    let mut queued = redis::pipe();
+    queued.cmd("MULTI").add_command(redis::Cmd::set("{a}mark", 1));
+    commands.for_each(|command| _ = queued.add_command(command));
+    queued.exec(&mut connection).unwrap();
+    format!("{:?}", redis::cmd("EXEC").exec(&mut connection))
+}
+
+fn assert_within_memory(cluster: &Cluster) {
+    let peaks = Vec::from_iter((0..cluster.configs.len()).map(|i| cluster.peak_memory(i)));
+    assert!(peaks.iter().all(|peak| *peak < MEMORY_BYTES), "{peaks:?}");
+}
+
+fn restart(cluster: &mut Cluster) {
+    assert_within_memory(cluster);
+    (0..cluster.configs.len()).for_each(|i| cluster.kill(i));
+    cluster.start_all();
+    assert_within_memory(cluster);
+}
+
+fn refuses_huge_transactions(cluster: Cluster) {
+    let mut cluster = small(cluster);
+    ask::<()>(&cluster, 0, &["EVAL", FILL, "1", "{a}hash"]);
+    let reads = refusal(&cluster, (0..825).map(|_| redis::Cmd::hgetall("{a}hash")));
+    assert!(reads.contains("not executed, because the replies exceed"), "{reads}");
+    let copy = |n| redis::cmd("COPY").arg("{a}hash").arg(format!("{{a}}{n}")).clone();
+    let copies = refusal(&cluster, (0..825).map(copy));
+    assert!(copies.contains("would not fit into the memory"), "{copies}");
+    restart(&mut cluster);
+    assert_eq!(ask::<Vec<String>>(&cluster, 1, &["KEYS", "*"]), ["{a}hash"]);
+}
+
+#[test]
+fn huge_transactions_have_no_effect_on_one_group() {
+    refuses_huge_transactions(Cluster::of(Engine::Paxos, 3));
+}
+
+#[test]
+fn huge_transactions_have_no_effect_on_several_groups() {
+    refuses_huge_transactions(Cluster::of(Engine::Raft, 3).sharded(2, 8));
+}
+
+/// Copies share their memory until a restart reads them, so the node itself sees no shortage.
+#[test]
+fn pipeline_of_copies_ends_with_oom_and_the_store_starts_again() {
+    let mut cluster = small(Cluster::of(Engine::Raft, 1));
+    ask::<()>(&cluster, 0, &["EVAL", FILL, "1", "hash"]);
+    let mut connection = cluster.connect(0);
+    connection.set_read_timeout(None).unwrap();
+    let mut copies = redis::pipe();
+    (0..825).for_each(|n| _ = copies.cmd("COPY").arg("hash").arg(n));
+    let refused = format!("{:?}", copies.exec(&mut connection));
+    assert!(refused.contains("OOM"), "{refused:.300}");
+    let keys: u64 = ask(&cluster, 0, &["DBSIZE"]);
+    // The capacity is 550 MiB, and the last write may add 128 more. A copy has 2.2 MiB.
+    assert!((245..310).contains(&keys), "{keys}");
+    wait_until("the doctor sees it", || {
+        let (_, report, _) =
+            run(quorate().args(["doctor", "--node", &cluster.resp(0).to_string()]));
+        report.contains("the data fills the memory").then_some(())
+    });
+    restart(&mut cluster);
+    assert_eq!(ask::<u64>(&cluster, 0, &["DBSIZE"]), keys);
+    ask::<()>(&cluster, 0, &["FLUSHALL"]);
+    ask::<()>(&cluster, 0, &["SET", "key", "value"]);
+}
+
+#[test]
+fn groups_that_grow_at_once_share_the_memory_of_their_node() {
+    let mut cluster = small(Cluster::of(Engine::Raft, 1).sharded(4, 8));
+    let (mut sorts, value) = (redis::pipe(), ".".repeat(1 << 20));
+    for tag in 0..24 {
+        let [text, list, result] = ["v", "list", "result"].map(|name| format!("{{{tag}}}{name}"));
+        ask::<()>(&cluster, 0, &["SET", &text, &value]);
+        ask::<()>(&cluster, 0, &[&["RPUSH", &list][..], &["v"; 100]].concat());
+        let pattern = format!("{{{tag}}}*");
+        sorts.cmd("SORT").arg(&[&list, "BY", "nosort", "GET", &pattern, "STORE", &result]);
+    }
+    let mut connection = cluster.connect(0);
+    connection.set_read_timeout(None).unwrap();
+    let refused = format!("{:?}", sorts.exec(&mut connection));
+    assert!(refused.contains("OOM"), "{refused:.300}");
+    assert!(ask::<u64>(&cluster, 0, &["DBSIZE"]) > 48, "some results fit");
+    restart(&mut cluster);
+}
+
+#[test]
+fn gateway_and_function_cache_bound_what_short_commands_multiply() {
+    let cluster = small(Cluster::of(Engine::Paxos, 1));
+    let commands = refusal(&cluster, (0..2000).map(|_| redis::cmd("COMMAND")));
+    assert!(commands.contains("too long together"), "{commands:.300}");
+    let described = redis::cmd("COMMAND")
+        .arg("INFO")
+        .arg(vec!["xgroup"; 300_000])
+        .exec(&mut cluster.connect(0));
+    assert!(format!("{described:?}").contains("at most 2048"), "{described:?}");
+
+    let mut subscriber = cluster.connect(0);
+    let mut subscriber = subscriber.as_pubsub();
+    subscriber.psubscribe(Vec::from_iter((0..2000).map(|n| format!("[c{n}]")))).unwrap();
+    ask::<()>(&cluster, 0, &["PUBLISH", "c", &".".repeat(1 << 20)]);
+    assert!((0..2000).any(|_| subscriber.get_message().is_err()), "it is disconnected");
+
+    for n in 0..20 {
+        let code = format!(
+            "#!lua name=l{n}\nlocal s = 'x' for i = 1, 26 do s = s .. s end redis.register_function('f{n}', function() return #s end)"
+        );
+        ask::<()>(&cluster, 0, &["FUNCTION", "LOAD", &code]);
+        assert_eq!(ask::<u64>(&cluster, 0, &["FCALL", &format!("f{n}"), "0"]), 64 << 20);
+    }
+    assert_within_memory(&cluster);
+}
+
+#[test]
+fn large_entry_reaches_many_blocked_consumer_groups_within_the_memory() {
+    const GROUPS: usize = 100;
+    let (cluster, text) = (small(Cluster::of(Engine::Paxos, 1)), &".".repeat(12 << 20));
+    std::thread::scope(|scope| {
+        for group in 0..GROUPS {
+            ask::<()>(&cluster, 0, &["XGROUP", "CREATE", "x", &group.to_string(), "$", "MKSTREAM"]);
+            let mut reader = cluster.connect(0);
+            scope.spawn(move || {
+                reader.set_read_timeout(None).unwrap();
+                let mut read = redis::cmd("XREADGROUP");
+                read.arg("GROUP").arg(group).arg(&["c", "BLOCK", "120000", "STREAMS", "x", ">"]);
+                let mut found: redis::Value = read.query(&mut reader).unwrap();
+                while let redis::Value::Array(mut items) = found {
+                    found = items.pop().unwrap();
+                }
+                assert!(found == redis::Value::BulkString(text.clone().into()));
+            });
+        }
+        let waiters = format!("\"waiters\":{GROUPS}");
+        wait_until("all wait", || {
+            fetch(cluster.debug(0), "/debug/status").contains(&waiters).then_some(())
+        });
+        ask::<()>(&cluster, 0, &["XADD", "x", "*", "field", text]);
+    });
+    assert_within_memory(&cluster);
+}
