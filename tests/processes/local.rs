@@ -271,6 +271,20 @@ fn local_cluster_reports_a_lost_majority_and_stops_no_node() {
 }
 
 #[test]
+fn resumed_local_cluster_keeps_the_memory_that_its_operator_has_set() {
+    let home = TempDir::new().unwrap();
+    let (file, line) = (config_file(home.path(), 1), "memory_bytes = 1153433600\n");
+    let run_once = || {
+        let mut local = Local::start(home.path(), &["--port", "0", "--nodes", "1"]);
+        local.ready();
+        local.stop();
+        std::fs::read_to_string(&file).unwrap()
+    };
+    std::fs::write(&file, line.to_string() + &run_once()).unwrap();
+    assert!(run_once().contains(line));
+}
+
+#[test]
 fn cli_works_against_a_cluster_in_redirect_mode() {
     let dir = TempDir::new().unwrap();
     let mut local = Local::start(

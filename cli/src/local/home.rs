@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_node::config::{Engine, GroupSpec, NodeConfig, Peer, Redirect, Sharding};
+use quorate_node::config::{Engine, GroupSpec, NodeConfig, NodeFile, Peer, Redirect, Sharding};
 use quorate_node::peer_directory;
 use quorate_persistence::{
     FileError, Identity as OfData, LayoutError, RealDisk, peek, read_pins, was_set_aside,
@@ -317,7 +317,16 @@ impl Home {
             }
             let config: NodeConfig = serde_json::from_value(config).map_err(Failure::refused)?;
             config.check().map_err(Failure::refused)?;
-            let text = config.to_toml().map_err(Failure::refused)?;
+            // No flag sets keys such as `memory_bytes`, so the operator's lines stay.
+            let former = NodeFile::read(&self.node_config(node)).ok();
+            let text = match former.filter(|file| file.config.cluster_id == config.cluster_id) {
+                Some(mut file) => {
+                    file.config = config;
+                    file.to_toml()
+                }
+                None => config.to_toml(),
+            };
+            let text = text.map_err(Failure::refused)?;
             let dir = self.node_dir(node);
             fs::create_dir_all(&dir).map_err(|error| unusable(&dir, &error))?;
             write(&self.node_config(node), text.as_bytes())?;
