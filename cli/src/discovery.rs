@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_client::Value;
 use quorate_node::client_id;
+use quorate_tools::login;
 
 use crate::http;
 use crate::node_url::NodeUrl;
@@ -43,7 +44,7 @@ impl Endpoint {
 
 /// Returns the debug endpoints of a whole cluster, given one node's client address.
 pub(crate) fn endpoints(node: &str) -> Vec<Endpoint> {
-    read(node, &cluster_nodes(node))
+    if uses_client_ports() { client_ports(node) } else { read(node, &cluster_nodes(node)) }
 }
 
 /// Returns the client addresses of a whole cluster, given one of them.
@@ -83,8 +84,13 @@ pub(crate) fn urls(mut debug: Vec<String>, nodes: &[String]) -> Vec<String> {
     }
 }
 
+/// Whether this process reaches the endpoints through client ports. Only those get its login.
+fn uses_client_ports() -> bool {
+    of_url().is_some() || login::current().is_some()
+}
+
 /// Returns the endpoints on the client ports of a whole cluster, given one of them.
-pub(crate) fn client_ports(node: &str) -> Vec<Endpoint> {
+fn client_ports(node: &str) -> Vec<Endpoint> {
     clients(node).iter().map(|node| Endpoint::at(http::of_node(node))).collect()
 }
 

@@ -287,10 +287,7 @@ fn watch(args: &Args, number: u64) -> Result<Option<bool>, Failure> {
         endpoints.extend(urls.into_iter().map(Endpoint::at));
     }
     if endpoints.is_empty() {
-        endpoints = match discovery::of_url() {
-            Some(_) => discovery::client_ports(&args.node),
-            None => discovery::endpoints(&args.node),
-        };
+        endpoints = discovery::endpoints(&args.node);
     }
     let is_terminal = io::stderr().is_terminal();
     let bar = is_terminal.then(ProgressBar::new_spinner);

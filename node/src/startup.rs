@@ -21,8 +21,8 @@ use std::{
 use quorate_clerk::{Clerk, Message as ToClerk};
 use quorate_cluster::{Faults, Inboxes};
 use quorate_dashboard::{
-    BackupOf, ClientPort, Exchange, Extras, GroupStatus, Kill, Measured, Message as ToMonitor,
-    Monitor, NodeStatus, Sources,
+    BackupOf, ClientPort, Exchange, Extras, GroupStatus, Kill, LatestUsers, Measured,
+    Message as ToMonitor, Monitor, NodeStatus, Sources,
 };
 use quorate_gateway::{Counts, HttpSink, Message as ToGateway, Totals};
 use quorate_placement::Message as ToPlacement;
@@ -57,7 +57,7 @@ use crate::{
         busy_poll,
         consensus::ConsensusThread,
         links::{self, Links},
-        protection::remember_users,
+        protection::{local_token, remember_users},
         resources::{ClientPorts, Resources},
         threads::{Host, OwnedThread, giving_way, wall_ms, wall_us},
         usage::{host_usage, site, usage},
@@ -288,11 +288,15 @@ impl<'a> Groups<'a> {
         let totals = counts.totals();
         let (newest, _) = self.command_path().start_clerk(actors.clerk, host.cold.clone());
         let (http, connections) = tokio::sync::mpsc::channel(quorate_dashboard::CONNECTIONS_MAX);
-        self.start_gateway((actors.gateway, http), actors.listener, &newest, counts)?;
+        let saved = self.wiring.ports.users.clone();
+        let latest_users = Publisher::new(LatestUsers { users: saved, is_confirmed: false });
+        let latest = latest_users.reader();
+        self.start_gateway((actors.gateway, http, latest_users), actors.listener, &newest, counts)?;
         let asked = gateway.clone();
         let users =
             Sender::from_fn(move |from, reply| asked.send(from, ToGateway::AskUsers(reply)));
-        let client_port = ClientPort::new(self.wiring.name, connections, users);
+        let client_port =
+            ClientPort::new(self.wiring.name, connections, users, Box::new(move || latest.get()));
         let meters = Meters {
             node: host.node.clone(),
             replicas: self.replicas.clone(),
@@ -331,7 +335,7 @@ impl<'a> Groups<'a> {
 
     fn start_gateway(
         &self,
-        (actor, http): (PendingGateway, HttpSink),
+        (actor, http, latest_users): (PendingGateway, HttpSink, Publisher<LatestUsers>),
         listener: Publisher<Option<Sender<Changed<quorate_kvserver::Changes>>>>,
         newest: &ConfigurationCache,
         counts: Counts,
@@ -359,7 +363,11 @@ impl<'a> Groups<'a> {
         let path = self.command_path();
         let machine = Machine {
             users: ports.users.clone(),
-            remember_users: remember_users(host.files.clone(), &resources.dir.users()),
+            remember_users: remember_users(
+                host.files.clone(),
+                &resources.dir.users(),
+                latest_users,
+            ),
             encryption: resources.encryptions.as_ref().map(|both| both.clients.clone()),
             clients_max: resources.clients_max,
             clock: Some(wall_us),
@@ -414,6 +422,8 @@ impl<'a> Frontend<'a> {
         let archiver = wiring.archiver.clone();
         extras.archive = Some(Arc::new(move || archiver.status()));
         let listener = duplicate(&wiring.ports.debug)?;
+        extras.local_token =
+            Some(local_token(resources.disk.as_ref(), &resources.dir, listener.local_addr()?)?);
         let http = giving_way(|| quorate_dashboard::spawn_thread_with(listener, sources, extras))?;
         Ok(LiveNode { http, groups: self.groups, totals: self.totals })
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! <dir>/lock                     held by the one process that uses the directory
 //! <dir>/identity                 cluster, node, incarnation: written once, before all other data
+//! <dir>/debug-token              the secret that opens the debug port during this run, as text
 //! <dir>/peers                    the accepted incarnations of the other nodes
 //! <dir>/lineage                  this directory's runs and the peers' last known positions
 //! <dir>/members                  the last known members and their addresses
@@ -51,6 +52,9 @@ pub(crate) const IDENTITY_FILE: &str = "identity";
 const LINEAGE_FILE: &str = "lineage";
 /// The file that lists a node's replicas in a sharded store.
 pub const REPLICAS_FILE: &str = "replicas";
+
+/// The file with the secret that opens a running node's debug port.
+pub const DEBUG_TOKEN_FILE: &str = "debug-token";
 
 /// The atomic file with the settings of the store's archive.
 pub const ARCHIVE_FILE: &str = "archive";
@@ -243,6 +247,22 @@ impl DataDir {
     /// The atomic file with the last known users.
     pub fn users(&self) -> PathBuf {
         self.path.join("users")
+    }
+
+    /// Replaces the file [`DEBUG_TOKEN_FILE`], which only this process' user can read. A token ends with its process, so it
+    /// needs no sync.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write_debug_token(&self, disk: &dyn Disk, token: &str) -> Result<(), DiskError> {
+        let path = self.path.join(DEBUG_TOKEN_FILE);
+        // On a full disk, the new file needs the block of the old one.
+        if disk.exists(&path)? {
+            disk.remove(&path)?;
+        }
+        let mut file = disk.create_temp(&self.path)?;
+        file.write_at(0, token.as_bytes())?;
+        file.persist(&path).map(drop)
     }
 
     /// The directory of everything that belongs to `group`.

@@ -69,7 +69,7 @@ pub use files_actor::{FilesActor, FilesTimer, SAVE_PAUSE, STEP_BYTES};
 pub use images::{CHECKPOINT_FORMAT, Head, HeadError, Image, manifest_head};
 pub use inspect::{Inspection, Peek, inspect, peek};
 pub use journal::{Committed, Journal, JournalError, JournalOptions, JournalStats};
-pub use layout::{DataDir, Expected, Identity, LayoutError, Numbered};
+pub use layout::{DEBUG_TOKEN_FILE, DataDir, Expected, Identity, LayoutError, Numbered};
 pub use messages::{
     Consumer, ContentError, FileEvent, FilesMessage, JournalEvent, JournalMessage, Reader,
     ReuseSegments, Room, Writer,

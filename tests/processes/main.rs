@@ -19,6 +19,7 @@ mod connections;
 mod copies;
 mod costs;
 mod crowd;
+mod debug_login;
 mod deltas;
 mod demand;
 mod descriptors;

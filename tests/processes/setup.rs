@@ -12,8 +12,7 @@ use serde_json::Value as Json;
 use tempfile::TempDir;
 
 use crate::common::{
-    NodeProcess, fetch, free_address, http_get, joiner::status, on_each_engine, quorate, run,
-    wait_until,
+    NodeProcess, fetch, free_address, http_get, on_each_engine, quorate, run, wait_until,
 };
 
 /// A machine of a cluster.
@@ -315,8 +314,9 @@ fn stopping_leader_hands_over_and_then_no_other_node_may_stop() {
         let mut store = Store::three(&["--engine", &engine.to_string()]);
         store.ok("put colour green");
         store.ok("may-stop --wait");
-        let leader = |machine: &Machine| status(machine.listens[2])?["leader"].as_u64();
-        let first = wait_until("a leader", || leader(&store.machines[0]));
+        let debug = store.machines[0].listens[2].to_string();
+        let status = || quorate_tools::http::get::<serde_json::Value>(&debug, "/debug/status").ok();
+        let first = wait_until("a leader", || status()?["leader"].as_u64());
         let process = store.machines[first as usize - 1].process.take().unwrap();
         let stop = Command::new("kill").arg(process.child.id().to_string()).status();
         assert!(stop.unwrap().success());

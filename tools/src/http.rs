@@ -2,8 +2,10 @@
 //! streams the response.
 
 mod exchange;
+mod local_token;
 
 use std::io::{self, Read};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -90,6 +92,8 @@ pub struct Server {
     pub(crate) host: String,
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) authorization: Option<String>,
+    /// Whether it is a debug port, which may take its node's [local token](local_token).
+    pub(crate) is_debug_port: bool,
 }
 
 impl Server {
@@ -103,21 +107,22 @@ impl Server {
             format!("Basic {}", BASE64_STANDARD.encode([user, password].join(&b':')))
         };
         let (tls, authorization) = (encryption::config(), login::current().map(basic));
-        Ok(Server { host: host(node)?.into(), tls, authorization })
+        Ok(Server { host: host(node)?.into(), tls, authorization, is_debug_port: false })
     }
 
     /// The debug port at `host:port`, with its token.
     pub fn debug(host: &str, token: Option<&str>) -> Server {
         let authorization = token.map(|token| format!("Bearer {token}"));
-        Server { host: host.into(), tls: None, authorization }
+        Server { host: host.into(), tls: None, authorization, is_debug_port: true }
     }
 
-    fn connect(&self, limit: Duration) -> io::Result<Box<dyn Connection>> {
+    fn connect(&self, limit: Duration) -> io::Result<(Box<dyn Connection>, SocketAddr)> {
         let Server { host, tls, .. } = self;
         let stream = connect(host, LIMIT)?;
+        let peer = stream.peer_addr()?;
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(LIMIT))?;
-        Ok(match tls {
+        let connection: Box<dyn Connection> = match tls {
             None => Box::new(stream),
             Some(config) => {
                 let name = host.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
@@ -126,20 +131,40 @@ impl Server {
                     ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
                 Box::new(StreamOwned::new(session, stream))
             }
-        })
+        };
+        Ok((connection, peer))
     }
 
     /// Sends a request. Returns the status and the body.
     fn send(
         &self,
         method: &str,
-        (path, body): (&str, &[u8]),
+        path_and_body: (&str, &[u8]),
         limit: Duration,
     ) -> Result<(u16, Stream), Error> {
+        let (status, body) = self.send_once(method, path_and_body, limit, |_| None)?;
+        if !matches!(status, 401 | 403) || !self.is_debug_port {
+            return Ok((status, body));
+        }
+        let refusal = serde_json::from_reader(body.take(ANSWER_BYTES_MAX)).unwrap_or_default();
+        self.send_once(method, path_and_body, limit, |peer| {
+            local_token::authorization(&refusal, peer)
+        })
+    }
+
+    /// `login` may give another authorization for the address that has answered.
+    fn send_once(
+        &self,
+        method: &str,
+        (path, body): (&str, &[u8]),
+        limit: Duration,
+        login: impl FnOnce(SocketAddr) -> Option<String>,
+    ) -> Result<(u16, Stream), Error> {
+        let (connection, peer) = self.connect(limit).map_err(|error| self.unreachable(error))?;
+        let authorization = login(peer).or_else(|| self.authorization.clone());
         let head =
             [("host", &self.host[..]), ("connection", "close"), ("accept", "application/json")];
-        let head =
-            head.into_iter().chain(self.authorization.as_deref().map(|it| ("authorization", it)));
+        let head = head.into_iter().chain(authorization.as_deref().map(|it| ("authorization", it)));
         let length = body.len().to_string();
         let head = head.chain((method != "GET").then_some(("content-length", &length[..])));
         let request = Request::builder().method(method).uri(path);
@@ -147,7 +172,6 @@ impl Server {
         let request = request.body(body).map_err(|error| {
             Error::Refused(self.host.clone(), format!("cannot request {path:?}: {error}"))
         })?;
-        let connection = self.connect(limit).map_err(|error| self.unreachable(error))?;
         exchange(connection, request).map_err(|failure| match failure {
             Failure::Io(error) => self.unreachable(error),
             Failure::NotHttp(answer) => not_http(&self.host, &answer),

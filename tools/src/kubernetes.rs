@@ -58,7 +58,7 @@ fn get(path: &str) -> Result<Json, Error> {
     let token = fs::read_to_string(Path::new(ACCOUNT).join("token"))?;
     let tls = quorate_tls::client_config(&fs::read(Path::new(ACCOUNT).join("ca.crt"))?)?;
     let authorization = Some(format!("Bearer {}", token.trim()));
-    Ok(Server { host, tls: Some(tls), authorization }.get(path)?)
+    Ok(Server { host, tls: Some(tls), authorization, is_debug_port: false }.get(path)?)
 }
 
 impl Pod {

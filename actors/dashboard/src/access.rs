@@ -52,7 +52,7 @@ pub(crate) fn basic(authorization: &str) -> Option<(Vec<u8>, Vec<u8>)> {
 
 /// Whether the header carries the token, as `Bearer` (programs) or as a `Basic` password
 /// (browsers). The comparison takes constant time.
-fn has_token(token: &str, authorization: &str) -> bool {
+pub(crate) fn has_token(token: &str, authorization: &str) -> bool {
     let (scheme, shown) = authorization.split_once(' ').unwrap_or_default();
     let shown = match scheme {
         "Bearer" => shown.as_bytes().to_vec(),

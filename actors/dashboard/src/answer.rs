@@ -23,18 +23,18 @@ pub(crate) type Answer = Result<HttpResponse, Refusal>;
 pub(crate) struct Refusal {
     status: StatusCode,
     text: String,
-    /// The valid alternatives, with their JSON key.
-    instead: Option<(&'static str, Vec<String>)>,
+    /// What helps further, such as the valid alternatives, with its JSON key.
+    detail: Option<(&'static str, serde_json::Value)>,
 }
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Self {
-        Refusal { status, text: text.into(), instead: None }
+        Refusal { status, text: text.into(), detail: None }
     }
 
-    /// Adds a list of valid alternatives under `key`.
-    pub(crate) fn instead(self, key: &'static str, list: Vec<String>) -> Self {
-        Refusal { instead: Some((key, list)), ..self }
+    /// Adds a detail under `key`.
+    pub(crate) fn with(self, key: &'static str, detail: impl Into<serde_json::Value>) -> Self {
+        Refusal { detail: Some((key, detail.into())), ..self }
     }
 }
 
@@ -57,8 +57,8 @@ impl ResponseError for Refusal {
 
     fn error_response(&self) -> HttpResponse {
         let mut body = serde_json::json!({ "error": self.text });
-        if let Some((key, list)) = &self.instead {
-            body[*key] = list.as_slice().into();
+        if let Some((key, detail)) = &self.detail {
+            body[*key] = detail.clone();
         }
         let mut response = HttpResponse::build(self.status);
         if [StatusCode::REQUEST_TIMEOUT, StatusCode::PAYLOAD_TOO_LARGE].contains(&self.status) {

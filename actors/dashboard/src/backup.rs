@@ -112,8 +112,8 @@ impl Backups {
             Captured::Refused(why) => return Err(unavailable(format!("g{group}: {why}"))),
             Captured::NoReplica(here) => {
                 let text = format!("no replica of g{group} serves on this node; see `groups`");
-                let here = here.iter().map(|group| format!("g{group}")).collect();
-                return Err(Refusal::new(StatusCode::NOT_FOUND, text).instead("groups", here));
+                let here = here.iter().map(|group| format!("g{group}")).collect::<Vec<_>>();
+                return Err(Refusal::new(StatusCode::NOT_FOUND, text).with("groups", here));
             }
         };
         let heading = Heading {

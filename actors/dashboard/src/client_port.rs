@@ -1,6 +1,11 @@
 //! The endpoints on the client port. A request there logs in as a user of the store, and needs a command's rights.
 
-use std::{cell::RefCell, rc::Rc, sync::Mutex, time::Duration};
+use std::{
+    cell::RefCell,
+    rc::Rc,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use actix_web::{
     HttpMessage, HttpRequest,
@@ -9,7 +14,7 @@ use actix_web::{
 };
 use bytes::Bytes;
 use quorate_gateway::{HttpStream, KnownUsers, cmd::traits_of};
-use quorate_kvserver::users::{DEFAULT, User};
+use quorate_kvserver::users::{DEFAULT, User, Users};
 use quorate_protocol::Name;
 use quorate_runtime::Sender;
 use tokio::{sync::mpsc, time::sleep};
@@ -24,11 +29,34 @@ use crate::{
 const USERS_TIMEOUT: Duration = Duration::from_millis(2200);
 /// The interval at which a connection checks that its user still exists.
 const RECHECK: Duration = Duration::from_secs(1);
+const NO_MAJORITY: &str =
+    "no majority confirms the users; on the debug port, the node's `debug-token` works without one";
+
+/// The users that the node has heard of last, also before its restart.
+pub struct LatestUsers {
+    /// The users.
+    pub users: Arc<Users>,
+    /// Whether a majority has confirmed any users since the node's start. A node that was down, or has lost its disk, does not
+    /// know before whether the store has a password.
+    pub is_confirmed: bool,
+}
+
+/// Returns them without waiting for an actor.
+type ReadLatestUsers = Box<dyn Fn() -> Arc<LatestUsers> + Send + Sync>;
+
+/// What becomes of a request without a login.
+pub(crate) enum Anonymous {
+    Admitted,
+    NeedsLogin,
+    /// See [`LatestUsers::is_confirmed`].
+    Unconfirmed,
+}
 
 /// The connections that a gateway passes on, and the way to ask it for the users.
 pub struct ClientPort {
     pub(crate) connections: Mutex<Option<mpsc::Receiver<HttpStream>>>,
     users: Asker<KnownUsers>,
+    latest: ReadLatestUsers,
 }
 
 impl ClientPort {
@@ -37,9 +65,40 @@ impl ClientPort {
         me: Name,
         connections: mpsc::Receiver<HttpStream>,
         users: Sender<Sender<KnownUsers>>,
+        latest: ReadLatestUsers,
     ) -> ClientPort {
         let users = Asker::new(me, users, USERS_TIMEOUT);
-        ClientPort { connections: Mutex::new(Some(connections)), users }
+        ClientPort { connections: Mutex::new(Some(connections)), users, latest }
+    }
+
+    /// Judges a request without a login. A store without a password must stay open to inspection while it has no majority, or
+    /// while its gateway hangs. So this waits for the gateway only where the latest users are not enough.
+    pub(crate) async fn judge_anonymous(
+        &self,
+        request: &ServiceRequest,
+    ) -> Result<Anonymous, Refusal> {
+        let right = Right::of(request.method(), request.match_info().as_str());
+        let is_granted = || self.grants(&Caller::Anonymous, right);
+        // A backup waits for a majority, which may have a password that this node has missed.
+        let must_ask =
+            right == Right::Dump || right != Right::Info && !(self.latest)().is_confirmed;
+        let is_fresh =
+            is_granted() && must_ask && self.users.ask().await.is_ok_and(|known| known.is_fresh);
+        let LatestUsers { users, is_confirmed } = &*(self.latest)();
+        match right {
+            _ if !is_granted() => Ok(Anonymous::NeedsLogin),
+            _ if right != Right::Info && !is_confirmed => Ok(Anonymous::Unconfirmed),
+            Right::Dump if !is_fresh => Err(unavailable(NO_MAJORITY)),
+            _ => {
+                Caller::Anonymous.mark(request, users);
+                Ok(Anonymous::Admitted)
+            }
+        }
+    }
+
+    /// Whether the latest users give a caller this right.
+    pub(crate) fn grants(&self, caller: &Caller, right: Right) -> bool {
+        caller.may(right, &(self.latest)().users)
     }
 
     /// Returns when a connection's user has been removed.
@@ -62,7 +121,7 @@ pub(crate) struct Login(Rc<RefCell<Option<Bytes>>>);
 
 /// What a request reveals or changes, named by the command that does the like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Right {
+pub(crate) enum Right {
     Info,
     Shards,
     Monitor,
@@ -105,6 +164,36 @@ impl Right {
             Right::Authority if !Right::Configure.is_granted(user) => false,
             _ => user.check(command, &[], &[]).is_ok(),
         })
+    }
+}
+
+/// Who has sent a request without a token.
+#[derive(Clone)]
+pub(crate) enum Caller {
+    /// It has shown no password, so it is the default user while that needs none.
+    Anonymous,
+    User(Bytes),
+}
+
+impl Caller {
+    /// The caller of a request that has passed its check.
+    pub(crate) fn of(request: &HttpRequest) -> Option<Caller> {
+        request.extensions().get().cloned()
+    }
+
+    fn may(&self, right: Right, users: &Users) -> bool {
+        let user = match self {
+            Caller::Anonymous => users.get(DEFAULT).filter(|user| user.is_open()),
+            Caller::User(name) => users.get(name),
+        };
+        user.is_some_and(|user| right.is_granted(user))
+    }
+
+    fn mark(self, request: &ServiceRequest, users: &Users) {
+        if !self.may(Right::Users, users) {
+            request.extensions_mut().insert(HidesUsers);
+        }
+        request.extensions_mut().insert(self);
     }
 }
 
@@ -167,20 +256,17 @@ pub(crate) async fn check(
         return Err(forbidden(text));
     }
     if !known.is_fresh && right != Right::Info {
-        let text = "no majority confirms the users; the debug port of a node works without one";
-        return Err(unavailable(text));
+        return Err(unavailable(NO_MAJORITY));
     }
-    if !Right::Users.is_granted(user) {
-        request.extensions_mut().insert(HidesUsers);
-    }
+    let is_anonymous = name == DEFAULT && user.is_open();
+    let caller = if is_anonymous { Caller::Anonymous } else { Caller::User(name.clone()) };
+    caller.mark(request, &known.users);
     request.conn_data::<Login>().inspect(|login| _ = login.0.replace(Some(name)));
     Ok(())
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_kvserver::users::Users;
-
     use super::*;
 
     #[test]

@@ -52,12 +52,12 @@ where
 
 pub(crate) fn wrong_method(request: &HttpRequest) -> Refusal {
     let text = format!("{} {} is not supported; see `endpoints`", request.method(), request.path());
-    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).instead("endpoints", endpoints())
+    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, text).with("endpoints", endpoints())
 }
 
 pub(crate) fn unknown_path(request: &HttpRequest) -> Refusal {
     let text = format!("no endpoint at {}; see `endpoints`", request.path());
-    Refusal::new(StatusCode::NOT_FOUND, text).instead("endpoints", endpoints())
+    Refusal::new(StatusCode::NOT_FOUND, text).with("endpoints", endpoints())
 }
 
 fn endpoints() -> Vec<String> {

@@ -69,6 +69,11 @@
 //! DASHBOARD-10. On the client port, a request other than a health check needs a login. It may do only what its user
 //!     could do by commands, and its connection ends when that user is removed. Held by
 //!     `each_route_needs_the_right_of_a_similar_command` and `tools_have_the_rights_of_their_user`.
+//! DASHBOARD-11. On the debug port, a request without a token may do only what its user could do by commands, or the default
+//!     user if that has no password. Health checks and metrics need no login. A node that has missed the password shows
+//!     no data and harms no other node. A trace ends when its user loses the right to it. Held by
+//!     `debug_port_needs_a_login_once_the_store_has_a_password`, `node_that_has_missed_the_password_opens_no_door` and
+//!     `trace_ends_when_the_store_gets_a_password`.
 //!
 //! # Deviations
 //! - Only the monitor is an actor of the runtime. actix-web has its own threads, and sends to
@@ -83,6 +88,7 @@ mod asker;
 mod authority;
 mod backup;
 mod client_port;
+mod debug_port;
 mod endpoints;
 mod health;
 mod inspect;
@@ -99,7 +105,8 @@ mod state;
 mod status;
 
 pub use backup::{AskCapture, BACKUP_STALL, BACKUPS_MAX, BackupOf, Captured};
-pub use client_port::ClientPort;
+pub use client_port::{ClientPort, LatestUsers};
+pub use debug_port::LocalToken;
 pub use health::{Ability, GroupHealth, Health, NodeHealth, Verdict};
 pub use inspect::{
     ActorMailbox, Answers, Exchange, KindTimes, LinkState, LinkView, Located, LogWindow, Mailboxes,

@@ -19,16 +19,16 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use crate::{
-    access::{self, own_page},
+    access::own_page,
     answer::{Answer, Refusal, bad, forbidden, json, streamed, unavailable},
     asker::Asker,
-    backup, client_port,
+    backup, client_port, debug_port,
     endpoints::{get_resource, unknown_path, wrong_method},
     inspect,
     metrics::{self, Scrape},
     page, readiness,
     sources::{
-        BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, STATUS_TIMEOUT, Sources,
+        BODY_BYTES_MAX, BODY_TIMEOUT, HEADERS_BYTES_MAX, LOOK_TIMEOUT, STATUS_TIMEOUT,
         TARGET_BYTES_MAX,
     },
     state::SharedState,
@@ -82,10 +82,7 @@ pub(crate) async fn bounded<B: MessageBody + 'static>(
             let port = state.extras.client_port.as_ref();
             client_port::check(&request, port, &state.sources.names).await?;
         }
-        Some(state) => {
-            let Sources { names, token, .. } = &state.sources;
-            access::check(&request, names, token.as_deref())?;
-        }
+        Some(state) => debug_port::check(&request, state).await?,
         None => {}
     }
     next.call(request).await

@@ -111,6 +111,8 @@ pub struct Extras {
     pub zone: Option<String>,
     /// Serves the endpoints on the client port too.
     pub client_port: Option<ClientPort>,
+    /// Opens the debug port to the node's own user.
+    pub local_token: Option<crate::LocalToken>,
     /// Whether the node keeps values on disk.
     pub values_on_disk: bool,
     /// Describes the store's archive.

@@ -138,8 +138,8 @@ impl AppState {
         };
         words.truncate(256);
         let mailboxes = self.sources.node.mailboxes();
-        let names = mailboxes.iter().map(|stats| stats.name().to_string()).collect();
-        Refusal::new(StatusCode::NOT_FOUND, words).instead("actors", names)
+        let names = mailboxes.iter().map(|stats| stats.name().to_string()).collect::<Vec<_>>();
+        Refusal::new(StatusCode::NOT_FOUND, words).with("actors", names)
     }
 
     /// DASHBOARD-3: checks that fault injection is enabled and the request is not cross-origin.

@@ -103,7 +103,8 @@ impl Home {
 
     pub(super) fn save(&self, name: &str, file: &NodeFile) -> Done {
         let text = file.to_toml().map_err(Failure::refused)?;
-        self.write(&self.dir.join(name), text.as_bytes(), Readers::All)
+        let readers = if file.config.debug_token.is_some() { Readers::Node } else { Readers::All };
+        self.write(&self.dir.join(name), text.as_bytes(), readers)
     }
 
     /// Writes a file, unless it has these bytes.

@@ -6,16 +6,19 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
+use quorate_dashboard::{LatestUsers, LocalToken};
 use quorate_kvserver::users::Users;
 use quorate_persistence::{
-    Disk, FileError, FileEvent, FilesMessage, Identity, PROTECTED, RealDisk, Writer, read_atomic,
-    write_atomic,
+    DEBUG_TOKEN_FILE, DataDir, Disk, FileError, FileEvent, FilesMessage, Identity, PROTECTED,
+    RealDisk, Writer, read_atomic, write_atomic,
 };
 use quorate_runtime::{Mailbox, Sender};
 
 use crate::{
     config::{NodeConfig, TlsMode},
     error::{NodeError, OpenPort},
+    host::resources::random,
+    published::Publisher,
 };
 
 /// Returns whether the directory is marked as protected, and whether it is about to be marked. If
@@ -102,10 +105,35 @@ pub(crate) fn remembered_users(disk: &dyn Disk, path: &Path) -> Result<Arc<Users
     Ok(Arc::new(users.unwrap_or_default()))
 }
 
-/// Returns a sender that saves the users, for a start without a majority.
-pub(crate) fn remember_users(files: Mailbox<FilesMessage>, path: &Path) -> Sender<Arc<Users>> {
+/// Makes this run's token for the debug port at `listen`, and saves it for the node's own tools.
+///
+/// The token begins with the port's address, and the tools send it nowhere else. So another program that listens on this machine
+/// cannot draw it out of them.
+pub(crate) fn local_token(
+    disk: &dyn Disk,
+    dir: &DataDir,
+    listen: SocketAddr,
+) -> Result<LocalToken, NodeError> {
+    let token = format!("{listen}/{:016x}{:016x}", random()?, random()?);
+    if let Err(error) = dir.write_debug_token(disk, &token) {
+        tracing::warn!("{error}; until the next start, the tools need a login for the debug port");
+    }
+    Ok(LocalToken { token, file: std::path::absolute(dir.path().join(DEBUG_TOKEN_FILE))? })
+}
+
+/// Returns a sender that publishes the users, and saves them for a start without a majority.
+pub(crate) fn remember_users(
+    files: Mailbox<FilesMessage>,
+    path: &Path,
+    latest: Publisher<LatestUsers>,
+) -> Sender<Arc<Users>> {
     let path = path.to_path_buf();
     Sender::from_fn(move |from, users: Arc<Users>| {
+        let is_saved = latest.get().users == users;
+        latest.set(LatestUsers { users: users.clone(), is_confirmed: true });
+        if is_saved {
+            return;
+        }
         let writer = Writer::of(bytes::Bytes::from(Users::clone(&users)).to_vec());
         // The save is best effort: without the file, the node asks its peers before it serves
         // clients.
@@ -116,7 +144,7 @@ pub(crate) fn remember_users(files: Mailbox<FilesMessage>, path: &Path) -> Sende
 
 #[cfg(test)]
 mod tests {
-    use quorate_persistence::{DataDir, Expected};
+    use quorate_persistence::Expected;
 
     use super::*;
 

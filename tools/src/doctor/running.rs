@@ -42,7 +42,12 @@ pub(super) fn gather(config: &NodeConfig) -> NodeState {
         .map_err(NoStatus::Http)
         .and_then(|status| is_own(&status).then_some(status).ok_or(NoStatus::OtherNode));
     let is_held = matches!(peek(&RealDisk, &config.dir), Err(LayoutError::InUse { .. }));
-    NodeState { is_up: is_held || status.is_ok(), process: holder(&config.dir), status }
+    let is_denied = matches!(&status, Err(NoStatus::Http(error)) if error.is_denial());
+    NodeState {
+        is_up: is_held || is_denied || status.is_ok(),
+        process: holder(&config.dir),
+        status,
+    }
 }
 
 pub(super) fn judge(node: &NodeState) -> Finding {

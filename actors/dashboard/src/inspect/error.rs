@@ -16,6 +16,8 @@ pub(super) enum QueryError {
     Unknown,
     #[error("does not allow faults; write `allow_fault_injection = true` into its configuration")]
     FaultsForbidden,
+    #[error("needs a login for this, because the store has a password")]
+    NeedsLogin,
     #[error("has no actor {0}; /debug/v1/mailboxes lists them")]
     NoActor(Name),
     #[error("runs within another program, which cannot be killed from here")]

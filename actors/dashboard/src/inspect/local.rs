@@ -16,7 +16,10 @@ use super::{
     trace_log::TraceQuery,
     views::*,
 };
-use crate::state::{AppState, SharedState};
+use crate::{
+    client_port::{Caller, Right},
+    state::{AppState, SharedState},
+};
 
 /// An actor counts as stuck if one step takes this long.
 pub const STUCK_AFTER: Duration = Duration::from_millis(400);
@@ -40,6 +43,19 @@ pub(super) enum Query {
     Fault(Fault),
     /// A step of a backup that the asking node relays.
     Backup(relayed::Id, relay::Step),
+    /// A trace or a fault for a caller without a login. The asking node may have missed a new password, so this one judges too.
+    /// Requires [`Protocol::ANONYMOUS_QUERIES`](quorate_protocol::Protocol::ANONYMOUS_QUERIES).
+    Anonymous(Box<Query>),
+}
+
+impl Query {
+    /// Returns the query as it is sent for this caller.
+    pub(super) fn of(self, caller: Option<&Caller>) -> Query {
+        match caller {
+            Some(Caller::Anonymous) => Query::Anonymous(self.into()),
+            _ => self,
+        }
+    }
 }
 
 /// Returns the answer as JSON.
@@ -57,6 +73,16 @@ pub(super) async fn answer(state: &SharedState, query: Query) -> Result<Box<RawV
         Query::Trace(query) => to_raw_value(&lock(&state.inspector.trace).read(&query)),
         Query::Backup(id, step) => to_raw_value(&relay::answer(state, id, step).await?),
         Query::Fault(fault) => to_raw_value(&faults::inject(state, fault)?),
+        Query::Anonymous(query) => {
+            let right =
+                if matches!(*query, Query::Trace(_)) { Right::Monitor } else { Right::Configure };
+            return match &state.extras.client_port {
+                Some(port) if !port.grants(&Caller::Anonymous, right) => {
+                    Err(QueryError::NeedsLogin)
+                }
+                _ => Box::pin(answer(state, *query)).await,
+            };
+        }
     };
     json.map_err(QueryError::Unwritable)
 }

@@ -106,6 +106,10 @@ fn begin(
         }
         return Err(Failure::Refused(Failure::Silent(silence.since.elapsed()).to_string()));
     }
+    let query = match query {
+        Query::Anonymous(plain) if protocol < Some(Protocol::ANONYMOUS_QUERIES) => plain,
+        query => query,
+    };
     let (reply, replied) = oneshot::channel();
     outgoing.pending.retain(|_, reply| !reply.is_closed());
     outgoing.pending.insert((node, id), reply);

@@ -24,6 +24,7 @@ use super::{
 use crate::{
     access::own_page,
     answer::{Answer, Refusal, bad},
+    client_port::Caller,
     endpoints::{get_resource, wrong_method},
     sources::Kill,
     state::SharedState,
@@ -106,9 +107,9 @@ pub(crate) fn member(node: NodeId, state: &SharedState) -> Result<NodeId, Refusa
             format!("no node {} in this cluster; see `nodes`", node.0),
         )
     };
-    all.contains(&node)
-        .then_some(node)
-        .ok_or_else(|| unknown().instead("nodes", all.iter().map(ToString::to_string).collect()))
+    all.contains(&node).then_some(node).ok_or_else(|| {
+        unknown().with("nodes", all.iter().map(ToString::to_string).collect::<Vec<_>>())
+    })
 }
 
 /// Queries one node or all nodes. `complete` adds the values that are computed from all answers.
@@ -201,7 +202,8 @@ async fn trace(request: HttpRequest, state: SharedState) -> Answer {
         Filter { group: given.group()?, role, kind },
         given.number("rate", RATE_MAX)?.unwrap_or(1000),
     );
-    let reader = Reader::new(state.clone(), given.node("node", &state)?, filter, rate);
+    let reader =
+        Reader::new(state.clone(), Caller::of(&request), given.node("node", &state)?, filter, rate);
     let permit = state.inspector.streams.clone().try_acquire_owned().map_err(|_| {
         let text = format!(
             "this node serves {STREAMS_MAX} traces already; close one, or ask another node"
@@ -250,8 +252,8 @@ fn targets(request: &HttpRequest, state: &SharedState) -> Result<Vec<(NodeId, Fa
 
 async fn fault(request: HttpRequest, state: SharedState) -> Answer {
     state.faults_allowed(&request)?;
-    let queries =
-        targets(&request, &state)?.into_iter().map(|(node, fault)| (node, Query::Fault(fault)));
+    let (caller, targets) = (Caller::of(&request), targets(&request, &state)?.into_iter());
+    let queries = targets.map(|(node, fault)| (node, Query::Fault(fault).of(caller.as_ref())));
     let answers = ask::<String>(&state, queries).await;
     state.inspector.cache.clear();
     let done = answers.values().flatten().next().cloned();

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     time::Duration,
 };
 
@@ -18,8 +19,11 @@ use super::{
     queries::{ask, nodes},
     trace_log::{Command, Excerpt, Filter, TracePart, TraceQuery},
 };
-use crate::answer::streamed;
-use crate::state::SharedState;
+use crate::{
+    answer::streamed,
+    client_port::{Caller, Right},
+    state::SharedState,
+};
 
 /// The highest rate that a reader may ask for, in events per second and node.
 pub const RATE_MAX: usize = 20_000;
@@ -30,6 +34,7 @@ const REMEMBERED_MAX: usize = 8192;
 /// One reader's position in the traces of the nodes.
 pub(super) struct Reader {
     state: SharedState,
+    caller: Option<Caller>,
     only: Option<NodeId>,
     filter: Filter,
     events_max: usize,
@@ -40,6 +45,7 @@ pub(super) struct Reader {
 impl Reader {
     pub(super) fn new(
         state: SharedState,
+        caller: Option<Caller>,
         only: Option<NodeId>,
         filter: Filter,
         rate: usize,
@@ -47,6 +53,7 @@ impl Reader {
         let events_max = rate.div_ceil(BATCHES_PER_S as usize);
         Reader {
             state,
+            caller,
             only,
             filter,
             events_max,
@@ -55,7 +62,7 @@ impl Reader {
         }
     }
 
-    /// Starts the stream. It holds `permit` until its reader leaves.
+    /// Starts the stream. It holds `permit` until its reader leaves, or until its caller loses the right to it.
     pub(super) fn start(mut self, permit: OwnedSemaphorePermit) -> impl MessageBody {
         let (batches, mut body) = mpsc::channel(1);
         actix_web::rt::spawn(async move {
@@ -67,6 +74,13 @@ impl Reader {
                 // If the reader lags, events are counted but not sent.
                 let room = batches.try_reserve().ok();
                 let batch = self.next(if room.is_some() { self.events_max } else { 0 }).await;
+                let port = self.state.extras.client_port.as_ref();
+                if port
+                    .zip(self.caller.as_ref())
+                    .is_some_and(|(port, it)| !port.grants(it, Right::Monitor))
+                {
+                    return;
+                }
                 lost += batch.lost;
                 if let Some(room) = room {
                     let batch = TraceBatch { lost: std::mem::take(&mut lost), ..batch };
@@ -75,7 +89,9 @@ impl Reader {
                 }
             }
         });
-        streamed(move |cx| body.poll_recv(cx).map(|batch| batch.map(Ok)))
+        // An aborted connection tells the reader that it has not got all.
+        let revoked = || io::Error::from(io::ErrorKind::PermissionDenied);
+        streamed(move |cx| body.poll_recv(cx).map(|batch| Some(batch.ok_or_else(revoked))))
     }
 
     fn query(
@@ -86,7 +102,8 @@ impl Reader {
         excerpt: Excerpt,
     ) -> (NodeId, Query) {
         let (after, filter) = (self.cursors.get(&node).copied(), self.filter.clone());
-        (node, Query::Trace(TraceQuery { after, until, filter, events_max, excerpt }))
+        let query = Query::Trace(TraceQuery { after, until, filter, events_max, excerpt });
+        (node, query.of(self.caller.as_ref()))
     }
 
     /// The events since the last batch. If a node has too many, returns only those of its slowest

@@ -59,6 +59,11 @@ impl UserSync {
         is_fresh
     }
 
+    /// Whether the store has ever answered a query.
+    pub(super) fn has_fetched(&self) -> bool {
+        self.refresh.has_fetched()
+    }
+
     fn ask(&mut self, node: &NodeInfo) -> (u64, UserEffect) {
         let (query, requests) = self.refresh.ask(node);
         (query, UserEffect::Ask(requests))

@@ -41,9 +41,14 @@ impl Gateway {
     }
 
     pub(in crate::actor) fn on_users(&mut self, outcomes: Outcomes, ctx: &mut Context<Self>) {
+        let is_first = !self.users.has_fetched();
         for (token, outcome) in outcomes {
             let effects = self.users.on_answer(token, outcome, &mut self.info, &mut self.clients);
             self.sync_users(effects, ctx);
+        }
+        // The node also needs to hear that its saved users are still right.
+        if is_first && self.users.has_fetched() {
+            self.config.remember_users.send(ctx.name(), self.info.access.users().clone());
         }
         self.tell_users(ctx);
     }
