@@ -2,7 +2,7 @@
 # A cluster of three goes from a released version to this one, node after node, under 32 clients, and back
 # again before the feature level is raised: is what the clients saw linearizable, and how long did writes stop?
 #
-#   benches/upgrade.sh              from ea86677, both engines, about a minute each once both versions are built
+#   benches/upgrade.sh              from 703eccf6, both engines, about a minute each once both versions are built
 #   SHARDED=1 benches/upgrade.sh    with three groups, and also pipelines of transactions and scripts that span them
 #
 # The steps, each of which stops one node (SIGTERM) and starts it in the other version:
@@ -15,13 +15,14 @@
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-from=${FROM:-ea86677}
+from=${FROM:-703eccf6}
 # The highest feature level of that version.
 case $from in
   01e41cb) former_level=0 ;;
   008dd5c) former_level=1 ;;
   78ae6e7) former_level=4 ;;
-  *) former_level=5 ;;
+  ea86677) former_level=5 ;;
+  *) former_level=13 ;;
 esac
 systems=${SYSTEMS:-paxos raft}
 clients=${CLIENTS:-32}

@@ -154,7 +154,7 @@ spec:
               app.kubernetes.io/instance: "quorate"
       containers:
         - name: quorate
-          image: "quorate:0.1.2"
+          image: "quorate:0.1.3"
           imagePullPolicy: IfNotPresent
           command: [quorate, pod, run, --engine, paxos]
           lifecycle:

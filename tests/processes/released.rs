@@ -1,18 +1,20 @@
 //! This version opens and serves the data directories of every release.
 //!
 //! `tests/released/<commit>/` holds them, with that release's configuration.
-//! `tests/released/stores.sh` defines their content.
+//! `tests/released/stores.sh` and `killed.py` define their content.
 
 use std::{
     fs,
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use quorate_protocol::FeatureLevel;
 
-use crate::common::{Cluster, ask, ask_many, quorate, released::store, run};
+use crate::common::{
+    Cluster, ask, ask_many, fetch, quorate, released::store, run, tellers::is_at_rest, wait_until,
+};
 
 /// Returns the value that `stores.sh` left under a key.
 fn expected(key: u64, name: &str) -> Option<String> {
@@ -94,6 +96,82 @@ fn grown_store_data_directories_of_every_release_open() {
 #[test]
 fn data_directories_with_values_on_disk_of_every_release_open() {
     every_release_opens("cold");
+}
+
+/// Starts each release's store of this name, and gives it to `check` with its folder.
+fn every_killed_store(name: &str, check: impl Fn(&Cluster, PathBuf)) {
+    let releases =
+        fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")).unwrap();
+    let releases = releases.flatten().map(|it| it.path()).filter(|it| it.join(name).is_dir());
+    let opened = releases.map(|release| check(&store(&release, name).ready(), release.join(name)));
+    assert!(opened.count() > 0, "no release has a store called {name}");
+}
+
+/// No transfer is split, lost or repeated, and all keys can be written again.
+fn transfers_are_whole(cluster: &Cluster, folder: PathBuf) {
+    let acknowledged = fs::read_to_string(folder.join("acknowledged")).unwrap();
+    let acknowledged = Vec::from_iter(acknowledged.lines().map(|it| it.parse::<i64>().unwrap()));
+    assert!(acknowledged.iter().all(|count| *count > 0) && acknowledged.len() > 1);
+    for (client, acknowledged) in acknowledged.into_iter().enumerate() {
+        let keys = ["from", "to", "count"].map(|name| format!("{name}:{client}"));
+        let read = || redis::Cmd::mget(&keys).query(&mut cluster.connect(client % 3)).ok();
+        let (from, to, count): (i64, i64, i64) = wait_until("the keys are free", read);
+        assert!(from == -count && to == count, "{keys:?}: {from}, {to}, {count}");
+        assert!((acknowledged..=acknowledged + 1).contains(&count), "{count} of {acknowledged}");
+        wait_until("a deletion", || redis::Cmd::del(&keys).exec(&mut cluster.connect(0)).ok());
+    }
+    let items = redis::Cmd::mget(Vec::from_iter((0..300).map(|n| format!("item:{n}"))));
+    let items: Vec<String> = wait_until("the items", || items.query(&mut cluster.connect(1)).ok());
+    assert_eq!(items, Vec::from_iter((0..300).map(|n| format!("value {n}"))));
+    assert_eq!(ask::<u64>(cluster, 2, &["DBSIZE"]), 300);
+    wait_until("no key is locked", || is_at_rest(cluster).then_some(()));
+}
+
+#[test]
+fn stores_that_were_killed_in_transactions_on_several_groups_finish_them() {
+    every_killed_store("killed-transaction", transfers_are_whole);
+}
+
+#[test]
+fn stores_that_were_killed_in_a_move_finish_it() {
+    every_killed_store("killed-move", |cluster, folder| {
+        transfers_are_whole(cluster, folder);
+        let has_ended = |i| {
+            let status: serde_json::Value =
+                serde_json::from_str(&fetch(cluster.debug(i), "/debug/status")).unwrap();
+            let mut groups =
+                status["groups"].as_array().unwrap().iter().filter(|it| it["group"] != 0);
+            groups.all(|group| group["shards"]["moving"] == serde_json::json!([]))
+        };
+        wait_until("the move ends", || (0..3).all(has_ended).then_some(()));
+    });
+}
+
+#[test]
+fn stores_that_were_killed_with_waiters_keep_their_elements() {
+    every_killed_store("killed-waiters", |cluster, _| {
+        let mut connection = cluster.connect(0);
+        connection.set_read_timeout(None).unwrap();
+        // The waiters of these keys are gone. One was served an element, and has not taken it.
+        ask::<()>(cluster, 1, &["RPUSH", "idle", "later"]);
+        for (key, element) in [("served", "job"), ("idle", "later")] {
+            let popped = redis::cmd("BLPOP").arg(key).arg(120).query(&mut connection);
+            assert_eq!(popped, Ok(Some((key.to_string(), element.to_string()))));
+        }
+        assert_eq!(ask::<u64>(cluster, 2, &["DBSIZE"]), 0);
+    });
+}
+
+/// The release itself took gigabytes for that transaction, at each start.
+#[test]
+fn stores_that_were_killed_by_the_replies_of_a_transaction_open_with_its_write() {
+    every_killed_store("killed-replies", |cluster, _| {
+        for i in 0..3 {
+            assert_eq!(ask::<String>(cluster, i, &["GET", "mark"]), "written");
+            assert_eq!(ask::<u64>(cluster, i, &["STRLEN", "text"]), 2_000_000);
+            assert!(cluster.peak_memory(i) < 1100 << 20, "{}", cluster.peak_memory(i));
+        }
+    });
 }
 
 #[test]

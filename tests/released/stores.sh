@@ -2,8 +2,8 @@
 # Makes the data directories of a release: three nodes on each engine, a sharded store, and one that the
 # placement has spread over three groups (from feature level 4). From level 5, that one has a family, an archive and a
 # backup, and a further one keeps its values on disk. Each has keys in
-# checkpoints and in the log behind them. `tests/processes/released.rs` opens them. The lines of `writes` come last,
-# so that a newer version has to apply them again, and `answers` is what the release says to the lines of `reads`.
+# checkpoints and in the log behind them. `tests/processes/released.rs` opens them. The lines of `first` end up in checkpoints. Those of
+# `writes` come last, so that a newer version has to apply them again, and `answers` is what the release says to the lines of `reads`.
 #
 #   tests/released/stores.sh BINARY tests/released/COMMIT       needs redis-cli
 set -euo pipefail
@@ -45,6 +45,8 @@ store() {
     done
     until [[ $(redis-cli -p "$port" DBSIZE 2>&1) == 0 ]]; do sleep 0.1; done
   fi
+  redis-cli -p "$port" <"$here/first" >"$dir.out"
+  if grep -n '^(error)\|^ERR\|^INDETERMINATE' "$dir.out"; then exit 1; fi
   for ((i = 0; i < 400; i++)); do echo "SET key:$i \"value $i of $name\""; done | redis-cli -p "$port" >/dev/null
   if [[ $name == grown ]]; then
     "$binary" shards divide --node "127.0.0.1:$port" >/dev/null
