@@ -74,7 +74,7 @@ const TABLE: &[(Port, &str, &str)] = &[
     (Peers, HELLO, "n1 takes encrypted links only"),
     (PeersTls, HELLO, "received fatal alert: CertificateRequired"),
     (PeersForged, HELLO, "received fatal alert: UnknownCA"),
-    // The debug endpoints. Remote callers need the token: see `actors/dashboard/src/access.rs`.
+    // The debug endpoints need a login, also on loopback.
     (Endpoints, "", ""),
     (Endpoints, "GET /debug/sta", "408"),
     (Endpoints, "GET /debug/backup HTTP/1.1\r\nHost: evil.example\r\n\r\n", "421"),
@@ -82,22 +82,22 @@ const TABLE: &[(Port, &str, &str)] = &[
     (
         Endpoints,
         "GET /debug/backup HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil\r\n\r\n",
-        "403",
+        "401",
     ),
     (
         Endpoints,
         "POST /debug/checkpoint HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil\r\n\r\n",
-        "403",
+        "401",
     ),
     (
         Endpoints,
         "POST /debug/disk?full=true HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil\r\n\r\n",
-        "403",
+        "401",
     ),
     (
         Endpoints,
         "POST /debug/actors/n1/gateway/crash HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil\r\n\r\n",
-        "403",
+        "401",
     ),
 ];
 

@@ -538,7 +538,24 @@ fn http(address: SocketAddr, head: &str) -> Option<String> {
     exchange(address, head, "")
 }
 
+/// Sends a request as the node's user would. A debug port asks for its token if the store has a password, or if a node that has
+/// just started cannot know that yet.
 fn exchange(address: SocketAddr, head: &str, body: &str) -> Option<String> {
+    let answer = exchange_once(address, head, body)?;
+    let token = || {
+        let (_, refusal) = answer.strip_prefix("HTTP/1.1 40")?.split_once("\r\n\r\n")?;
+        let refusal: serde_json::Value = serde_json::from_str(refusal).ok()?;
+        fs::read_to_string(refusal["token_file"].as_str()?).ok()
+    };
+    match token() {
+        Some(token) => {
+            exchange_once(address, &format!("{head}\r\nAuthorization: Bearer {token}"), body)
+        }
+        None => Some(answer),
+    }
+}
+
+fn exchange_once(address: SocketAddr, head: &str, body: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
     write!(stream, "{head}\r\nHost: localhost\r\nConnection: close\r\n\r\n{body}").ok()?;
