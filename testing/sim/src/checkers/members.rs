@@ -33,17 +33,20 @@ pub(super) struct Testimonies<T>(Vec<(NodeId, NodeId, T)>);
 
 impl<T: Ord> Testimonies<T> {
     pub(super) fn on_testified(&mut self, by: NodeId, lost: NodeId, above: T) {
-        // A voter that testifies gives up its own right to decide alone.
-        self.0.retain(|(other, about, before)| *about != lost || *other == by || *before > above);
         self.0.push((by, lost, above));
     }
 
     /// Whether a voter may decide alone, in this ballot or term.
     pub(super) fn may_decide_alone(&self, node: NodeId, voters: &BTreeSet<NodeId>, at: &T) -> bool {
-        let others = |(by, lost, above): &(NodeId, NodeId, T)| {
-            at > above && *voters == [*by, *lost, node].into()
-        };
-        self.0.iter().any(others)
+        self.0.iter().enumerate().any(|(index, (by, lost, above))| {
+            // A voter that testifies gives up its own right to decide alone, and nobody else's.
+            let gives_up = |(other, about, later): &(NodeId, NodeId, T)| {
+                *other == node && about == lost && later >= above
+            };
+            at > above
+                && *voters == [*by, *lost, node].into()
+                && !self.0[index..].iter().any(gives_up)
+        })
     }
 }
 
@@ -163,5 +166,23 @@ impl Members {
             self.newest.voters.contains(&node) && (old.is_empty() || old.contains(&node))
         };
         node.is_some_and(votes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn testimony_ends_only_its_own_author_s_right_to_decide_alone() {
+        let [former, witness, lost, third] = [1, 2, 3, 6].map(NodeId);
+        let (mut testimonies, voters) = (Testimonies::default(), [witness, lost, third].into());
+        testimonies.on_testified(witness, lost, 5);
+        testimonies.on_testified(former, lost, 5);
+        assert!(testimonies.may_decide_alone(third, &voters, &6));
+        assert!(!testimonies.may_decide_alone(third, &voters, &5));
+        testimonies.on_testified(third, lost, 6);
+        assert!(!testimonies.may_decide_alone(third, &voters, &7));
+        assert!(testimonies.may_decide_alone(witness, &voters, &7));
     }
 }
